@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
 from nodegate.common.errors import Malformed
-from nodegate.haproxy.config.replies import INTERNAL_ERROR
+from nodegate.haproxy.config.replies import INTERNAL_ERROR, LIMIT_EXCEEDED
 
 
 class CallFailed(Exception):
@@ -28,6 +29,18 @@ def problem(code: int, message: str) -> dict[str, Any]:
 
 
 NO_ANSWER = problem(INTERNAL_ERROR, "the gateway did not answer, try again")
+
+
+OVER_BUDGET = problem(
+    LIMIT_EXCEEDED, "the gateway's memory budget for this client is exhausted, try again later"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class RawJson:
+    """A result that is encoded already, in `chunks`: parsing and encoding megabytes would block the event loop."""
+
+    chunks: list[bytes]
 
 
 def to_bytes(document: object) -> bytes:

@@ -19,6 +19,7 @@ from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.gateway.grpc.server import GrpcCalls
 from nodegate.gateway.subscriptions.admission import Admission
+from nodegate.gateway.subscriptions.budget import MemoryBudget
 from nodegate.gateway.subscriptions.calls import Caller, Calls, count_open
 from nodegate.gateway.subscriptions.connection import LAST_WORDS, Connection
 from nodegate.gateway.subscriptions.follower import Follower, keep_running
@@ -69,6 +70,7 @@ class Server:
         self._followers: dict[str, Follower] = {}
         self._connections: dict[str, Connection] = {}
         self._names = count(1)
+        self._budget = MemoryBudget()
         self._calls = Calls(self._follower)
         # After a reload, open connections lead once more to the worker that was replaced; new ones never do.
         self._gateway, self._anew = (
