@@ -3,4 +3,4 @@
 docs/architecture.md has the main loop and every package.
 """
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import enum
 import inspect
+import json
 import re
 from collections.abc import Iterator, Mapping
+from dataclasses import fields
 from importlib import import_module
 from importlib.metadata import entry_points
 from pathlib import Path
@@ -26,11 +28,15 @@ from nodegate.cli import COMMANDS, application, load
 from nodegate.common import errors
 from nodegate.common.settings import Settings
 from nodegate.common.settings.alerts import OCCURRENCES, SIGNALS
+from nodegate.core.access_line import VERDICTS, AccessLine
+from nodegate.core.policy.values import Policy
+from nodegate.haproxy.config import log_format
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.app import create_app
 
 ASKS = " asks for "
-DOCS = Path(nodegate.__file__).parents[2] / "docs"
+ROOT = Path(nodegate.__file__).parents[2]
+DOCS = ROOT / "docs"
 PYTHON = (
     "nodegate.ports:Adapter",  # docs/node-kinds.md: kinds of node from other packages
     "nodegate.model:Node",
@@ -51,7 +57,7 @@ PYTHON = (
 def surface() -> list[str]:
     """All lines of the nodegate that is imported here."""
     found = [*commands(), *exit_codes(), *settings(), *words(), *api(), *metrics(), *python()]
-    return sorted(set(found))
+    return sorted({*found, *policy_keys(), *log_fields(), *chart_values()})
 
 
 def commands() -> Iterator[str]:
@@ -103,15 +109,16 @@ def settings() -> Iterator[str]:
 
 def _section(path: str, model: type[BaseModel]) -> Iterator[str]:
     for name, field in model.model_fields.items():
-        for known in (name, *_aliases(field)):
+        names = _aliases(field) if field.alias else [name, *_aliases(field)]  # `class_` is written `class`
+        for known in names:
             yield f"{path} {known}"
         if field.is_required():
             yield f"{path}{ASKS}{name}"
         for part in _parts(field.annotation):
             if isinstance(part, type) and issubclass(part, BaseModel):
-                yield from _section(f"{path} {name}", part)
+                yield from _section(f"{path} {names[0]}", part)
             elif get_origin(part) is Literal:
-                yield from (f"{path} {name} = {word}" for word in get_args(part))
+                yield from (f"{path} {names[0]} = {word}" for word in get_args(part))
 
 
 def _aliases(field: FieldInfo) -> list[str]:
@@ -125,6 +132,33 @@ def _parts(annotation: Any) -> Iterator[Any]:
     if get_origin(annotation) is not Literal:
         for part in get_args(annotation):
             yield from _parts(part)
+
+
+def policy_keys() -> Iterator[str]:
+    """Keys of a policy document, and the values that they allow."""
+    yield "policy"
+    yield from _section("policy", Policy)
+
+
+def log_fields() -> Iterator[str]:
+    """Fields of the access log, the JSON types of those in every line, and the values of `verdict`."""
+    derived = {"at", "moved"}
+    yield from (
+        f"log field {each.name.rstrip('_')}" for each in fields(AccessLine) if each.name not in derived
+    )
+    call = {name: json.dumps(value) for name, value in json.loads(f"{{{log_format.UNKNOWN_CALL}}}").items()}
+    for name, value in (log_format.FIELDS | call).items():
+        if name:
+            json_type = "string" if value.startswith('"') else "number"
+            yield f"log field {name}: {json_type}"
+    yield from (f"log field verdict = {verdict}" for verdict in VERDICTS)
+
+
+def chart_values() -> Iterator[str]:
+    """Values of the Helm chart, as its schema has them."""
+    schema = json.loads((ROOT / "deploy/chart/values.schema.json").read_text("utf-8"))
+    yield "chart value"
+    yield from _shape("chart value", schema, schema, sent=True)
 
 
 def words() -> Iterator[str]:
