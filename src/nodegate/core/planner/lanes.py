@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Set
 from dataclasses import replace
 
-from nodegate.common.model import ChangeKind, Plan, Routing, Server, ServerState
+from nodegate.common.model import ChangeKind, Node, Plan, Routing, Server, ServerState
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.diff import applied, diff
 from nodegate.core.planner.plan import Key, what_it_is
-from nodegate.haproxy.config.firewall.policies import ISSUER_LANE, MAIN_LANE, Guarded, LaneShape
+from nodegate.haproxy.config.firewall.policies import ISSUER_LANE, MAIN_LANE, UPGRADE_LANE, Guarded, LaneShape
 from nodegate.haproxy.config.pools import BACKEND_PREFIX, backend_name
 
 Lanes = Mapping[str, Mapping[str, LaneShape]]
@@ -49,13 +49,25 @@ def with_lanes(plan: Plan, facts: PassFacts, lanes: Lanes, able: Mapping[str, Se
     if not have and not any(lanes.values()):
         return plan
     outcome = applied(facts.main, plan.changes)
-    want = _mirrored(outcome, have, lanes, _ceilings(facts, lanes), able)
+    ports = {
+        (backend_name(node.pool, UPGRADE_LANE), node.id): port
+        for node in facts.inventory.nodes
+        if (port := websocket_port(node))
+    }
+    want = _mirrored(outcome, have, lanes, _ceilings(facts, lanes), ports, able)
     same = outcome.skeleton
     more = diff(Routing(skeleton=same, servers=have), Routing(skeleton=same, servers=want))
     changes = (*plan.changes, *more)
     reloads = [change for change in changes if change.kind is ChangeKind.RELOAD]
     rest = [change for change in changes if change.kind is not ChangeKind.RELOAD]
     return replace(plan, changes=(*reloads[:1], *rest))
+
+
+def websocket_port(node: Node) -> int | None:
+    """The node's option `websocket_port`, if it is a port. There is no option for the host, so WebSockets only ever go to
+    the address that was probed."""
+    port = node.options.get("websocket_port")
+    return port if type(port) is int and 0 < port < 65_536 else None
 
 
 def _ceilings(facts: PassFacts, lanes: Lanes) -> dict[Key, int | None]:
@@ -76,6 +88,7 @@ def _mirrored(
     have: Mapping[Key, Server],
     lanes: Lanes,
     ceilings: Mapping[Key, int | None],
+    ports: Mapping[Key, int],
     able: Mapping[str, Set[str]],
 ) -> dict[Key, Server]:
     want: dict[Key, Server] = {}
@@ -88,7 +101,8 @@ def _mirrored(
     waited_for = {backend for backend, names in able.items() if not _serves_any(outcome, backend, names)}
     for main, main_server in outcome.servers.items():
         for backend, bound in backends.get(main[0], ()):
-            server = main_server
+            port = ports.get((backend, main_server.node_id))
+            server = replace(main_server, port=port) if port else main_server
             if backend in able and server.node_id not in able[backend]:
                 continue
             if server.backup and not server.weight and backend in waited_for:

@@ -12,6 +12,7 @@ from nodegate.common.model import Change, ChangeKind, Node, Plan, Server, Traffi
 from nodegate.common.settings import Settings
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.diff import applied
+from nodegate.core.planner.lanes import websocket_port
 from nodegate.core.planner.plan import endpoint
 from nodegate.core.planner.quotas import terms_entries
 from nodegate.core.planner.upstream import host_header, upstream_of
@@ -132,5 +133,6 @@ def _line(node: Node, server: Server, path: str, settings: Settings, traffic: Tr
         socket,
         cut,
         int(node.key is not None or node.provider is not None),
+        websocket_port(node) or server.port,
     )
     return "|".join(map(str, fields))

@@ -5,8 +5,9 @@ client can do without them: the chain id and the newest block. All else is unkno
 or unreadable.
 
 Options: `peers` (default true) asks net_peerCount, switch it off for nodes whose answer means nothing;
-`batch` (default true) tries a batch first, switch it off for nodes that are known to refuse; and those of
-`evm_past`. Nodes of IOTA's wasp are asked for their health in place of their peers."""
+`batch` (default true) tries a batch first, switch it off for nodes that are known to refuse;
+`websocket_port` is the port of the node's WebSocket, if that is not the URL's; and those of `evm_past`.
+Nodes of IOTA's wasp are asked for their health in place of their peers."""
 
 from __future__ import annotations
 
@@ -21,7 +22,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Reading, Scalar, Seconds, Traffic
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import evm_past
-from nodegate.nodes.kinds.adapter import Check, Conversation, KindAdapter, Told, is_on, truth
+from nodegate.nodes.kinds.adapter import Check, Conversation, KindAdapter, Told, is_on, must_be, truth
 from nodegate.nodes.kinds.fields import MAX_TEXT, optional_quantity, parse, quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, read_batch, read_single, single
 
@@ -74,7 +75,14 @@ class Evm(KindAdapter):
         "own console (admin.peers, admin.addPeer), those of IOTA EVM with `wasp-cli peering`",
     )
 
-    _options: Mapping[str, Check] = {"peers": truth, "batch": truth, **evm_past.OPTIONS}
+    _options: Mapping[str, Check] = {
+        "peers": truth,
+        "batch": truth,
+        "websocket_port": must_be(
+            "a port such as 8546", lambda port: type(port) is int and 0 < port < 65_536
+        ),
+        **evm_past.OPTIONS,
+    }
 
     def conversation(self, node: Node) -> Conversation[Told]:
         """The calls. A node that answers them is asked for its health then, if it is one of wasp, and at last for what it

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -92,6 +93,21 @@ def test_a_nodes_bound_on_proof_of_work_counts_in_that_lane_alone() -> None:
     assert [after["pool_main:pow", name].maxconn for name in "abcde"] == [2, 1, 4, 4, 4]
     assert [after["pool_main:heavy", name].maxconn for name in "abcd"] == [3, 1, 3, 3]
     assert mirrored(running, lanes={}, nodes=nodes) == Plan()
+
+
+@pytest.mark.parametrize(("option", "port"), [(8546, 8546), (0, None), (65_536, None), ("evil:80", None)])
+def test_a_nodes_websocket_port_applies_to_the_upgrade_lane_alone(
+    option: int | str, port: int | None
+) -> None:
+    nodes = [Node(id="a", url="http://192.0.2.1:8545", kind="evm", options={"websocket_port": option})]
+    lanes, main = lanes_with(read=None, heavy=3, upgrade=None), server("a")
+    after = applied(routing(main), mirrored(routing(main), lanes=lanes, nodes=nodes).changes)
+    assert {backend: (each.address, each.port) for (backend, _), each in after.servers.items()} == {
+        "pool_main": (main.address, main.port),
+        "pool_main:heavy": (main.address, main.port),
+        "pool_main:upgrade": (main.address, port or main.port),
+    }
+    assert mirrored(after, lanes=lanes, nodes=nodes) == Plan()
 
 
 def test_nodes_that_wait_behind_another_tier_serve_the_lanes_that_only_they_are_in() -> None:

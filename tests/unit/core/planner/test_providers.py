@@ -91,7 +91,12 @@ def test_only_nodes_that_differ_are_rewritten() -> None:
     ],
 )  # fmt: skip
 def test_the_map_says_how_a_node_is_asked(node: Node, traffic: Traffic, pool: Any, line: str) -> None:
-    assert entries(node, traffic=traffic, **pool)["n"] == f"192.0.2.7|443|{line}"
+    assert entries(node, traffic=traffic, **pool)["n"] == f"192.0.2.7|443|{line}|443"
+
+
+def test_the_map_has_a_nodes_websocket_port() -> None:
+    fields = entries(a_node(options={"websocket_port": 8546}))["n"].split("|")
+    assert (fields[1], fields[9]) == ("443", "8546")
 
 
 def test_headers_have_the_key_and_basic_authentication_its_own_form() -> None:
