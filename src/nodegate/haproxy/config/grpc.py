@@ -20,14 +20,15 @@ from nodegate.haproxy.config.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.firewall.policies import HISTORY_LANE, limit
+from nodegate.haproxy.config.firewall.rules import is_banned
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.headers import CALL, GRPC, MOST, OLDER, STREAM, WHO
+from nodegate.haproxy.config.headers import CALL, CLIENT, GRPC, MOST, OLDER, STREAM, WHO
 from nodegate.haproxy.config.own_service import own_service
 from nodegate.haproxy.config.replies import Style, http_errors
 from nodegate.haproxy.config.subscriptions import most_key
 from nodegate.haproxy.config.syntax import Backend, Words, words
 from nodegate.haproxy.config.variables import Var
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.haproxy.guard.verdict import Outcome, RefusalField
 
 BACKEND = "grpc:"
 """The backend of the service. Its server is no node."""
@@ -53,32 +54,41 @@ def passes() -> Words:
     return (*decided(Outcome.ALLOWED, Outcome.ASIDE, Outcome.FURTHER), *unless_found(Var.RULE))
 
 
-def call_lines(gateway: Gateway, *, returned: bool) -> Iterator[Words]:
-    """What HAProxy itself answers to a call becomes an answer without messages, and pages may read the status. Calls that the service
-    has to do with are handed over: those for what nodes prune only while some have pruned more than others. The call that comes
-    back is judged, counted and has a line in the log."""
+def call_lines(gateway: Gateway) -> Iterator[Words]:
+    """Turn HAProxy's own responses into trailers-only responses in the client's protocol, and let pages read the status."""
     rule, here = "http-after-response", is_here(gateway)
+    web = cond("req.hdr(content-type)", "-i", "-m", "beg", "application/grpc-web")
+    yield set_var(Var.GRPC_WEB, "req.hdr(content-type)", *here, *web)
     own = (*cond("res.hdr(grpc-status)", "-m", "found"), "!", *cond("res.hdr(content-type)", "-m", "found"))
     yield words(rule, "set-status", 200, "if", *own)
-    yield words(rule, "set-header", "content-type", "application/grpc", "if", *own)
+    yield words(rule, "set-header", "content-type", f"%[var({Var.GRPC_WEB},application/grpc)]", "if", *own)
     yield words(
         rule, "set-header", "Access-Control-Expose-Headers", EXPOSED, "if", *if_found(Var.CORS), *here
     )
-    if returned:
-        return
+
+
+def relay_lines(gateway: Gateway) -> Iterator[Words]:
+    """Hand gRPC-Web calls and streams to the relay, and calls for pruned data while the nodes differ in their history. Calls
+    that the guard refuses and calls of banned clients stay here, so the relay never reads their bodies. The call that comes
+    back is judged in full, counted and logged."""
     traffic = [gateway.traffic_of(pool) for pool in gateway.grpc]
     lasting = sorted({path for each in traffic for path in each.lasting})
     historic = sorted({path for each in traffic for path in each.historic})
-    posted, handed = (*here, *cond("method", "POST")), if_found(Var.GRPC)
-    web = cond("req.hdr(content-type)", "-i", "-m", "beg", "application/grpc-web")
-    yield set_var(Var.GRPC, f"str({CALL})", *posted, *web)
+    posted, handed = (*is_here(gateway), *cond("method", "POST")), if_found(Var.GRPC)
+    yield set_var(Var.GRPC, f"str({CALL})", *posted, *if_found(Var.GRPC_WEB))
     for pool in gateway.grpc:
         if historic and HISTORY_LANE in gateway.guarded.lanes(pool):
             differ = cond(f"nbsrv(pool_{pool}:{HISTORY_LANE})", "gt", 0)
             asked = (*cond("path", *historic), *if_text(Var.POOL, pool))
-            yield set_var(Var.GRPC, f"str({CALL})", *asked, *differ)
+            yield set_var(Var.GRPC, f"str({CALL})", *posted, *asked, *differ)
     if lasting:
         yield set_var(Var.GRPC, f"str({STREAM})", *posted, *cond("path", *lasting))
+    if gateway.policies:
+        keep = ("http-request", f"unset-var({Var.GRPC})", "if", *handed)
+        # The size limit applies to the decoded body: base64 is a third larger.
+        too_large = cond(f"var({Var.LINE}),field({RefusalField.RULE},|)", "-m", "str", "body-size")
+        yield words(*keep, *decided(Outcome.REFUSED), "!", *too_large)
+        yield words(*keep, *is_banned(gateway))
     yield words("http-request", "set-log-level", "silent", "if", *handed)
     yield words("http-request", "allow", "if", *handed)
 
@@ -92,7 +102,13 @@ def backends(gateway: Gateway) -> tuple[Backend, ...]:
         words("http-reuse", "always"),
         *http_errors(Style.GRPC),
     )
-    return (own_service(BACKEND, gateway, {GRPC: f"%[var({Var.GRPC})]"}, *lines),)
+    headers = {
+        GRPC: f"%[var({Var.GRPC})]",
+        WHO: f"%[var({gateway.who if gateway.policies else Var.SESS_CLIENT})]",
+        # The peer, even if it is a proxy: the call comes back with that proxy's headers, and is judged by them.
+        CLIENT: f"%[var({Var.SESS_CLIENT})]",
+    }
+    return (own_service(BACKEND, gateway, headers, *lines),)
 
 
 def return_lines(gateway: Gateway) -> Iterator[Words]:

@@ -38,7 +38,19 @@ def request_rules(gateway: Gateway, *, speaks_grpc: bool, returned: bool = False
         # Before the first refusal, which a page of an allowed origin may read.
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
-        yield from grpc.call_lines(gateway, returned=returned)
+        yield from grpc.call_lines(gateway)
+    yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
+    # After the last rule that reads what the client or a proxy said of itself: that is replaced here.
+    yield from forwarding_lines(gateway)
+    if gateway.policies:
+        yield from rules.pass_lines(gateway, returned=returned)
+    yield from _method_lines(gateway)
+    yield from destination_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
+
+
+def _admission_lines(gateway: Gateway, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
+    """Wait for the body, judge the request, and apply the client's limits."""
+    options = gateway.settings.gateway
     # gRPC's calls are judged by their path, and a client that keeps its side of a stream open would have to wait for a refusal: their
     # bodies are waited for after that, so that they can be sent twice.
     late = bool(speaks_grpc and gateway.policies and not options.log_bodies)
@@ -50,14 +62,13 @@ def request_rules(gateway: Gateway, *, speaks_grpc: bool, returned: bool = False
         yield words("option", "http-buffer-request")
     if gateway.policies:
         yield from rules.judge_lines(gateway, returned=returned)
+    if speaks_grpc and not returned:
+        # Before the call is counted: that happens when it comes back from the relay.
+        yield from grpc.relay_lines(gateway)
+    if gateway.policies:
+        yield from rules.limit_lines(gateway)
     if late:
         yield (*wait, "if", *grpc.is_here(gateway), *grpc.passes())
-    # After the last rule that reads what the client or a proxy said of itself: that is replaced here.
-    yield from forwarding_lines(gateway)
-    if gateway.policies:
-        yield from rules.pass_lines(gateway, returned=returned)
-    yield from _method_lines(gateway)
-    yield from destination_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
 
 
 def _method_lines(gateway: Gateway) -> Iterator[Words]:

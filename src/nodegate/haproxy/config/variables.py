@@ -129,6 +129,7 @@ class Var(StrEnum):
     CALLED = "txn.called"  # what the request calls
 
     GRPC = "txn.grpc"  # `grpc`: the service for gRPC has the call; of calls that come back: nodes with history do
+    GRPC_WEB = "txn.grpc_web"  # the content type of a gRPC-Web request
 
     # `health`.
     READY = "txn.ready"  # nodes that are

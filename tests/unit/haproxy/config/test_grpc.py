@@ -10,7 +10,7 @@ from nodegate.core.policy.enforcement import enforce
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.grpc import call_lines
+from nodegate.haproxy.config.grpc import relay_lines
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.syntax import Config, to_text
 from nodegate.nodes.kinds import adapters
@@ -67,7 +67,7 @@ def test_a_pool_without_a_policy_has_streams_and_browsers_too() -> None:
 def test_the_service_is_told_which_calls_stay_open_if_any_do() -> None:
     def handed(*lasting: str) -> list[str]:
         traffic = Traffic(grpc=True, lasting=frozenset(lasting))
-        lines = call_lines(Gateway(Settings(), ("a",), {"a": traffic}, PATHS), returned=False)
+        lines = relay_lines(Gateway(Settings(), ("a",), {"a": traffic}, PATHS))
         return [line[2] for line in lines if line[1] == "set-var(txn.grpc)"]
 
     assert handed() == ["str(call)"]

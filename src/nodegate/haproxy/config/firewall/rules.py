@@ -53,24 +53,35 @@ EXPOSED = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After"
 
 
 def judge_lines(gateway: Gateway, *, returned: bool) -> Iterator[Words]:
-    """Have the guard judge the request, unless it was `returned` with a verdict. Count it for its account, and refuse what is beyond
-    limits, or from a banned client. Trusted clients have no account. What is refused meets no further rule."""
-    unjudged, sharing = unless_found(Var.LINE) if returned else (), gateway.guarded.sharing
+    """Have the guard judge the request, unless it was `returned` with a verdict, and identify the client."""
+    unjudged = unless_found(Var.LINE) if returned else ()
     yield set_var(Var.LINE, GUARD, *unjudged, *gateway.under_any)
     if gateway.proxied:
         yield set_var(Var.CLIENT, of_line("client"))
         yield set_var(Var.WHO, f"var({Var.CLIENT}),ipmask(32,64),concat()")
-    account, who = own_key(of_line("account"), sharing), f"var({gateway.who})"
+
+
+def limit_lines(gateway: Gateway) -> Iterator[Words]:
+    """Count the request for its account, and refuse what is beyond limits, or from a banned client. Trusted clients have no
+    account. What is refused meets no further rule."""
+    sharing = gateway.guarded.sharing
+    account = own_key(of_line("account"), sharing)
     yield words("http-request", f"track-sc{TRACK_SHORT}", account, "table", CLIENTS)
     yield words("http-request", f"track-sc{TRACK_LONG}", account, "table", CLIENTS_1M)
     yield set_var(Var.RULE, LIMIT)
     yield from _shared_budgets(sharing)
-    banned = (
+    yield set_var(Var.RULE, "str(banned)", *is_banned(gateway))
+    yield leave_if_ruled()
+
+
+def is_banned(gateway: Gateway) -> Words:
+    """The condition that the client is banned, and not trusted. Valid after `judge_lines`."""
+    who = f"var({gateway.who})"
+    return (
         *cond(f"{who},in_table({BANS})"),
         *cond(f"{who},table_gpt0({BANS}),mul(1000),sub({Var.AT})", "gt", 0),
+        *cond(of_line("account"), "-m", "found"),
     )
-    yield set_var(Var.RULE, "str(banned)", *banned, *cond(of_line("account"), "-m", "found"))
-    yield leave_if_ruled()
 
 
 def pass_lines(gateway: Gateway, *, returned: bool) -> Iterator[Words]:
