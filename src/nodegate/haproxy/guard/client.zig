@@ -128,7 +128,7 @@ pub const Network = struct {
     }
 };
 
-fn longest(networks: []const Network, address: Address) i16 {
+pub fn longest(networks: []const Network, address: Address) i16 {
     var found: i16 = -1;
     for (networks) |*network| if (network.bits > found and network.has(address)) {
         found = network.bits;
