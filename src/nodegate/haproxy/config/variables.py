@@ -119,6 +119,7 @@ class Var(StrEnum):
     NODE = "txn.node"  # the id of the node that was chosen
     UPSTREAM = "txn.upstream"  # what its requests look like (`providers.Upstream`)
     TLS_NAME = "txn.tls_name"  # the node's, where it is no IP address
+    KEY_FORMS = "txn.key_forms"  # the strings to mask in the node's responses (`key_mask`)
 
     # `provider_terms`.
     TERMS = "txn.terms"  # what the node's provider grants (`provider_terms.Term`)
