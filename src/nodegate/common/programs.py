@@ -10,6 +10,7 @@ import asyncio
 import fcntl
 import os
 import signal
+import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -57,6 +58,25 @@ async def run(
             if process.returncode is None:
                 await _end(process, end_by)
         return Ended(code, _written(output, limit), _written(errors, ERRORS_KEPT, from_end=True))
+
+
+def spawn_detached(
+    command: Sequence[str], *, stdin: int, log: Path | None = None, environ: Mapping[str, str] | None = None,
+    pass_fds: Sequence[int] = (),
+) -> int:  # fmt: skip
+    """Start a program that outlives this process, in a session of its own: neither a signal to nodegate nor a closed
+    terminal reaches it. Its output is appended to `log`. Returns its process id, which the caller reaps. Raises OSError."""
+    output = os.open(log or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    try:
+        # Not os.posix_spawn: Pythons built against an old C library, such as conda-forge's, lack its `setsid`.
+        process = subprocess.Popen(
+            command, env=environ, stdin=stdin, stdout=output, stderr=output, pass_fds=pass_fds,
+            start_new_session=True, restore_signals=False,
+        )  # fmt: skip
+    finally:
+        os.close(output)
+    process.returncode = 0  # or Popen would warn that it still runs, and reap it behind the caller's back
+    return process.pid
 
 
 async def _end(process: asyncio.subprocess.Process, signals: Sequence[signal.Signals]) -> None:

@@ -1,27 +1,30 @@
-"""The service as a process beside HAProxy: nodegate starts it, takes over one that runs, and replaces it after an upgrade."""
+"""The service as a process beside HAProxy: nodegate starts it, takes over one that runs, and replaces it after an upgrade,
+or when it has died or hangs."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import signal
 import socket
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import aiohttp
 
 from nodegate import __version__
 from nodegate.common.errors import Unavailable
+from nodegate.common.programs import spawn_detached
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.runtime.alive import alive, gone, until
+from nodegate.haproxy.runtime.alive import alive, end_processes, find_processes, until
+from nodegate.haproxy.runtime.watchdog import HangDetector
+
+MODULE = "nodegate.gateway.subscriptions"
 
 EVERY = 1.0
-"""Seconds between two looks whether it runs."""
+"""Seconds between two looks whether it runs and responds."""
 
 LATEST = 20.0
 """Seconds after which it starts without a client: from then on it works without nodegate, too."""
@@ -31,6 +34,9 @@ START_TIMEOUT = 30.0
 
 STOP_TIMEOUT = 8.0
 """Seconds for telling all clients."""
+
+KILL_TIMEOUT = 1.0
+"""Seconds to wait for a killed relay. One that is stuck in the kernel is replaced all the same."""
 
 BACKLOG = 4096
 """Connections of HAProxy that wait for the service."""
@@ -46,44 +52,41 @@ class SubscriptionService:
     def __init__(self, paths: Paths, needed: Callable[[], bool]) -> None:
         self._paths = paths
         self._needed = needed
-        self._place, self._log = paths.subscriptions_socket, str(paths.directory / "subscriptions.log")
+        self._place, self._log = paths.subscriptions_socket, paths.directory / "subscriptions.log"
         self._waits = False  # for the first client
         self._child: int | None = None
 
-    async def run(self) -> None:
-        """Keep it running, for ever. Raises Unavailable when it does not start."""
-        state = await self.state()
-        current = state is not None and state["version"] == __version__
-        while True:
-            if not (current and self._listens()):
+    async def run(self, restarted: Callable[[str], None] = lambda _: None) -> None:
+        """Keep it running, for ever; `restarted` gets the reason whenever one that died or hung is replaced. Raises
+        Unavailable when it does not start."""
+        async with self._session(None) as session:
+            hang = await self._kill_if_hung(session)
+            state = None if hang else await self.state()
+            if hang:
+                restarted(hang)
+            if state is None or state["version"] != __version__:
                 await self._start()
-                current = True
-            await asyncio.sleep(EVERY)
+            while True:
+                await asyncio.sleep(EVERY)
+                hang = await self._kill_if_hung(session)
+                if hang or not self._listens():
+                    restarted(hang or "the relay has died, and is started again")
+                    await self._start()
 
     async def stop(self) -> None:
-        """End it; its clients are told."""
-        state = await self.state()
-        if state is None:
-            return
-        with suppress(ProcessLookupError):
-            os.kill(state["pid"], signal.SIGTERM)
-        await until(partial(gone, [state["pid"]]), STOP_TIMEOUT)
+        """End it; its clients are told, unless it hangs."""
+        pids = await asyncio.to_thread(find_processes, MODULE, self._paths.directory)
+        await end_processes(pids, [signal.SIGTERM, signal.SIGKILL], STOP_TIMEOUT)
 
     async def ask(self, path: str = "/") -> Any:
         """What it says of itself, None when it does not run. Raises Unavailable when it hangs."""
         if self._waits:
             return None
-        connector, timeout = aiohttp.UnixConnector(str(self._place)), aiohttp.ClientTimeout(total=PATIENCE)
         try:
-            async with (
-                aiohttp.ClientSession(connector=connector, timeout=timeout) as session,
-                session.get(f"http://subscriptions{path}") as response,
-            ):
+            async with self._session(PATIENCE) as session, session.get(path) as response:
                 return await response.json()
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            # When its backlog is full, nobody has taken a connection for a long time.
-            full = isinstance(error, aiohttp.ClientConnectorError) and error.os_error.errno == errno.EAGAIN
-            if full or isinstance(error, TimeoutError):
+            if _is_backlog_full(error) or isinstance(error, TimeoutError):
                 raise Unavailable("the service for WebSockets does not answer") from error
             return None
 
@@ -92,6 +95,30 @@ class SubscriptionService:
         with suppress(Unavailable):
             return await self.ask()
         return None
+
+    def _session(self, timeout: float | None) -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(
+            "http://subscriptions", connector=aiohttp.UnixConnector(str(self._place)),
+            timeout=aiohttp.ClientTimeout(total=timeout),
+        )  # fmt: skip
+
+    async def _kill_if_hung(self, session: aiohttp.ClientSession) -> str | None:
+        """Wait for one response, for as long as the relay is merely slow. If it hangs, kill it, which fails the requests
+        that wait for it, and return the reason."""
+        probe = asyncio.create_task(_probe(session))
+        detector = None
+        try:
+            while not (await asyncio.wait([probe], timeout=EVERY))[0]:
+                if detector is None:
+                    detector = HangDetector(
+                        await asyncio.to_thread(find_processes, MODULE, self._paths.directory)
+                    )
+                if found := await asyncio.to_thread(detector.sample):
+                    await end_processes(detector.pids, [signal.SIGKILL], KILL_TIMEOUT)
+                    return f"the relay hangs: it does not respond and {found.value}; it is replaced"
+            return None
+        finally:
+            probe.cancel()
 
     async def _start(self) -> None:
         """One that runs serves until the new one takes its place. Where none does, nodegate listens itself, and starts it
@@ -128,19 +155,29 @@ class SubscriptionService:
             return client.connect_ex(str(self._place)) in {0, errno.EAGAIN}  # or so many are waiting
 
     def _spawn(self, listener: socket.socket) -> int:
-        """In a session of its own, so that neither a signal to nodegate nor a closed terminal reaches it."""
-        written = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
-        return os.posix_spawn(
-            sys.executable,
-            [sys.executable, "-m", "nodegate.gateway.subscriptions", str(self._paths.directory)],
-            dict(os.environ),
-            file_actions=[
-                (os.POSIX_SPAWN_DUP2, listener.fileno(), 0),
-                (os.POSIX_SPAWN_OPEN, 1, self._log, written, 0o600),
-                (os.POSIX_SPAWN_DUP2, 1, 2),
-            ],
-            setsid=True,
-        )
+        with suppress(OSError):
+            self._log.replace(self._log.with_suffix(".log.1"))  # it may say why the last one ended
+        command = [sys.executable, "-m", MODULE, str(self._paths.directory)]
+        return spawn_detached(command, stdin=listener.fileno(), log=self._log)
+
+
+async def _probe(session: aiohttp.ClientSession) -> None:
+    """Return once the relay has responded, or is gone. The connection is kept, so that the next probe does not queue
+    behind clients."""
+    while True:
+        try:
+            async with session.get("/") as response:
+                await response.read()
+            return
+        except (aiohttp.ClientError, OSError) as error:
+            if not _is_backlog_full(error):
+                return
+        await asyncio.sleep(EVERY)
+
+
+def _is_backlog_full(error: Exception) -> bool:
+    """Whether nobody has accepted a connection for a long time."""
+    return isinstance(error, aiohttp.ClientConnectorError) and error.os_error.errno == errno.EAGAIN
 
 
 async def _readable(listener: socket.socket, patience: float) -> bool:

@@ -79,7 +79,7 @@ async def watch_access_log(access_log: AccessLog) -> None:
     while True:
         await asyncio.sleep(ACCESS_LOG_EVERY)
         if await asyncio.to_thread(access_log.look):
-            raise Unavailable("the program that writes it had ended and was started again")
+            raise Unavailable("the program that writes it had ended or frozen, and was started again")
 
 
 async def watch_certificate(driver: HaproxyDriver, alerting: Alerting, clock: Clock) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Iterable
+import signal
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 _POLL = 0.02
@@ -17,6 +19,37 @@ def alive(pid: int) -> bool:
         if os.waitpid(pid, os.WNOHANG)[0] == pid:
             return False
     return Path(f"/proc/{pid}").exists()
+
+
+def find_processes(program: str, place: Path) -> list[int]:
+    """The processes with one argument that ends in `program`, and another that is the file or directory `place`. This finds
+    also one that does not respond, or that an earlier nodegate started. Blocks."""
+    found = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError):  # it has ended, or belongs to another user
+            words = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
+            # By way of its root directory: in a container, the same path is another gateway's.
+            paths = (f"/proc/{pid}/root{word}" for word in words if word.startswith("/"))
+            if any(word.endswith(program) for word in words) and any(
+                map(place.samefile, filter(os.path.exists, paths))
+            ):
+                found.append(int(pid))
+    return found
+
+
+def send_signal(pids: Iterable[int], number: signal.Signals) -> None:
+    """Signal those of the processes that still exist."""
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+async def end_processes(pids: Sequence[int], signals: Iterable[signal.Signals], timeout: float) -> None:
+    """Send `signals` one after the other, each with `timeout` seconds to take effect, until all `pids` are gone."""
+    for number in signals:
+        send_signal(pids, number)
+        if await until(partial(gone, pids), timeout):
+            return
 
 
 async def gone(pids: Iterable[int]) -> bool:

@@ -10,6 +10,7 @@ import fcntl
 import os
 import select
 import shutil
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -17,9 +18,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.programs import spawn_detached
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime import logwriter
-from nodegate.haproxy.runtime.alive import alive
+from nodegate.haproxy.runtime.alive import alive, find_processes, send_signal
+from nodegate.haproxy.runtime.watchdog import HangDetector
 
 PIPE_BYTES = 1_048_576
 """Lines of the access log under way; HAProxy drops those that do not fit rather than wait."""
@@ -89,18 +92,10 @@ def _reading_end(place: Path) -> int:
 
 def _spawn_writer(reader: int, paths: Paths) -> int:
     with _lock(paths.lost_lines) as lock:
-        return os.posix_spawn(
-            sys.executable,
+        return spawn_detached(
             [sys.executable, "-I", "-S", logwriter.__file__, str(paths.access_log), str(paths.lost_lines)],
-            dict(os.environ),
-            file_actions=[
-                (os.POSIX_SPAWN_DUP2, reader, 0),
-                (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
-                (os.POSIX_SPAWN_DUP2, 1, 2),
-                *([] if lock is None else [(os.POSIX_SPAWN_DUP2, lock, 3)]),
-            ],
-            setsid=True,
-        )
+            stdin=reader, pass_fds=() if lock is None else (lock,),
+        )  # fmt: skip
 
 
 @contextmanager
@@ -134,8 +129,10 @@ class AccessLog:
         self._limit = limit
         self._reader = -1
         self._writer: int | None = None
+        self._hang: HangDetector | None = None
         self._dropped: dict[int, int] = {}
         self._dropped_at = 0.0
+        self._written: list[int] = []  # when the writer's files last changed
         self.faults: tuple[str, ...] = ()
 
     def look(self) -> bool:
@@ -172,7 +169,12 @@ class AccessLog:
     def _keep_writer(self) -> bool:
         """Start the writer again if HAProxy has none; True when that was necessary. Raises OSError."""
         self._hold_pipe()
-        if self._reader < 0 or is_held(self._lost) is not False or self._is_abandoned():
+        if self._reader < 0:
+            return False
+        self._kill_frozen_writer()
+        if is_held(self._lost) is not False or self._pipe_has(
+            select.POLLHUP
+        ):  # HAProxy has ended, and its writer with it
             return False
         if self._writer is not None:
             alive(self._writer)  # reaps it
@@ -182,6 +184,18 @@ class AccessLog:
         finally:
             os.close(reader)
         return True
+
+    def _kill_frozen_writer(self) -> None:
+        """Kill a writer that leaves lines in the pipe and does not run. They stay there for the next one."""
+        written = [file.stat().st_mtime_ns for file in (self._log, self._lost) if file.exists()]
+        progressed, self._written = written != self._written, written
+        if progressed or not self._pipe_has(select.POLLIN):
+            self._hang = None
+            return
+        self._hang = self._hang or HangDetector(find_processes(Path(logwriter.__file__).name, self._lost))
+        if self._hang.sample() is not None:
+            send_signal(self._hang.pids, signal.SIGKILL)
+            self._hang = None
 
     def _hold_pipe(self) -> None:
         """Hold the pipe of the HAProxy that runs now, each of which has a new one: lines wait there for the next
@@ -196,11 +210,10 @@ class AccessLog:
         except FileNotFoundError:  # HAProxy was started by an earlier release
             self._reader = -1
 
-    def _is_abandoned(self) -> bool:
-        """Whether HAProxy has ended, and its writer with it."""
+    def _pipe_has(self, event: int) -> bool:
         poll = select.poll()
         poll.register(self._reader, select.POLLIN)
-        return any(happened & select.POLLHUP for _, happened in poll.poll(0))
+        return any(happened & event for _, happened in poll.poll(0))
 
     def _lost_lines(self) -> int:
         try:

@@ -9,23 +9,26 @@ import os
 import re
 import signal
 from collections.abc import Iterable
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
 from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable, Unsafe
+from nodegate.common.programs import spawn_detached
 from nodegate.haproxy.config import reports, wire
 from nodegate.haproxy.config.log_format import DESCRIPTOR
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime import logpipe
-from nodegate.haproxy.runtime.alive import alive, gone, until
+from nodegate.haproxy.runtime.alive import alive, end_processes, gone, send_signal, until
 from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.listeners import LISTEN_ERRORS, Listeners, offered, wait_for_addresses
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 START_TIMEOUT = 30.0
 """Seconds until a started HAProxy answers; 10,000 servers take 2 on a busy machine."""
+
+VALIDATE_TIMEOUT = 120.0
+"""Seconds for `haproxy -c`. No change is applied meanwhile, so a check that hangs must end."""
 
 TERM_TIMEOUT = 5.0
 """Seconds between SIGTERM and SIGKILL."""
@@ -64,7 +67,7 @@ class HaproxyProcess:
         self._children: tuple[int, ...] = ()
 
     async def validate(self, file: Path) -> None:
-        """Let HAProxy read the configuration `file`. Raises Unsafe with HAProxy's own words."""
+        """Let HAProxy read the configuration `file`. Raises Unsafe with HAProxy's own words, Unavailable when it hangs."""
         process = await asyncio.create_subprocess_exec(
             self.binary.path, "-c", "-f", file,
             env=self.binary.full_environment(),
@@ -73,7 +76,13 @@ class HaproxyProcess:
             stderr=asyncio.subprocess.STDOUT,
         )  # fmt: skip
         try:
-            output, _ = await process.communicate()
+            output, _ = await asyncio.wait_for(process.communicate(), VALIDATE_TIMEOUT)
+        except TimeoutError:
+            process.kill()
+            await process.wait()
+            raise Unavailable(
+                f"HAProxy did not finish checking {file} within {VALIDATE_TIMEOUT:g} s"
+            ) from None
         except BaseException:
             process.kill()
             raise
@@ -120,7 +129,7 @@ class HaproxyProcess:
             if not alive(pid):
                 raise self._failure(offset)
         except BaseException:
-            await self._end([pid], [signal.SIGKILL])
+            await end_processes([pid], [signal.SIGKILL], TERM_TIMEOUT)
             raise
         return pid
 
@@ -148,10 +157,10 @@ class HaproxyProcess:
         async def idle() -> bool:
             return await gone(pids) or not await self._busy(workers)
 
-        _signal(found.master, signal.SIGUSR1)
+        send_signal([found.master], signal.SIGUSR1)
         await until(idle, grace)
         await until(partial(gone, pids), min(grace, LEAVING))
-        await self._end(pids, [signal.SIGTERM, signal.SIGKILL])
+        await end_processes(pids, [signal.SIGTERM, signal.SIGKILL], TERM_TIMEOUT)
 
         async def written() -> bool:
             return not logpipe.is_held(self.paths.lost_lines)
@@ -188,22 +197,15 @@ class HaproxyProcess:
         return [str(self.binary.path), "-W", "-S", master, *inherited, "-f", str(self.paths.config)]
 
     def _spawn(self, *, inherits: bool) -> int:
-        log = (os.POSIX_SPAWN_OPEN, 1, self.paths.log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         lines, writer = logpipe.attached(self.paths)
         self._children = (writer,)
         try:
-            pid = os.posix_spawn(
-                self.binary.path,
-                self._command(inherits=inherits),
-                self.binary.full_environment(),
-                file_actions=[
-                    (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-                    log,
-                    (os.POSIX_SPAWN_DUP2, 1, 2),
-                    (os.POSIX_SPAWN_DUP2, lines, DESCRIPTOR),
-                ],
-                setsid=True,
-            )
+            # Only the three standard descriptors can be assigned, so the shell moves the access log's pipe into place.
+            shell = ["/bin/sh", "-c", f'exec "$@" {DESCRIPTOR}>&0 </dev/null', "sh"]
+            pid = spawn_detached(
+                [*shell, *self._command(inherits=inherits)],
+                stdin=lines, log=self.paths.log, environ=self.binary.full_environment(),
+            )  # fmt: skip
         finally:
             os.close(lines)
         self._children = (pid, writer)
@@ -216,15 +218,6 @@ class HaproxyProcess:
         words = in_words(output)
         hint = next((hint for text, hint in _HINTS.items() if text in words), f"see {self.paths.log}")
         return Unavailable(f"HAProxy ended at its start: {words}: {hint}")
-
-    async def _end(self, pids: list[int], signals: list[signal.Signals]) -> None:
-        """Send `signals` one after the other, each with time to take effect, until all `pids` are gone."""
-
-        for number in signals:
-            for pid in pids:
-                _signal(pid, number)
-            if await until(partial(gone, pids), TERM_TIMEOUT):
-                return
 
 
 def in_words(output: str) -> str:
@@ -241,8 +234,3 @@ def _put_aside(log: Path) -> int:
         return size
     log.replace(log.with_suffix(".log.1"))
     return 0
-
-
-def _signal(pid: int, number: signal.Signals) -> None:
-    with suppress(ProcessLookupError):
-        os.kill(pid, number)

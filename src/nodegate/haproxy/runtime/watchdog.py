@@ -3,7 +3,9 @@
 One that is short of CPU answers late, and must not be killed for it: its threads wait for their turn on a CPU
 (runnable), or get it now and then, which the kernel counts. One whose threads have neither run nor wanted to for
 seconds hangs (a debugger, SIGSTOP, a deadlock, a disk). So does one with a thread that computes on and on: whoever
-works for clients asks the kernel for something all the time."""
+works for clients asks the kernel for something all the time.
+
+`HangDetector` makes the same distinction for the helper processes: the relay and the log writer."""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ import re
 import signal
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
@@ -30,6 +32,11 @@ MISSES = 2
 LONGEST_COMPUTATION = 1.0
 """Seconds of CPU that a thread may compute without the kernel. HAProxy's own watchdog has the same measure, but looks twice,
 and then writes down for seconds what all threads did."""
+
+FROZEN_SAMPLES = 5
+"""Samples in a row, about a second apart, in which a helper process has not run, before it counts as frozen."""
+MAX_BUSY_CPU = 30.0
+"""Seconds of CPU that a helper process may use while it makes no progress, before it counts as stuck in a loop."""
 
 REQUEST = b"GET /healthz HTTP/1.0\r\n\r\n"
 _SWITCHES = re.compile(r"^(?P<own>non)?voluntary_ctxt_switches:\s+(?P<count>\d+)$", re.MULTILINE)
@@ -57,6 +64,12 @@ class Thread:
     rests: int
     interruptions: int
     runnable: bool
+    waits_for_disk: bool = False
+
+    @property
+    def ticks(self) -> int:
+        """All CPU that it has used."""
+        return self.own + self.kernel
 
     def computes_since(self, before: Thread) -> bool:
         """Whether it has done nothing but compute."""
@@ -79,7 +92,7 @@ def threads_of(pid: int) -> Threads:
             rests, interruptions = (int(match["count"]) for match in _SWITCHES.finditer(status))
             found[task] = Thread(
                 own=int(numbers[10]), kernel=int(numbers[11]), rests=rests, interruptions=interruptions,
-                runnable=state == "R",
+                runnable=state == "R", waits_for_disk=state == "D",
             )  # fmt: skip
     except OSError:
         return {}
@@ -123,6 +136,35 @@ class Watched:
             for task, thread in now.items()
         }
         return now
+
+
+@dataclass(slots=True)
+class HangDetector:
+    """Distinguishes helper processes that hang from slow ones, for as long as they make no progress.
+
+    It counts samples and CPU time, never elapsed time, so a machine that is suspended, short of CPU or waiting
+    for its disk kills nothing."""
+
+    pids: Sequence[int]
+    _first: Threads = field(default_factory=dict)
+    _last: Threads = field(default_factory=dict)
+    _frozen: int = 0
+
+    def sample(self) -> Response | None:
+        """`observe` the threads as they are now. Blocks."""
+        return self.observe({task: thread for pid in self.pids for task, thread in threads_of(pid).items()})
+
+    def observe(self, threads: Threads) -> Response | None:
+        """MOTIONLESS or SPINNING once the processes hang, else None."""
+        is_idle = bool(threads) and not any(
+            thread.runnable or thread.waits_for_disk for thread in threads.values()
+        )
+        self._frozen = self._frozen + 1 if is_idle and threads == self._last else 0
+        self._first, self._last = {**threads, **self._first}, threads
+        if self._frozen >= FROZEN_SAMPLES:
+            return Response.MOTIONLESS
+        used = sum(thread.ticks - self._first[task].ticks for task, thread in threads.items())
+        return Response.SPINNING if used >= MAX_BUSY_CPU * _TICKS else None
 
 
 def count_misses(before: int, found: Response) -> tuple[int, bool]:

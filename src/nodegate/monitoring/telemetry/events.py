@@ -68,6 +68,7 @@ class Kind(StrEnum):
     HAPROXY_LOST = "haproxy-lost", _C, "link"  # HAProxy does not answer
     HAPROXY_BACK = "haproxy-back", _I, "link"  # HAProxy answers again
     HAPROXY_RESTARTED = "haproxy-restarted", _W  # HAProxy was started anew: its counters begin at zero
+    RELAY_RESTARTED = "relay-restarted", _W  # the relay died or hung, and was replaced
     BANNED = "banned", _I, "ban"  # a client is banned
     UNBANNED = "unbanned", _I, "ban"  # a client's ban is over or was lifted
     BLOCK_REFUSED = "block-refused", _W  # a node wants a client blocked that it may not block
