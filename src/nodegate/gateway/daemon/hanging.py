@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from heapq import nlargest
 from typing import NamedTuple
@@ -39,6 +40,10 @@ AGAIN = 1.0
 WITNESSES = 2
 
 
+async def _ignore(_nodes: Set[str]) -> None:
+    """Nobody needs to know."""
+
+
 class _Serving(NamedTuple):
     node: Node
     verdict: Verdict
@@ -47,13 +52,15 @@ class _Serving(NamedTuple):
 @dataclass(eq=False)
 class HangingNodes:
     """Watches the nodes that serve. `answers` asks one of them, at an address, for so many seconds; `observed` gets an
-    observation of each one that hangs."""
+    observation of each one that hangs. `suspected` gets the nodes that have not responded to their question, whenever that changes."""
 
     runtime: RuntimeSocket
     answers: Callable[[Node, str | None, Seconds], Awaitable[bool]]
     clock: Clock
     snapshot: Callable[[], Snapshot]
     observed: Callable[[Observation], None]
+    suspected: Callable[[Set[str]], Awaitable[None]] = _ignore
+    _silent: set[str] = field(default_factory=set)
     _known: dict[str, int] = field(default_factory=dict)
     _asked: set[str] = field(default_factory=set)
 
@@ -115,7 +122,10 @@ class HangingNodes:
         node_id = suspect.node.id
         patience = Seconds(max(PATIENCE, USUAL * (suspect.verdict.latency or 0.0)))
         try:
-            if not await self.answers(suspect.node, suspect.verdict.address, patience):
+            await self._suspect(node_id, is_silent=bool(others))
+            if await self.answers(suspect.node, suspect.verdict.address, patience):
+                await self._suspect(node_id, is_silent=False)
+            else:
                 del self._known[node_id]  # it is asked again for as long as it is silent and serves
                 if await self._is_alone(suspect, others, patience):
                     text = f"clients' requests have no answer, and a probe had none within {patience:g} s"
@@ -128,6 +138,13 @@ class HangingNodes:
             self._known.pop(node_id, None)
         finally:
             self._asked.discard(node_id)
+        await self._suspect(node_id, is_silent=False)
+
+    async def _suspect(self, node_id: str, *, is_silent: bool) -> None:
+        if is_silent != (node_id in self._silent):
+            self._silent ^= {node_id}
+            with suppress(Unavailable, Refused, Malformed):  # the next pass reports it
+                await self.suspected(frozenset(self._silent))
 
     async def _is_alone(self, suspect: _Serving, others: Sequence[_Serving], patience: Seconds) -> bool:
         """Whether others answer now, and the suspect still does not."""

@@ -35,7 +35,11 @@ class Release:
         self._runtime = runtime
         self._settings = settings
         self._drained: dict[Key, Instant] = {}
+        self._routing: Routing | None = None
+        self._replaced: Set[Key] = frozenset()
+        self._suspects: Set[str] = frozenset()
         self._silent: Set[str] | None = None
+        self._naming = asyncio.Lock()
 
     async def run(self, routing: Routing, judgement: Judgement, now: Instant) -> Mapping[str, int]:
         """End what should not stay at the servers of `routing` that are out. Returns how many that stay open they had,
@@ -48,7 +52,8 @@ class Release:
         drained = (key_of(server) for server in out.values() if server.state is ServerState.DRAIN)
         self._drained = {key: self._drained.get(key, now) for key in drained}
         replaced = _replaced(routing, judgement) if out else frozenset()
-        await self._name_silent(frozenset(server_name(routing.servers[key]) for key in replaced))
+        self._routing, self._replaced = routing, replaced
+        await self._name_silent()
         if not any(server.sessions for server in out.values()):
             return {}
         info, reply = await self._runtime.send([wire.SHOW_INFO, SHOW_STREAMS])
@@ -67,15 +72,28 @@ class Release:
             server.node_id for stream, server in zip(streams, places, strict=True) if stream.lasting
         )
 
-    async def _name_silent(self, names: Set[str]) -> None:
+    async def suspect(self, nodes: Set[str]) -> None:
+        """These nodes respond neither to clients nor, so far, to a probe. HAProxy 3 looks at a waiting request only once, which
+        may be before the verdict on its node. Raises as `run`."""
+        self._suspects = nodes
+        await self._name_silent()
+
+    async def _name_silent(self) -> None:
         """Tell HAProxy 3 whose requests it is to move itself (`nodegate.haproxy.config.backends`); no other asks for that map."""
-        if names == self._silent:
-            return
-        (prepared,) = await self._runtime.send([wire.prepare_map(SILENT)])
-        if not wire.is_refusal(prepared):
-            entries = dict.fromkeys(names, "1")
-            await self._runtime.send(wire.fill_map(SILENT, wire.map_version(prepared), entries))
-        self._silent = names
+        async with self._naming:
+            servers = self._routing.servers if self._routing and (self._replaced or self._suspects) else {}
+            names = {
+                server_name(server)
+                for key, server in servers.items()
+                if key in self._replaced or server.node_id in self._suspects
+            }
+            if names == self._silent:
+                return
+            (prepared,) = await self._runtime.send([wire.prepare_map(SILENT)])
+            if not wire.is_refusal(prepared):
+                entries = dict.fromkeys(sorted(names), "1")
+                await self._runtime.send(wire.fill_map(SILENT, wire.map_version(prepared), entries))
+            self._silent = names
 
     def _ends(self, stream: Stream, server: Server, now: Instant, *, replaced: Set[Key]) -> bool:
         """Whether the stream is to end now. Other servers take the requests of those that are `replaced`."""
