@@ -150,7 +150,9 @@ class GatewaySettings(Section):
     maxconn: int = Field(4000, ge=1, le=1_000_000)
     """Connections served at once, over all listeners; more wait in the kernel's queue. Above three quarters of it, connections close after their answer"""
     haproxy: Path | None = None
-    """HAProxy binary, 2.8 or newer; none: the one that comes with nodegate"""
+    """HAProxy binary, 2.8 or newer; none: [the system's if it is 2.8 to 3.2](operating.md#which-haproxy), else the one that comes with nodegate"""
+    guard_binding: Literal["auto", "lua"] = "auto"
+    """How HAProxy calls the [guard](decisions/0006-guard.md). `auto`: directly if a self-test passes, else through Lua. `lua`: always through Lua, which uses only HAProxy's documented interface and costs more CPU"""
     start_haproxy: bool = True
     """Start HAProxy when it does not run. False: a service manager starts and stops it, with `nodegate haproxy` ([operating](operating.md#as-services))"""
     client_timeout: float = Field(30.0, gt=0, le=3600)

@@ -1,6 +1,6 @@
 -- The guard inside HAProxy: hands the policies to the native library, which judges.
 --
--- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,…`. It gives the configuration
+-- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,… [lua]`; `lua` forces the Lua binding. It gives the configuration
 --   ${NODEGATE_GUARD}                the sample with the verdict on the request in hand, for the pool in txn.pool
 --   ${NODEGATE_LIMIT}                the rule by which the account's limits refuse the request with the verdict in txn.line, if any
 --   ${NODEGATE_TURN}                 the ms that the request stands back in queues, by what its account has used
@@ -14,7 +14,7 @@
 -- at all; until then the one before stays in force, and without any all is refused. Each thread has a policy of its own,
 -- and changes it between two requests.
 
-local MAP_FILE, LIBRARY, POOLS = ...
+local MAP_FILE, LIBRARY, POOLS, BINDING = ...
 
 local open, problem = package.loadlib(LIBRARY, "luaopen_guard")
 if not open then error("the guard cannot be loaded: " .. tostring(problem), 0) end
@@ -23,7 +23,7 @@ local guard = open()
 if not guard.pools(POOLS) then error("the guard cannot read its pools: " .. POOLS, 0) end
 
 -- The configuration has the name of the sample from the environment, because it is another one in Lua.
-local native = guard.register()
+local native = BINDING ~= "lua" and guard.register()
 local SAMPLES = { NODEGATE_GUARD = "var(txn.pool),nodegate_guard", NODEGATE_LIMIT = "var(txn.line),nodegate_limit",
   NODEGATE_TURN = "var(txn.line),nodegate_turn" }
 if not native then

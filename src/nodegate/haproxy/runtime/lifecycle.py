@@ -60,7 +60,12 @@ class Lifecycle:
         if known:
             return None
         self._warn(shape)
-        info = await self.info()
+        info, binary = await self.info(), self._process.binary
+        if info.version != binary.version:
+            log.warning(
+                "HAProxy %s keeps running, so that no request is lost. Restart it in a quiet moment to change to %s (%s)",
+                info.version, binary.version, binary.path,
+            )  # fmt: skip
         return (
             f"adopted the running HAProxy, version {info.version}, process {info.pid}, up {info.uptime:.0f} s"
         )
