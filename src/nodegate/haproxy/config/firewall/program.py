@@ -42,8 +42,9 @@ def process_lines(gateway: Gateway) -> tuple[Words, ...]:
         return ()
     program, native = (gateway.paths.directory / name for name in (file_name(), library_name()))
     pools = ",".join(f"{pool}={policy}" for pool, policy in sorted(gateway.guarded.names.items()))
+    binding = ("lua",) if gateway.settings.gateway.guard_binding == "lua" else ()
     return (
-        words("lua-load-per-thread", program, map_reference(GUARD), native, pools),
+        words("lua-load-per-thread", program, map_reference(GUARD), native, pools, *binding),
         words("tune.stick-counters", COUNTERS),
         words("tune.h2.fe.max-concurrent-streams", STREAMS),
         # For the programs that ask nodes: nothing is sent again, whatever became of the answer.
