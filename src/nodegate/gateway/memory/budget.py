@@ -1,0 +1,122 @@
+"""One memory budget for all that the relay holds for its clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Self
+
+TOTAL_BYTES = 160 * 2**20
+
+TIERS = ((1 / 320, 1.0), (1 / 20, 0.9), (2 / 5, 0.7))
+"""Pairs of fractions of the total: a client that holds at most the first (512 KiB, 8 MiB, 64 MiB) may fill the budget up to the
+second. So clients that hold much cannot starve those that need little. The last tier is a client's share."""
+
+WAIT_TIMEOUT = 10.0
+"""Seconds to wait for memory."""
+
+MAX_WAITERS, MAX_WAITERS_PER_CLIENT = 96, 32
+"""Each one keeps the buffers of a socket, which the budget does not cover yet."""
+
+
+class OverBudget(Exception):
+    """The memory budget, or the client's share of it, is exhausted."""
+
+
+@dataclass(eq=False, frozen=True, slots=True)
+class _Waiter:
+    reservation: Reservation
+    size: int
+    granted: asyncio.Event
+
+
+class MemoryBudget:
+    """`total` bytes for all clients together, of which `used` are reserved."""
+
+    def __init__(self, total: int = TOTAL_BYTES) -> None:
+        self.total = total
+        self.used = 0
+        self._held: Counter[str] = Counter()
+        self._waiters: list[_Waiter] = []
+
+    def reserve(self, client: str) -> Reservation:
+        """An empty reservation that counts for `client`."""
+        return Reservation(self, client)
+
+    def _allows(self, held: int, used: int) -> bool:
+        """Whether one client may hold `held` bytes while all together hold `used`."""
+        return any(held <= self.total * share and used <= self.total * fill for share, fill in TIERS)
+
+    def _resize(self, reservation: Reservation, size: int) -> bool:
+        client, change = reservation.client, size - reservation.size
+        if change > 0 and not self._allows(self._held[client] + change, self.used + change):
+            return False
+        reservation.size = size
+        self.used += change
+        self._held[client] += change
+        if not self._held[client]:
+            del self._held[client]
+        if change < 0:
+            for waiter in self._waiters:
+                if not waiter.granted.is_set() and waiter.reservation.try_grow(waiter.size):
+                    waiter.granted.set()
+        return True
+
+    async def _wait(self, reservation: Reservation, size: int) -> None:
+        waiting = [each.reservation for each in self._waiters if not each.granted.is_set()]
+        queued = sum(each.client == reservation.client for each in waiting)
+        # Waiters release nothing. If they alone hold too much for this one, waiting would be a deadlock.
+        blocked = {reservation, *waiting}
+        held = sum(each.size for each in blocked if each.client == reservation.client)
+        hopeless = not self._allows(held + size, sum(each.size for each in blocked) + size)
+        if hopeless or len(waiting) >= MAX_WAITERS or queued >= MAX_WAITERS_PER_CLIENT:
+            raise OverBudget
+        waiter = _Waiter(reservation, size, asyncio.Event())
+        self._waiters.append(waiter)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WAIT_TIMEOUT):
+                    await waiter.granted.wait()
+        except asyncio.CancelledError:
+            if waiter.granted.is_set():  # perhaps after its owner had released the reservation
+                reservation.release(size)
+            raise
+        finally:
+            self._waiters.remove(waiter)
+        if not waiter.granted.is_set():
+            raise OverBudget
+
+
+@dataclass(eq=False, slots=True)
+class Reservation:
+    """`size` bytes of a budget. As a context manager it releases them at the end; other owners call `release`."""
+
+    budget: MemoryBudget
+    client: str
+    size: int = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def try_resize(self, size: int) -> bool:
+        """Hold `size` bytes from now on, if they are available. Shrinking always succeeds."""
+        return self.budget._resize(self, size)
+
+    def try_grow(self, size: int) -> bool:
+        """Hold `size` more bytes, if they are available now."""
+        return self.try_resize(self.size + size)
+
+    async def grow(self, size: int) -> None:
+        """Hold `size` more bytes as soon as they are available. Raises OverBudget after `WAIT_TIMEOUT`, and at once where waiting
+        cannot help."""
+        if not self.try_grow(size):
+            await self.budget._wait(self, size)
+
+    def release(self, size: int | None = None) -> None:
+        """Return `size` bytes to the budget, or all of them."""
+        self.try_resize(0 if size is None else max(0, self.size - size))
