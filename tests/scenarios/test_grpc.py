@@ -103,6 +103,7 @@ async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel)
     node = streams[0].node
     streams.pop().call.cancel()
     await old_start(lab, node, channel)
+    await preflights(gateway)
     await lab.fault(node, "refuse")
     assert set(await asyncio.gather(*(stream.end() for stream in streams))) == {UNAVAILABLE}
 
@@ -118,6 +119,36 @@ async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel)
     _, text, headers = await refusal(rest[codes.index(EXHAUSTED)])
     assert "too often (rule rate)" in text or "(rule budget" in text
     assert int(headers["grpc-retry-pushback-ms"]) >= 1000
+
+
+async def preflights(gateway: Gateway) -> None:
+    """Browsers may call the methods that go through the relay while nodes differ in their history."""
+    headers = {"origin": "http://localhost:8000", "access-control-request-method": "POST"}
+    async with aiohttp.ClientSession() as session:
+        for method in ("GetObjects", "GetTransactions", "GetCheckpoint", "StreamCheckpoints"):
+            async with session.options(f"{gateway.url}{LEDGER}/{method}", headers=headers) as response:
+                assert response.status == 204
+                assert "x-grpc-web" in response.headers["access-control-allow-headers"]
+
+
+async def test_closed_methods_and_banned_clients_are_refused_before_their_body_is_read() -> None:
+    async def refused(path: str) -> str:
+        host, port = gateway.listen.rsplit(":", 1)
+        reader, writer = await asyncio.open_connection(host, int(port))
+        head = f"POST {path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/grpc-web-text\r\n"
+        writer.write(head.encode() + b"content-length: 4000000\r\n\r\n")
+        response = (await reader.readuntil(b"\r\n\r\n")).decode()
+        writer.close()
+        assert "content-type: application/grpc-web-text\r\n" in response
+        return response.partition("x-nodegate-rule: ")[2].partition("\r")[0]
+
+    async with quick_lab() as lab:
+        nodes = await lab.start(1, "rebased-grpc")
+        async with Gateway(nodes, strict=True) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            assert await refused("/grpc.health.v1.Health/Check") == "path-unknown"
+            await gateway.api("POST", "/api/v1/bans", {"client": "127.0.0.1", "seconds": 600})
+            assert await refused(f"{LEDGER}/GetHealth") == "banned"
 
 
 async def old_start(lab: Lab, node: str, channel: grpc.aio.Channel) -> None:

@@ -7,14 +7,17 @@ import asyncio
 import base64
 import binascii
 import re
-from collections.abc import AsyncIterator, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+import socket
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
 from typing import Self
 
 import h11
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
+from nodegate.gateway.memory.budget import MemoryBudget, OverBudget, Reservation
+from nodegate.gateway.memory.uploads import read_body
 from nodegate.haproxy.config.headers import CALL, GRPC, MOST, OLDER, STREAM, WHO
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.replies import GRPC_CODES
@@ -28,7 +31,13 @@ LONGEST = 4_194_304
 
 Pairs = Iterable[tuple[bytes, bytes]]
 
-_CHUNK = 65_536
+CALL_BYTES = 65_536
+"""Memory that each call is charged besides its messages: its objects, and one chunk in each direction."""
+
+MAX_BASE64_PADDING = 2000
+"""Padding characters in a request. Each padded part is decoded by itself, and clients send one or two."""
+
+_CHUNK = 16_384
 _LONGEST_HEAD = 131_072
 """Bytes of headers, and of trailers."""
 
@@ -41,20 +50,24 @@ _NOT_PASSED_ON = frozenset(
 
 
 class Upstream:
-    """A call to HAProxy's listener at `place`, under way as an async context manager.
+    """A call to HAProxy's listener at `place`, as a context manager. `reservation` covers the response.
 
-    `headers` are there from the beginning, `trailers` after the last of `messages`, or at once if there are none.
+    `part` is the current message with its prefix, empty after the last one; `trailers` are valid from then on. Messages are
+    buffered until they are complete, so that a status can follow whenever the node fails. One that is too large for that,
+    or for the memory budget, comes in several parts: `remaining` is the number of its bytes after `part`.
     """
 
-    def __init__(self, place: str, path: str, headers: Pairs, body: bytes) -> None:
+    def __init__(self, place: str, reservation: Reservation) -> None:
         self.place = place
-        length = (b"content-length", b"%d" % len(body))
+        self._reservation = reservation
         self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_LONGEST_HEAD)
-        self._request = h11.Request(method="POST", target=path, headers=[*headers, length])
-        self._body = body
-        self._first = b""
-        self._reader: asyncio.StreamReader | None = None
-        self._writer: asyncio.StreamWriter | None = None
+        # Not an asyncio stream: after a failed write that discards the response, and HAProxy refuses calls without reading them.
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.setblocking(False)
+        self._buffer = bytearray()
+        self._has_messages = False
+        self.part = bytearray()
+        self.remaining = 0
         self.headers: Pairs = ()
         self.account = b""
         """Who the call counts for, empty for trusted clients."""
@@ -62,45 +75,68 @@ class Upstream:
         """How many streams that client may have at once."""
         self.trailers: Pairs = LOST
 
-    async def __aenter__(self) -> Self:
-        with suppress(OSError):  # `trailers` say so
-            self._reader, self._writer = await asyncio.open_unix_connection(self.place)
-            for event in (self._request, h11.Data(data=self._body), h11.EndOfMessage()):
-                self._writer.write(self._http.send(event) or b"")
-            head = await self._next()
-            if isinstance(head, h11.Response):
-                self._read_head(head)
-                self._first = await self._data()
+    def __enter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        self.abort()
+    def __exit__(self, *_: object) -> None:
+        self._socket.close()
+        self._reservation.release()
+
+    async def start(self, path: str, headers: Pairs, body: bytes) -> None:
+        """Send the request, and read the response up to its first `part`. Failures show in `trailers`."""
+        length = (b"content-length", b"%d" % len(body))
+        request = self._http.send(h11.Request(method="POST", target=path, headers=[*headers, length]))
+        try:
+            await asyncio.get_running_loop().sock_connect(self._socket, self.place)
+        except OSError:
+            return
+        sending = asyncio.create_task(self._send(request, body))
+        try:
+            if isinstance(head := await self._next(), h11.Response):
+                self._read_head(head)
+                await self.advance()
+                self._has_messages = bool(self.part)
+        finally:
+            sending.cancel()
+            await asyncio.wait([sending])
 
     def abort(self) -> None:
-        if self._writer is not None:
-            self._writer.transport.abort()
+        with suppress(OSError):  # not connected
+            self._socket.shutdown(socket.SHUT_RDWR)
 
     @property
     def status(self) -> bytes | None:
         """gRPC's status if it came in place of any message."""
-        return None if self._first else dict(self.trailers).get(b"grpc-status", b"2")
+        return None if self._has_messages else dict(self.trailers).get(b"grpc-status", b"2")
 
-    async def first_message(self) -> bytes:
-        """The first message, once all of it is there; empty where there is none, or one that is too long to wait for."""
-        parts, size = [self._first], len(self._first)
-        length = PREFIX + int.from_bytes(self._first[1:PREFIX])
-        while PREFIX <= size < length <= LONGEST + PREFIX and (data := await self._data()):
-            parts.append(data)
-            size += len(data)
-        self._first = b"".join(parts)
-        return self._first[PREFIX:length] if PREFIX <= length <= size else b""
+    async def advance(self) -> None:
+        """Read the next `part`."""
+        self.part = bytearray()
+        self._reservation.release()
+        size = PREFIX
+        if not self.remaining and await self._fill(PREFIX):
+            size += int.from_bytes(self._buffer[1:PREFIX])
+            if size > PREFIX + LONGEST or not self._reservation.try_grow(size):
+                self.remaining = size
+        if self.remaining and await self._fill(1):
+            size = min(self.remaining, len(self._buffer))
+            self.remaining -= size
+        if await self._fill(size):
+            self.part, self._buffer = self._buffer, self._buffer[size:]
+            del self.part[size:]
+        elif (self._buffer or self.remaining) and dict(self.trailers).get(b"grpc-status") == b"0":
+            self.trailers = LOST  # a truncated message is no success
 
-    async def messages(self) -> AsyncIterator[bytes]:
-        """The answer's bytes as they come, which need not be whole messages."""
-        data = self._first
-        while data:
-            yield data
-            data = await self._data()
+    async def _send(self, *parts: bytes) -> None:
+        with suppress(OSError):
+            for part in parts:
+                await asyncio.get_running_loop().sock_sendall(self._socket, part)
+
+    async def _fill(self, size: int) -> bool:
+        """Buffer at least `size` bytes. Returns False if the response ends before."""
+        while len(self._buffer) < size and (data := await self._data()):
+            self._buffer += data
+        return len(self._buffer) >= size
 
     def _read_head(self, head: h11.Response) -> None:
         told = dict(head.headers)
@@ -127,12 +163,11 @@ class Upstream:
 
     async def _next(self) -> object:
         """None when the answer breaks off."""
-        assert self._reader is not None
         with suppress(OSError, h11.RemoteProtocolError):
             while True:
                 event = self._http.next_event()
                 if event is h11.NEED_DATA:
-                    self._http.receive_data(await self._reader.read(_CHUNK))
+                    self._http.receive_data(await asyncio.get_running_loop().sock_recv(self._socket, _CHUNK))
                 elif not isinstance(event, h11.InformationalResponse):
                     return event
         return None
@@ -148,6 +183,12 @@ TOO_MANY = (
     (b"grpc-message", b"too many streams of this client at once (client.max_subscriptions)"),
     (b"grpc-retry-pushback-ms", b"10000"),
 )
+OVER_BUDGET = (
+    (b"grpc-status", b"8"),
+    (b"grpc-message", b"the gateway's memory budget for this client is exhausted, try again later"),
+    (b"grpc-retry-pushback-ms", b"1000"),
+)
+STALLED = ((b"grpc-status", b"4"), (b"grpc-message", b"the request body did not arrive in time"))
 _ANSWERED = frozenset({None, b"0"})
 """What `Upstream.status` says of a call that did not fail."""
 
@@ -159,39 +200,60 @@ _OWN = frozenset(
 
 
 class GrpcCalls:
-    def __init__(self, paths: Paths) -> None:
+    def __init__(self, paths: Paths, budget: MemoryBudget | None = None) -> None:
         self._places = {STREAM: str(paths.grpc_streams_socket), CALL: str(paths.grpc_socket)}
+        self._budget = budget or MemoryBudget()
         self._open: set[Upstream] = set()
 
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
         kind = request.content_type
         answer = (_WebAnswer if kind.startswith(WEB) else _Answer)(headers={"content-type": kind})
-        try:
-            body = await _message(request, text=kind.startswith(TEXT))
-        except Malformed as error:
-            return await answer.refuse(request, (INVALID, (b"grpc-message", str(error).encode())))
-        suffix = kind.partition("+")[2] or "proto"
-        own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
-        headers = [*(pair for pair in request.raw_headers if pair[0].lower() not in _OWN), *own]
-        place = self._places[request.headers[GRPC]]
-        async with AsyncExitStack() as calls:
-            found = await calls.enter_async_context(
-                self._called(Upstream(place, request.path_qs, headers, body))
-            )
-            if lacks := await self._lacks(found):
-                older = Upstream(place, request.path_qs, [*headers, (OLDER.encode(), b"1")], body)
-                second = await calls.enter_async_context(self._called(older))
-                if second.status in _ANSWERED and await self._lacks(second) < lacks:
-                    found = second
+        with ExitStack() as stack:
+            try:
+                await stack.enter_context(self._reserve(request)).grow(CALL_BYTES)
+                found = await self._call(request, stack)
+            except Malformed as error:
+                return answer.refuse((INVALID, (b"grpc-message", str(error).encode())))
+            except OverBudget:
+                return answer.refuse(OVER_BUDGET)
+            except TimeoutError:
+                return answer.refuse(STALLED)
             if self._has_too_many(found):
-                return await answer.refuse(request, TOO_MANY)
+                return answer.refuse(TOO_MANY)
             return await answer.pass_on(request, found)
 
-    async def _lacks(self, upstream: Upstream) -> int:
+    def _reserve(self, request: web.BaseRequest) -> Reservation:
+        # After an upgrade, the previous HAProxy worker still sends calls without this header.
+        return self._budget.reserve(request.headers.get(WHO, ""))
+
+    async def _call(self, request: web.BaseRequest, stack: ExitStack) -> Upstream:
+        """Send the call, and again to a node with more history if the first one lacks something. Raises as `_message`."""
+        suffix = request.content_type.partition("+")[2] or "proto"
+        own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
+        headers = [*(pair for pair in request.raw_headers if pair[0].lower() not in _OWN), *own]
+        with self._reserve(request) as upload:
+            body = await _message(request, upload)
+            first = self._upstream(request, stack)
+            await first.start(request.path_qs, headers, body)
+            if not (lacks := self._lacks(first)):
+                return first
+            second = self._upstream(request, stack)
+            await second.start(request.path_qs, [*headers, (OLDER.encode(), b"1")], body)
+            return second if second.status in _ANSWERED and self._lacks(second) < lacks else first
+
+    def _upstream(self, request: web.BaseRequest, stack: ExitStack) -> Upstream:
+        upstream = stack.enter_context(Upstream(self._places[request.headers[GRPC]], self._reserve(request)))
+        self._open.add(upstream)
+        stack.callback(self._open.discard, upstream)
+        return upstream
+
+    def _lacks(self, upstream: Upstream) -> int:
         """How much of what was asked for the node does not have; 0 for a call that failed for another reason."""
         if upstream.status not in _ANSWERED:
             return int(upstream.status == b"%d" % NOT_FOUND)
-        return missing(await upstream.first_message()) if upstream.place == self._places[CALL] else 0
+        if upstream.place != self._places[CALL] or upstream.remaining:
+            return 0
+        return missing(bytes(upstream.part[PREFIX:]))
 
     def _has_too_many(self, new: Upstream) -> bool:
         """Whether the client of a new stream has too many with it."""
@@ -199,15 +261,6 @@ class GrpcCalls:
             return False
         own = (each for each in self._open if each.place == new.place and each.account == new.account)
         return sum(each.status is None for each in own) > new.most
-
-    @asynccontextmanager
-    async def _called(self, upstream: Upstream) -> AsyncIterator[Upstream]:
-        self._open.add(upstream)
-        try:
-            async with upstream:
-                yield upstream
-        finally:
-            self._open.discard(upstream)
 
     def close(self) -> None:
         """End all calls; their clients are told to call again."""
@@ -223,8 +276,10 @@ def trailer_frame(trailers: Pairs) -> bytes:
 
 def decoded(text: bytes) -> bytes:
     """The frames in base64, of which each part may have its own end. Raises Malformed."""
-    parts = re.findall(rb"[A-Za-z0-9+/]+={0,2}", text)
-    if b"".join(parts) != text:
+    if text.count(b"=") > MAX_BASE64_PADDING:
+        raise Malformed("the body has too many base64 parts")
+    parts = re.findall(rb"[^=]+={0,2}", text)
+    if sum(map(len, parts)) != len(text):
         raise Malformed("the body is not base64")
     try:
         return b"".join(base64.b64decode(part, validate=True) for part in parts)
@@ -248,63 +303,74 @@ def check_call(body: bytes) -> None:
         raise Malformed("the body is not one whole message")
 
 
-async def _message(request: web.BaseRequest, *, text: bool) -> bytes:
-    """The call's one message with its prefix. Raises Malformed."""
-    body, most = bytearray(), (LONGEST + PREFIX) * (4 if text else 3) // 3 + 4
-    async for part in request.content.iter_any():
-        body += part
-        if len(body) > most:
-            raise Malformed(f"the message is longer than {LONGEST} bytes")
-    message = decoded(bytes(body)) if text else bytes(body)
+async def _message(request: web.BaseRequest, reservation: Reservation) -> bytes:
+    """The call's one message with its prefix. Raises Malformed, OverBudget, and TimeoutError for an upload that stalls."""
+    text = request.content_type.startswith(TEXT)
+    max_bytes = (LONGEST + PREFIX) * (4 if text else 3) // 3 + 4
+    body = await read_body(request, reservation, max_bytes)
+    if len(body) > max_bytes:
+        raise Malformed(f"the message is longer than {LONGEST} bytes")
+    message = decoded(body) if text else body
     check_call(message)
     return message
 
 
 class _Answer(web.StreamResponse):
-    """An answer by gRPC, with trailers. aiohttp cannot write these, so the chunks are made here."""
+    """A gRPC response. aiohttp cannot write trailers, so the last chunk is written here."""
 
-    _length_check = False  # aiohttp leaves the body's form to us, as for WebSockets
+    _has_ended = False
 
-    async def refuse(self, request: web.BaseRequest, status: Pairs) -> web.StreamResponse:
+    def refuse(self, status: Pairs) -> web.StreamResponse:
         """Give the status alone."""
         self._add(status)
-        self.headers["content-length"] = "0"
-        await self.prepare(request)
-        await self.write_eof()
+        self.content_length = 0
         return self
 
     async def pass_on(self, request: web.BaseRequest, upstream: Upstream) -> web.StreamResponse:
-        """Give what comes, as it comes, and the status behind it."""
+        """Send each message as it comes, and the status after the last one."""
         self._add(upstream.headers)
         if upstream.status is not None:
-            return await self.refuse(request, upstream.trailers)
-        with suppress(ConnectionResetError):  # the client has left
-            self.headers["transfer-encoding"] = "chunked"
+            return self.refuse(upstream.trailers)
+        if (transport := request.transport) is None:
+            return self
+        # Backpressure after each chunk: the memory budget does not cover the transport's buffer.
+        transport.set_write_buffer_limits(0)
+        with suppress(ConnectionError):  # the client has left
+            self.enable_chunked_encoding()
             await self.prepare(request)
-            async for data in upstream.messages():
-                await self._send(data)
-            await self._end(upstream.trailers)
+            while upstream.part:
+                for start in range(0, len(upstream.part), _CHUNK):
+                    await self._send(bytes(upstream.part[start : start + _CHUNK]))
+                    await request.writer.drain()
+                await upstream.advance()
+            if not transport.is_closing():
+                await self._end(transport, upstream)
         return self
+
+    async def write_eof(self, data: bytes = b"") -> None:
+        if not self._has_ended:
+            await super().write_eof(data)
 
     def _add(self, headers: Pairs) -> None:
         for name, value in headers:
             self.headers.add(name.decode("latin-1"), value.decode("latin-1"))
 
     async def _send(self, data: bytes) -> None:
-        await self.write(b"%x\r\n%b\r\n" % (len(data), data))
+        await self.write(data)
 
-    async def _end(self, trailers: Pairs) -> None:
-        await self.write(b"0\r\n" + b"".join(b"%b: %b\r\n" % pair for pair in trailers) + b"\r\n")
-        await self.write_eof()
+    async def _end(self, transport: asyncio.Transport, upstream: Upstream) -> None:
+        transport.write(b"0\r\n" + b"".join(b"%b: %b\r\n" % pair for pair in upstream.trailers) + b"\r\n")
+        self._has_ended = True
 
 
 class _WebAnswer(_Answer):
     """An answer by gRPC-Web, in base64 if the client has asked so."""
 
     async def _send(self, data: bytes) -> None:
-        is_text = self.content_type.startswith(TEXT)
-        await super()._send(base64.b64encode(data) if is_text else data)
+        await self.write(base64.b64encode(data) if self.content_type.startswith(TEXT) else data)
 
-    async def _end(self, trailers: Pairs) -> None:
-        await self._send(trailer_frame(trailers))
-        await super()._end(())
+    async def _end(self, transport: asyncio.Transport, upstream: Upstream) -> None:
+        if upstream.remaining:  # the client would read the trailers as the rest of the message
+            transport.close()
+        else:
+            await self._send(trailer_frame(upstream.trailers))

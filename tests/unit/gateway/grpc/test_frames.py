@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.gateway.grpc.server import check_call, decoded, missing, trailer_frame
+from nodegate.gateway.grpc.server import MAX_BASE64_PADDING, check_call, decoded, missing, trailer_frame
 from nodegate.nodes.kinds.protobuf import field, number
 
 
@@ -24,6 +24,12 @@ def test_base64_may_end_in_the_middle_of_a_call(parts: list[bytes]) -> None:
 @given(st.binary())
 def test_what_is_no_base64_is_malformed_and_nothing_else(text: bytes) -> None:
     with suppress(Malformed):
+        decoded(text)
+
+
+@pytest.mark.parametrize("text", [b"=AAAA", b"AA===", b"AA AA", b"{}", b"AA==" * MAX_BASE64_PADDING], ids=len)
+def test_stray_characters_and_countless_parts_are_malformed(text: bytes) -> None:
+    with pytest.raises(Malformed):
         decoded(text)
 
 

@@ -12,7 +12,9 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.gateway.grpc.server import GrpcCalls, decoded, trailer_frame
+from nodegate.gateway.grpc.server import CALL_BYTES, LONGEST, LOST, GrpcCalls, decoded, trailer_frame
+from nodegate.gateway.memory import uploads
+from nodegate.gateway.memory.budget import MemoryBudget
 from nodegate.haproxy.config.headers import CALL, GRPC, MOST, OLDER, STREAM, WHO
 from nodegate.haproxy.config.paths import Paths
 from nodegate.nodes.kinds.protobuf import field, number
@@ -40,18 +42,22 @@ def status(code: int, http: int = 200) -> bytes:
 
 
 class Haproxy:
-    """Gives `answers` in this order, and keeps what it was asked. It `holds` connections open after that."""
+    """Gives `answers` in this order, and keeps what it was asked. It `holds` connections open after that. Unless it
+    `reads` bodies, it responds to the head."""
 
     def __init__(self) -> None:
         self.paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
         self.answers: list[bytes] = []
         self.asked: list[str] = []
         self.holds = False
+        self.reads = True
+        self.budget = MemoryBudget()
         self.client: aiohttp.ClientSession
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
-        await reader.readexactly(int(head.partition("content-length: ")[2].partition("\r")[0]))
+        if self.reads:
+            await reader.readexactly(int(head.partition("content-length: ")[2].partition("\r")[0]))
         self.asked.append(head)
         writer.write(self.answers.pop(0))
         if self.holds:
@@ -70,7 +76,7 @@ class Haproxy:
 @pytest.fixture
 async def haproxy() -> AsyncIterator[Haproxy]:
     haproxy, loop = Haproxy(), asyncio.get_running_loop()
-    paths, calls = haproxy.paths, GrpcCalls(haproxy.paths)
+    paths, calls = haproxy.paths, GrpcCalls(haproxy.paths, haproxy.budget)
     service = web.Server(calls.answer, handler_cancellation=True)
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket), force_close=True)
     async with (
@@ -81,6 +87,7 @@ async def haproxy() -> AsyncIterator[Haproxy]:
     ):
         yield haproxy
         calls.close()
+        await until(lambda: haproxy.budget.used == 0, what="all memory is released")
         await service.shutdown(0)
     await remove_folder(paths.directory)
 
@@ -134,6 +141,58 @@ async def test_a_client_is_told_when_its_node_goes_in_the_middle_of_a_stream(hap
         found = await response.read()
     assert found.startswith(framed(b"one") + b"\x80")
     assert b"grpc-status: 14" in found
+
+
+def chunked(*chunks: bytes) -> bytes:
+    """A response that has these bytes so far."""
+    return answer(end=False) + b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in chunks if each)
+
+
+@pytest.mark.parametrize("end", [b"", b"0\r\ngrpc-status: 0\r\n\r\n"])
+async def test_a_stream_that_is_cut_anywhere_ends_with_whole_messages_and_a_status(
+    haproxy: Haproxy, end: bytes
+) -> None:
+    first, second = framed(b"one"), framed(b"two")
+    for cut in range(1, len(second)):
+        haproxy.answers = [chunked(first[:cut], first[cut:] + second[:cut]) + end, chunked(first[:cut]) + end]
+        async with haproxy.call(WEB, way=STREAM) as response:
+            assert await response.read() == first + trailer_frame(LOST)
+        async with haproxy.call(WEB, way=STREAM) as response:
+            assert (response.headers["grpc-status"], await response.read()) == ("14", b"")
+
+
+async def test_a_message_too_large_to_buffer_is_passed_through_and_a_cut_in_it_breaks_the_response(
+    haproxy: Haproxy,
+) -> None:
+    large = framed(bytes(LONGEST + 1))
+    haproxy.answers = [answer(large[5:], b"two"), chunked(large[:100])]
+    async with haproxy.call(WEB) as response:
+        assert await response.read() == large + framed(b"two") + trailer_frame([(b"grpc-status", b"0")])
+    async with haproxy.call(WEB) as response:
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await response.read()
+
+
+async def test_a_refusal_arrives_although_haproxy_closes_without_reading_the_body(haproxy: Haproxy) -> None:
+    haproxy.reads, haproxy.answers = False, [status(12)]
+    async with haproxy.call(WEB, framed(bytes(1_000_000))) as response:
+        assert response.headers["grpc-status"] == "12"
+
+
+async def test_an_upload_beyond_the_memory_budget_is_refused(haproxy: Haproxy) -> None:
+    haproxy.budget.total = 10 * CALL_BYTES
+    async with haproxy.call(WEB, framed(bytes(5 * CALL_BYTES))) as response:
+        assert response.headers["grpc-status"] == "8"
+    assert haproxy.asked == []
+
+
+async def test_an_upload_that_stalls_is_ended(haproxy: Haproxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(uploads, "UPLOAD_TIMEOUT", 0.01)
+    reader, writer = await asyncio.open_unix_connection(haproxy.paths.subscriptions_socket)
+    head = f"POST / HTTP/1.1\r\nhost: x\r\ncontent-type: {WEB}\r\n{GRPC}: {CALL}\r\ncontent-length: 6\r\n\r\n"
+    writer.write(head.encode() + b"\0")
+    assert b"grpc-status: 4\r\n" in await reader.readuntil(b"\r\n\r\n")
+    writer.close()
 
 
 async def test_what_is_no_call_is_refused_and_sent_to_nobody(haproxy: Haproxy) -> None:
