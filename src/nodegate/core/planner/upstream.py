@@ -6,6 +6,9 @@ digits, dots, colons and dashes, and no other server's in the pool. docs/decisio
 
 from __future__ import annotations
 
+import html
+import json
+import re
 from base64 import b64encode
 from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass, field, replace
@@ -13,10 +16,11 @@ from functools import lru_cache
 from hashlib import sha256
 from ipaddress import IPv6Address
 from itertools import count
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, quote_plus, unquote, urlsplit
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Node, Server
+from nodegate.common.redaction import SHORTEST_KEY, looks_secret
 from nodegate.common.settings.nodes import KEY
 from nodegate.haproxy.config.pools import pool_and_lane
 from nodegate.haproxy.config.providers import CALLED
@@ -102,6 +106,12 @@ class Hosts:
 _IN_PATHS = "-._~!$&'()*+,;=:@%"
 """What a part of a path may have besides letters and digits."""
 
+MIN_HEX_KEY_CHARS = 16
+"""A shorter hexadecimal key would turn up in the hashes of a chain by chance."""
+
+_HEX = re.compile(r"[0-9a-fA-F]+")
+_LONG_RUN = re.compile(r"[A-Za-z0-9]{12,}")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
@@ -134,7 +144,57 @@ def _header(value: str, key: str) -> str:
     return value.replace(KEY, key)
 
 
-def without_key(text: str, node: Node) -> str:
-    """`text` without the node's key, which a node may repeat in what it says."""
+def key_forms(node: Node) -> tuple[str, ...]:
+    """The strings that reveal the node's key when the node repeats a request, the most important first: the key, the password of
+    `USER:PASSWORD`, and their usual encodings. A key that could occur in data by chance counts only together with the path or
+    header around it, because masking it would corrupt results."""
     key = node.secret.value
-    return text.replace(key, KEY).replace(quote(key, safe=""), KEY) if key else text
+    return _key_forms(key, (urlsplit(node.url).path, *node.headers.values())) if key else ()
+
+
+@lru_cache(maxsize=4096)  # asked in every pass
+def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
+    secrets = [key]
+    if not _is_distinctive(key):
+        secrets = [template.replace(KEY, key) for template in templates if KEY in template]
+    if f"Basic {KEY}" in templates and ":" in key:
+        user, _, password = key.partition(":")
+        secrets += [b64encode(key.encode()).decode().rstrip("="), password]
+        secrets += [user] if looks_secret(user) else []
+    # No encoding changes letters and digits: long runs of them are found in any.
+    runs = [run for secret in secrets for run in _LONG_RUN.findall(secret) if looks_secret(run)]
+    forms = (*secrets, *(form for secret in secrets for form in _encodings(secret)), *runs)
+    return tuple(filter(_is_distinctive, dict.fromkeys(forms)))
+
+
+def _is_distinctive(text: str) -> bool:
+    return len(text) >= (MIN_HEX_KEY_CHARS if _HEX.fullmatch(text) else SHORTEST_KEY)
+
+
+def _encodings(text: str) -> Iterator[str]:
+    """`text` as URLs, JSON and HTML have it, and hexadecimal text in either case."""
+    in_path = quote(text, safe=_IN_PATHS)
+    for plain in (text, in_path):
+        for encoded in (plain, quote(plain), quote(plain, safe=""), quote_plus(plain)):
+            yield encoded
+            yield re.sub("%[0-9A-F]{2}", lambda escape: escape[0].lower(), encoded)
+        in_json = json.dumps(plain)[1:-1]
+        yield in_json
+        yield in_json.replace("/", "\\/")  # PHP
+        yield re.sub("[&<>]", lambda char: f"\\u{ord(char[0]):04x}", in_json)  # Go
+        yield re.sub("[&<>+'`]", lambda char: f"\\u{ord(char[0]):04X}", in_json)  # .NET
+        yield re.sub("[&<>=']", lambda char: f"\\u{ord(char[0]):04x}", in_json)  # Gson
+        yield html.escape(plain)
+    yield unquote(text)
+    if _HEX.fullmatch(text.replace("-", "")):
+        yield from (text.lower(), text.upper())
+
+
+def without_key(text: str, node: Node) -> str:
+    """`text` with `{key}` in place of all `key_forms`, and of any key with `SHORTEST_KEY` characters."""
+    key = node.secret.value
+    for form in sorted(
+        (*key_forms(node), *([key] if len(key) >= SHORTEST_KEY else [])), key=len, reverse=True
+    ):
+        text = text.replace(form, KEY)
+    return text

@@ -10,6 +10,7 @@ from nodegate.haproxy.config import (
     challenges,
     frontends,
     grpc,
+    key_mask,
     large_bodies,
     provider_terms,
     providers,
@@ -95,7 +96,6 @@ def _process(gateway: Gateway) -> tuple[Words, ...]:
     settings, services = gateway.settings, gateway.services
     # What has no whole bodies to judge needs no room for them.
     buffers = [_buffer(gateway), rules.buffer(services, settings)]
-    lua = gateway.policies or (services and access.has_program(services.users))
     return (
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
@@ -111,7 +111,9 @@ def _process(gateway: Gateway) -> tuple[Words, ...]:
         words("spread-checks", 50),
         words("ssl-server-verify", "required"),
         words("ssl-default-bind-options", "ssl-min-ver", "TLSv1.2"),
-        *(program.BEFORE_LUA if lua else ()),
+        *program.BEFORE_LUA,
+        # Always loaded, so that the first node with a key needs no reload.
+        words("lua-load-per-thread", gateway.paths.directory / key_mask.file_name()),
         *program.process_lines(gateway),
         # After what policies say.
         *([words("tune.h2.fe.max-concurrent-streams", grpc.STREAMS)] if gateway.grpc else []),

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import IntEnum
 
-from nodegate.haproxy.config import provider_terms
+from nodegate.haproxy.config import key_mask, provider_terms
 from nodegate.haproxy.config.backends import milliseconds
-from nodegate.haproxy.config.conditions import cond, set_var, unless_found
+from nodegate.haproxy.config.conditions import cond, if_found, set_var, unless_found
 from nodegate.haproxy.config.frontends import CLEAR_HTTP2
 from nodegate.haproxy.config.gateway import Gateway
 from nodegate.haproxy.config.headers import SERVER
@@ -73,6 +73,7 @@ class Upstream(IntEnum):
     SOCKET = 7  # the path for WebSockets
     CUT = 8  # how many segments of the path that came are those of the pool's other nodes, or WHOLE
     STRANGER = 9  # 1: it is not told who the client is
+    SOCKET_PORT = 10  # the port for WebSockets
 
 
 def upstream(field: Upstream) -> str:
@@ -98,6 +99,7 @@ def frontend(gateway: Gateway) -> Frontend:
     traffic, paths, programs = gateway.traffic, gateway.paths, bool(gateway.policies)
     headers = sorted({*USUAL_HEADERS, *(name for each in traffic.values() for name in each.headers)})
     stranger, name = cond(upstream(Upstream.STRANGER), "-m", "str", "1"), upstream(Upstream.NAME)
+    upgrade, backend = cond("req.hdr(upgrade)", "-m", "found"), f"{BACKEND}%[{upstream(Upstream.WAY)}]"
     return Frontend(
         name=FRONTEND,
         lines=(
@@ -114,8 +116,10 @@ def frontend(gateway: Gateway) -> Frontend:
             words("http-request", "reject", "if", *unless_found(Var.UPSTREAM)),
             *provider_terms.request_lines(map_reference(SECRETS), programs=programs),
             *provider_terms.response_lines(stranger, programs=programs),
+            *key_mask.frontend_lines(map_reference(SECRETS)),
             words("http-request", "set-dst", upstream(Upstream.ADDRESS)),
             words("http-request", "set-dst-port", upstream(Upstream.PORT)),
+            words("http-request", "set-dst-port", upstream(Upstream.SOCKET_PORT), "if", *upgrade),
             words("http-request", "set-header", "Host", f"%[{upstream(Upstream.HOST)}]"),
             set_var(Var.TLS_NAME, name, "!", *cond(name, "-m", "str", NO_NAME)),
             *_path(),
@@ -123,7 +127,8 @@ def frontend(gateway: Gateway) -> Frontend:
             words("http-request", "del-header", "X-Forwarded-", "-m", "beg", "if", *stranger),
             words("http-request", "del-header", _CLIENTS_PLACE, "-m", "reg", "if", *stranger),
             *map(_header, headers),
-            words("use_backend", f"{BACKEND}%[{upstream(Upstream.WAY)}]"),
+            words("use_backend", backend + key_mask.MASKED, "if", *if_found(Var.KEY_FORMS)),
+            words("use_backend", backend),
         ),
     )
 
@@ -157,7 +162,8 @@ def _silent() -> Iterable[Words]:
 
 
 def backends(gateway: Gateway) -> tuple[Backend, ...]:
-    """One for each way to speak to nodes: the authorities of a certificate are a server's own."""
+    """Two for each way to speak to nodes, as the authorities of a certificate are a server's own: one for nodes with a key, and
+    one without the filter for all others."""
     settings, ways = gateway.settings, dict[str, Words]()
     for http2 in sorted({False, *(each.http2 for each in gateway.traffic.values())}):
         protocol = ("proto", "h2") if http2 else ()
@@ -181,13 +187,18 @@ def backends(gateway: Gateway) -> tuple[Backend, ...]:
     slowest = max(
         (pool.connect_timeout for pool in settings.pools.values()), default=settings.pool("").connect_timeout
     )
-    return tuple(_backend(name, options, slowest) for name, options in ways.items())
+    return tuple(
+        _backend(name, options, slowest, masked=masked)
+        for name, options in ways.items()
+        for masked in (False, True)
+    )
 
 
-def _backend(name: str, options: Words, connect_timeout: float) -> Backend:
+def _backend(name: str, options: Words, connect_timeout: float, *, masked: bool) -> Backend:
     return Backend(
-        name=BACKEND + name,
+        name=BACKEND + name + (key_mask.MASKED if masked else ""),
         lines=(
+            *([key_mask.FILTER] if masked else []),
             words("timeout", "connect", milliseconds(connect_timeout)),
             words("timeout", "server", _LONGEST),
             words("timeout", "tunnel", _LONGEST),

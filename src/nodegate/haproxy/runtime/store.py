@@ -8,7 +8,7 @@ from pathlib import Path
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.haproxy.config import wire
+from nodegate.haproxy.config import key_mask, wire
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.paths import MAPS, NODES, SILENT, Paths
 from nodegate.haproxy.config.providers import SECRETS
@@ -41,6 +41,7 @@ class Store:
         # It is that of the servers of before, but for their quotas.
         self._put_map(SECRETS, _entries(read_text(self.paths.map_file(SECRETS))))
         write_text(self.paths.directory / program.file_name(), program.source())
+        write_text(self.paths.directory / key_mask.file_name(), key_mask.source())
         if not (copy := self.paths.directory / program.library_name()).exists():
             write_private(copy, library.content())
         if access.has_program(self._users):

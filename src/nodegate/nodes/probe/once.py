@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
@@ -33,9 +32,6 @@ from nodegate.nodes.probe.target import Target
 
 # An adapter that always has one more question would hold its probe until the timeout.
 MAX_QUESTIONS = 32
-
-SHORTEST_KEY = 8
-"""Characters of a key that is taken out of answers; a shorter one may stand in any number."""
 
 Learn = Callable[[Mapping[str, Scalar]], None]
 
@@ -87,7 +83,9 @@ async def probe_once(
         outcome = replace(outcome, kind=FailureKind.LIMITED)
     if isinstance(outcome, Failure):
         hint = conventions_of(node.kind).closed if outcome.kind is FailureKind.CLOSED else ""
-        outcome = replace(outcome, text=without_key(f"{outcome.text}{hint and '; '}{hint}", node))
+        text = without_key(f"{outcome.text}{hint and '; '}{hint}", node)
+        # No data is at stake here, so a key of any length goes.
+        outcome = replace(outcome, text=text.replace(node.secret.value or KEY, KEY))
     if learn is not None and isinstance(outcome, Reading) and isinstance(adapter, Learner):
         learn(adapter.learned(node, answers))
     return Observation(
@@ -110,18 +108,14 @@ def failed(node: Node, clock: Clock, began: Instant, text: str) -> Observation:
 def _without_key(answer: Answer, node: Node) -> Answer:
     """The answer without the node's key, which a provider may repeat. It goes before anything is read: of a text that is
     cut in the middle of the key, the rest would not be found any more."""
-    if len(node.secret.value) < SHORTEST_KEY:
+    if not node.secret.value:
         return answer
-    in_basic = b64encode(node.secret.value.encode()).decode()
-
-    def masked(text: str) -> str:
-        return without_key(text, node).replace(in_basic, KEY)
-
+    body = without_key(answer.body.decode(errors="surrogateescape"), node)
     return replace(
         answer,
-        body=masked(answer.body.decode(errors="surrogateescape")).encode(errors="surrogateescape"),
-        location=None if answer.location is None else masked(answer.location),
-        headers={name: masked(value) for name, value in answer.headers.items()},
+        body=body.encode(errors="surrogateescape"),
+        location=None if answer.location is None else without_key(answer.location, node),
+        headers={name: without_key(value, node) for name, value in answer.headers.items()},
     )
 
 

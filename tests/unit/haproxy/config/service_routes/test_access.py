@@ -29,7 +29,7 @@ def test_it_is_loaded_only_where_there_are_such_passwords(tmp_path: Path) -> Non
         services = services_of((), Settings(), (("staff", (("anna", secret),)),))
         return to_text(build(Gateway(Settings(), (), {}, Paths(directory=tmp_path), services=services)))
 
-    assert "lua-load" not in config("$6$a$b")
+    assert "secret-apr1-" not in config("$6$a$b")
     assert "user anna password" in config("$6$a$b")
     assert "secret-apr1-" in config(APR1)
     assert APR1 not in config(APR1)

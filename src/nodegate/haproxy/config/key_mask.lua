@@ -1,0 +1,81 @@
+-- A filter that overwrites a node's key with asterisks wherever the node repeats it in a response (key_mask.py).
+--
+-- txn.key_forms has the strings to mask: percent-encoded, separated by commas, the longest first. A mask is as long as what
+-- it hides, so Content-Length stays true and bodies stream.
+
+local find, sub, rep = string.find, string.sub, string.rep
+
+local function decoded(list)
+  local forms = {}
+  for form in string.gmatch(list, "[^,]+") do
+    forms[#forms + 1] = string.gsub(form, "%%(%x%x)", function(hex) return string.char(tonumber(hex, 16)) end)
+  end
+  return forms
+end
+
+local function masked(text, forms)
+  for _, form in ipairs(forms) do
+    local first, last = find(text, form, 1, true)
+    if first then
+      local parts, from = {}, 1
+      while first do
+        parts[#parts + 1] = sub(text, from, first - 1)
+        from = last + 1
+        first, last = find(text, form, from, true)
+      end
+      parts[#parts + 1] = sub(text, from)
+      text = table.concat(parts, rep("*", #form))
+    end
+  end
+  return text
+end
+
+-- The number of bytes at the end of `text` that may be the beginning of a key whose rest has not arrived yet.
+local function undecided(text, forms)
+  local longest = 0
+  for _, form in ipairs(forms) do
+    local initial = sub(form, 1, 1)
+    local at = find(text, initial, math.max(1, #text - #form + 2), true)
+    while at and sub(text, at) ~= sub(form, 1, #text - at + 1) do at = find(text, initial, at + 1, true) end
+    if at then longest = math.max(longest, #text - at + 1) end
+  end
+  return longest
+end
+
+local function mask_headers(message, forms)
+  for name, values in pairs(message:get_headers()) do
+    local all = name .. "\n" .. table.concat(values, "\n", 0, #values) -- HAProxy numbers the values from 0
+    if masked(all, forms) ~= all then
+      message:del_header(name)
+      for index = 0, #values do message:add_header(masked(name, forms), masked(values[index], forms)) end
+    end
+  end
+end
+
+local KeyMask = { id = "nodegate key mask", flags = filter.FLT_CFG_FL_HTX }
+KeyMask.__index = KeyMask
+
+function KeyMask:new() return setmetatable({}, KeyMask) end
+
+function KeyMask:http_headers(txn, message)
+  if not message:is_resp() then return end
+  self.forms = decoded(txn:get_var("txn.key_forms"))
+  local line = message:get_stline()
+  local status, reason = math.tointeger(tonumber(line.code)), masked(line.reason, self.forms)
+  if reason ~= line.reason then message:set_status(status, reason) end
+  mask_headers(message, self.forms)
+  -- gRPC has its errors in headers, and a message of a stream must not wait for the next one because of its last byte.
+  local is_grpc = find(txn.f:res_fhdr("content-type") or "", "^application/grpc")
+  if status ~= 101 and not is_grpc then filter.register_data_filter(self, message.channel) end
+end
+
+-- Returns the number of bytes to forward. HAProxy offers the rest again, together with what arrives next.
+function KeyMask:http_payload(_, message)
+  local body = message:body()
+  if not body or body == "" then return end
+  local safe = masked(body, self.forms)
+  if safe ~= body and message:set(safe) ~= #safe then error("a response that repeats a key cannot be masked") end
+  if not message:eom() then return #safe - undecided(safe, self.forms) end
+end
+
+core.register_filter("nodegate_key_mask", KeyMask, function(class) return class end)
