@@ -10,15 +10,16 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator
 from typer import Argument, Option
 
-from nodegate.cli.common.detection import with_kinds
+from nodegate.cli.common.detection import NamedNode, mixed_chains, mixed_chains_text, with_kinds
 from nodegate.cli.common.output import ask, note
 from nodegate.cli.common.settings import settings_for
 from nodegate.common.errors import BadDocument, Conflict
-from nodegate.common.settings import NodeSettings, Settings
+from nodegate.common.settings import NodeSettings, PoolSettings, Settings, routes_of
 from nodegate.common.settings.alerts import url_fault
 from nodegate.common.settings.checks import ClientAddress
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.private import write_private
+from nodegate.core.health.chain import shown_chain
 
 LISTEN = "*:14267"
 """Where clients come in unless somebody wants it otherwise: a gateway is there for others."""
@@ -47,7 +48,15 @@ def init(
         nodes = ask("Where do your nodes answer? URLs, with blanks between", _Nodes)
         listen = ask("Where shall clients come in? HOST:PORT; * is every address", ClientAddress, listen)
         alerts = ask("Which webhook gets alerts, such as Slack's? Empty for none", _Webhook, alerts)
-    settings = settings_for(None, {}, nodes=nodes, listen=[listen])
+    chains = mixed_chains(nodes)
+    settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=[listen], chains=chains)
+    if chains:
+        pools = (
+            f"{name} at {routes_of(name, pool)[0]} for {shown_chain(pool.chain)}"
+            for name, pool in settings.pools.items()
+            if pool.chain is not None
+        )
+        note(f"{mixed_chains_text(chains)}. Each chain gets its own pool: {', '.join(pools)}")
     text = document(settings, alerts)
     # Whoever knows a webhook can write there, and whoever knows a node's key can use it up.
     secret = bool(alerts) or any(node.key for node in settings.nodes)
@@ -70,10 +79,7 @@ listen = {text(list(settings.gateway.listen))}
 # Dashboard and admin API; keep them off the internet.
 admin = {text(settings.gateway.admin)}
 """
-    pools = (
-        f"[pools.{name}]\n# Path of the API on the nodes.\nupstream_path = {text(pool.upstream_path)}\n"
-        for name, pool in settings.pools.items()
-    )
+    pools = (_pool(name, pool) for name, pool in settings.pools.items())
     slack = (urlsplit(alerts).hostname or "").endswith(".slack.com")
     channel = f"""\
 # Try it: nodegate alerts test
@@ -82,6 +88,15 @@ kind = {text("slack" if slack else "webhook")}
 url = {text(alerts)}
 """
     return "\n".join([gateway, *pools, *map(_node, settings.nodes), *([channel] if alerts else [])])
+
+
+def _pool(name: str, pool: PoolSettings) -> str:
+    lines = [f"[pools.{name}]"]
+    if pool.upstream_path:
+        lines += ["# Path of the API on the nodes.", f"upstream_path = {json.dumps(pool.upstream_path)}"]
+    if pool.chain is not None:
+        lines += ["# Only nodes on this chain serve.", f"chain = {json.dumps(pool.chain)}"]
+    return "\n".join([*lines, ""])
 
 
 def _node(node: NodeSettings) -> str:
@@ -95,13 +110,13 @@ def _node(node: NodeSettings) -> str:
     return "\n".join(["[[nodes]]", *lines, ""])
 
 
-def _found(text: str) -> list[str]:
-    """The nodes as KIND=URL, once all have answered. Raises ValueError for those that do not."""
+def _found(text: str) -> list[NamedNode]:
+    """The nodes with their kinds, once all have answered. Raises ValueError for those that do not."""
     if not text:
         raise ValueError("name at least one, such as http://192.0.2.1:14265")
     try:
         nodes = with_kinds(text.split())
-        settings_for(None, {}, nodes=nodes)
+        settings_for(None, {}, nodes=[each.text for each in nodes])
     except BadDocument as error:
         raise ValueError("; ".join(fault.message for fault in error.faults)) from error
     return nodes

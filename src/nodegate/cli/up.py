@@ -70,7 +70,7 @@ def up(
     Ctrl-C stops it and its HAProxy. A termination signal, as a service manager sends it for an upgrade,
     stops only nodegate: HAProxy keeps serving, and the next `nodegate up` takes it over.
     """
-    from nodegate.cli.common.detection import with_kinds
+    from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
     from nodegate.cli.common.settings import settings_for
     from nodegate.gateway.wiring import run
 
@@ -79,7 +79,13 @@ def up(
             "a key in --node stood in the list of processes, which all users of this machine can read, until now. Keep it in "
             'a file: in nodegate.toml, url = "https://HOST/{key}" and key = "file:/etc/nodegate/keys/NAME"'
         )
-    nodes = with_kinds(node or [])
+    found = with_kinds(node or [])
+    if chains := mixed_chains(found):
+        note(
+            f"{mixed_chains_text(chains)}. For a pool for each chain, run `nodegate init` with the same --node options, "
+            "then `nodegate up -c nodegate.toml`"
+        )
+    nodes = [each.text for each in found]
     settings = settings_for(
         config, os.environ, nodes=nodes, sources=source or [], listen=listen or [], admin=admin
     )

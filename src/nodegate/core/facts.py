@@ -27,7 +27,8 @@ class PassFacts:
 
     `observations` are the latest by node id, without those of nodes whose records have changed since. `criteria` are by pool name.
     `ages` are for how long observations count of nodes that are asked seldom, by node id; infinity is for those that are not
-    asked at all.
+    asked at all. `chains` are those that pools remember, by pool name. Other pools `may_elect` one, unless the other gateways
+    have yet to be asked for theirs.
 
     The rest is known once HAProxy has answered: `running` is all that it does, `main` the same without the servers of other lanes
     than the main one. The clients of `affine` pools stay with one node each. `granted` is what providers let their nodes have."""
@@ -39,6 +40,8 @@ class PassFacts:
     observations: Mapping[str, Observation] = field(default_factory=dict)
     criteria: Mapping[str, Criteria] = field(default_factory=dict)
     ages: Mapping[str, Seconds] = field(default_factory=dict)
+    chains: Mapping[str, str] = field(default_factory=dict)
+    may_elect: bool = True
 
     running: Routing = _NOTHING
     main: Routing = _NOTHING

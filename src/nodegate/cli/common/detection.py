@@ -6,17 +6,18 @@ import asyncio
 import os
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
 from nodegate.cli.common.output import note
 from nodegate.common.errors import BadDocument
-from nodegate.common.model import Failure, Node, Scalar, Secret
+from nodegate.common.model import Failure, Node, Reading, Scalar, Secret
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.suggestions import meant_url
 from nodegate.common.systemfile.text import Unusable
+from nodegate.core.health.chain import shown_chain
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds.detect import candidates, description
 from nodegate.nodes.probe.detect import detect
@@ -30,18 +31,47 @@ AT_ONCE = 32
 """Nodes of a list that are asked at the same time, each in some twenty connections."""
 
 
-def with_kinds(nodes: Sequence[str]) -> list[str]:
-    """The values of `--node` as KIND=URL; what was found is said on standard error. Raises as `find_node`."""
+class NamedNode(NamedTuple):
+    """A value of `--node` as KIND=URL, and the chain that the node reported; None if it was not asked, or reports none."""
 
-    async def named(text: str) -> str:
+    text: str
+    chain: str | None = None
+
+    @property
+    def kind(self) -> str:
+        return self.text.partition("=")[0]
+
+
+def with_kinds(nodes: Sequence[str]) -> list[NamedNode]:
+    """The values of `--node` with their kinds; what was found is said on standard error. Raises as `find_node`."""
+
+    async def named(text: str) -> NamedNode:
         scheme, separator, _ = text.partition("://")
         if "=" in scheme or (separator and scheme.lower() not in {"http", "https"} and not meant_url(text)):
-            return text  # has its kind, or is wrong, which whoever reads it says
+            return NamedNode(text)  # has its kind, or is wrong, which whoever reads it says
         shown = without_secrets(text)
-        found = await find_node(text, f"--node {shown}", unasked=f"--node iri={shown}")
-        return f"{found.kind}={_with_key(found)}"
+        found, reading = await find_node(text, f"--node {shown}", unasked=f"--node iri={shown}")
+        return NamedNode(f"{found.kind}={_with_key(found)}", reading.chain)
 
     return asyncio.run(_together(map(named, nodes)))
+
+
+def mixed_chains(nodes: Sequence[NamedNode]) -> dict[str, str]:
+    """The chains of the nodes whose kind is there with several chains, by KIND=URL."""
+    chains: dict[str, set[str]] = {}
+    for node in nodes:
+        if node.chain is not None:
+            chains.setdefault(node.kind, set()).add(node.chain)
+    return {node.text: node.chain for node in nodes if node.chain is not None and len(chains[node.kind]) > 1}
+
+
+def mixed_chains_text(chains: Mapping[str, str]) -> str:
+    """The result of `mixed_chains` in a sentence, without keys."""
+    places = (
+        f"{without_secrets(text.partition('=')[2])} is on {shown_chain(chain)}"
+        for text, chain in chains.items()
+    )
+    return f"the nodes are on different chains, and a pool serves only one: {', '.join(places)}"
 
 
 def with_kinds_in(text: str, file: str) -> str:
@@ -56,7 +86,7 @@ def with_kinds_in(text: str, file: str) -> str:
         async with limit:
             try:
                 url = words[0].strip("\"',;")
-                found = await find_node(url, file, line=number, unasked=f"iri {without_secrets(url)}")
+                found, _ = await find_node(url, file, line=number, unasked=f"iri {without_secrets(url)}")
             except BadDocument as error:
                 return error
         return f"{found.kind} {_with_key(found)}"
@@ -89,8 +119,8 @@ async def find_node(
     options: Mapping[str, Scalar] | None = None,
     headers: Mapping[str, str] | None = None,
     key: str | None = None,
-) -> Node:
-    """The node at an address, with its URL and kind, which is said on standard error. It gets `headers` besides
+) -> tuple[Node, Reading]:
+    """The node at an address, with its URL and kind, which is said on standard error, and its reading. It gets `headers` besides
     those that the address makes, and `key`, which tells where the key is, in place of one that stands in the
     address. `unasked` is how to name the node with its kind, such as `--kind iri`: it may be down, or not
     reachable from here. Raises BadDocument, which names `place` and `line`, when `typed` is no address, or no
@@ -112,4 +142,4 @@ async def find_node(
         message = f"{observation.outcome.text}. To take it without asking, name its kind, such as {unasked}"
         raise BadDocument.at(place, message, line=line)
     note(description(node, observation.outcome))
-    return node
+    return node, observation.outcome

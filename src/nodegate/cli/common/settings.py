@@ -42,10 +42,12 @@ def settings_for(
     sources: Sequence[str] = (),
     listen: Sequence[str] = (),
     admin: str | None = None,
+    chains: Mapping[str, str] | None = None,
 ) -> Settings:
     """Settings with the options of `nodegate up` laid over file and environment. `nodes` are KIND=URL,
     `sources` URLs. The first kind goes to the pool `main`, any other kind to a pool of its own name, since
-    nodes of two kinds cannot answer for each other. Raises BadDocument."""
+    nodes of two kinds cannot answer for each other. Of the `chains`, by KIND=URL, each further one of a kind gets a pool
+    KIND-2, KIND-3 and so on. Raises BadDocument."""
     settings, _ = checked_settings(config, environ)
     data = settings.model_dump(exclude_unset=True)
     gateway = data.setdefault("gateway", {})
@@ -56,7 +58,8 @@ def settings_for(
     declared = [_node(text) for text in nodes]
     if declared:
         _must_be_new(settings, nodes, declared)
-        data["nodes"] = [*data.get("nodes", ()), *_in_pools(declared, settings, data)]
+        with_chains = [(node, (chains or {}).get(text)) for text, node in zip(nodes, declared, strict=True)]
+        data["nodes"] = [*data.get("nodes", ()), *_in_pools(with_chains, settings, data)]
     if sources:
         data["sources"] = [*data.get("sources", ()), *map(_source, sources)]
     return _valid(Settings, data, "command line")
@@ -100,16 +103,22 @@ def _bad_node(text: str, message: str) -> BadDocument:
 
 
 def _in_pools(
-    declared: list[NodeSettings], settings: Settings, data: dict[str, object]
+    declared: list[tuple[NodeSettings, str | None]], settings: Settings, data: dict[str, object]
 ) -> list[dict[str, object]]:
-    """The nodes with their pools; a pool takes on the path of its nodes' API."""
+    """The nodes with their pools; a pool takes on the path of its nodes' API, and their chain where one is given."""
     kinds = {name: pool.kind for name, pool in settings.pools.items() if pool.kind is not None}
     for node in settings.nodes:
         kinds.setdefault(node.pool, node.kind)
     pools: dict[str, dict[str, object]] = data.setdefault("pools", {})  # type: ignore[assignment]
     placed = []
-    for node in declared:
+    numbers: dict[str, dict[str, int]] = {}  # by kind and chain
+    for node, chain in declared:
         pool = "main" if kinds.setdefault("main", node.kind) == node.kind else node.kind
+        if chain is not None:
+            of_kind = numbers.setdefault(node.kind, {})
+            if (number := of_kind.setdefault(chain, len(of_kind) + 1)) > 1:
+                pool = f"{node.kind}-{number}"
+            pools.setdefault(pool, {})["chain"] = chain
         path = "" if node.key else urlsplit(node.url).path
         if path and "upstream_path" not in pools.setdefault(pool, {}):
             pools[pool]["upstream_path"] = path

@@ -131,7 +131,7 @@ def add_node(
     if kind is None:
         from nodegate.cli.common.detection import find_node
 
-        found = asyncio.run(
+        found, _ = asyncio.run(
             find_node(url, "URL", tls_verify=tls_verify, options=given, headers=headers, key=key)
         )
         url, kind, headers, key = found.url, found.kind, dict(found.headers), found.key

@@ -65,7 +65,7 @@ class Verdict:
     `height` was first seen. `rules` names what speaks against the node now: rules of `nodegate.core.health`
     ("lag", "chain", …), or the FailureKind of a probe without a reading. A node in `reserve` is to get clients only when
     no better one serves. One whose provider grants no more gets nothing until `rests_until`, and is not down.
-    `memory` is what the rules of `nodegate.core.health.memory` remember.
+    `memory` is what the rules of `nodegate.core.health.memory` remember. `chain` is the last one that the node reported.
     """
 
     node_id: str
@@ -87,6 +87,7 @@ class Verdict:
     standing: Standing = Standing.SERVES
     rests_until: Instant | None = None
     memory: tuple[tuple[float, ...], ...] = ()
+    chain: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

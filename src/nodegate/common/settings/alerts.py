@@ -25,6 +25,7 @@ SIGNALS: Mapping[str, str] = {
     "node-quota": "share of a provider's quota that a node has spent, 0 to 1, while that is more than the share of the day or month that is over",
     "pool-empty": "1 while no node of a pool gets requests",
     "pool-still": "seconds since a pool's height rose, once that is unusually long",
+    "pool-chain": "nodes of a pool that are out because of their chain",
     "pool-out": "share of a pool's nodes that are down or unknown, 0 to 1",
     "withheld": "changes of a pool that safety holds back",
     "registry-lost": "seconds since the registry was last read, while it cannot be",

@@ -100,7 +100,7 @@ class PoolSettings(Section):
     tls_ca: Path | None = None
     """PEM file of the authorities that sign the nodes' certificates; none: the system's"""
     chain: str | None = None
-    """Chain that every node must be on; none: the one that a majority of at least three nodes reports"""
+    """Chain that every node must be on; none: the one that the pool [remembers](health.md#one-chain-per-pool), at first that of most nodes"""
     max_lag: int | None = Field(None, ge=0)
     """Heights a node may be behind; none: the kind's default"""
     min_peers: int | None = Field(None, ge=0)

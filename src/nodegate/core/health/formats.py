@@ -22,9 +22,9 @@ def seconds(value: float) -> str:
     return f"{value:,.0f} s" if abs(value) >= 10 else f"{value:.2f}".rstrip("0").rstrip(".") + " s"
 
 
-def quoted(text: str) -> str:
+def quoted(text: str, *, max_chars: int = _LONGEST) -> str:
     """Text that a node sent, in quotes, cut, with control characters made visible."""
-    return repr(text if len(text) <= _LONGEST else text[:_LONGEST] + "…")
+    return repr(text if len(text) <= max_chars else text[:max_chars] + "…")
 
 
 def short(text: str) -> str:

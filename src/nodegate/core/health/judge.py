@@ -13,6 +13,7 @@ Status follows findings with patience, counted in observations (never in passes,
 | unknown by age   | up or degraded    | one                                                        |
 | unknown by age   | down              | `fall`, counted on from before                             |
 | any              | down              | one on the wrong chain, or of a node that hangs            |
+| any              | what it shows     | the pool gets a chain, or another one                      |
 | any              | unknown           | no observation for `max_age` seconds (down: twice that)    |
 
 A node that is down after a single first failure has `0 < failures < fall`. So routing knows that a server which is still
@@ -42,6 +43,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.settings import HealthSettings
 from nodegate.core.facts import PassFacts
+from nodegate.core.health.chain import reported_chain
 from nodegate.core.health.formats import plain, short
 from nodegate.core.health.pool import pool_findings, stands_with_the_pool
 from nodegate.core.health.quorum import Quorum, quorum_of, sample_of
@@ -64,8 +66,13 @@ def judge(facts: PassFacts) -> PassFacts:
         quorum = quorum_of(pool, nodes, facts)
         context = _PoolContext(quorum, facts.now, facts.settings.health, facts.ages)
         views[pool] = quorum.view
+        has_new_chain = facts.judgement.pools.get(pool, quorum.view).chain != quorum.view.chain
         for node in nodes:
-            verdicts[node.id] = _verdict(node.id, observations.get(node.id), before.get(node.id), context)
+            old = before.get(node.id)
+            if has_new_chain and old is not None and old.chain is not None:
+                # Judged like a new node, without waiting for its next probe.
+                old = Verdict(node_id=node.id, status=Status.UNKNOWN, since=facts.now, chain=old.chain)
+            verdicts[node.id] = _verdict(node.id, observations.get(node.id), old, context)
     return replace(facts, judgement=Judgement(verdicts=verdicts, pools=views))
 
 
@@ -94,6 +101,9 @@ def _verdict(
         return Verdict(
             node_id=node_id, status=Status.UNKNOWN, since=context.now, reasons=("no probe has ended yet",)
         )
+    chain = reported_chain(observation, old)
+    if chain is not None and context.quorum.chain.pending:
+        return _waiting(node_id, chain, old, context)
     first = _is_first(old, observation, context.quorum)
     if old is not None and old.observed_at is not None and observation.at <= old.observed_at and not first:
         return _aged(old, context)
@@ -103,6 +113,14 @@ def _verdict(
     else:
         verdict = _read(old, observation, outcome, context, first=first)
     return _aged(verdict, context)
+
+
+def _waiting(node_id: str, chain: str, old: Verdict | None, context: _PoolContext) -> Verdict:
+    """The verdict while the pool's chain is still open: a node that serves goes on, and no other one begins."""
+    if old is not None and old.chain == chain:
+        return old
+    reasons = ("waits for the first probes of the pool's other nodes, which decide the pool's chain",)
+    return Verdict(node_id=node_id, status=Status.UNKNOWN, since=context.now, reasons=reasons, chain=chain)
 
 
 def _is_first(old: Verdict | None, observation: Observation, quorum: Quorum) -> bool:
@@ -119,18 +137,22 @@ def _failed(
     old: Verdict | None, observation: Observation, failure: Failure, context: _PoolContext, *, first: bool
 ) -> Verdict:
     """The verdict after a probe without a reading; what the last reading said is kept."""
-    count = _counted(old, Status.DOWN, context.settings, first=first, immediate=observation.hangs)
-    finding = down(str(failure.kind), plain(failure.text) or str(failure.kind))
+    findings = [down(str(failure.kind), plain(failure.text) or str(failure.kind))]
+    # Silence does not clear a node of another chain: panic would let it serve as soon as it is back.
+    if (wrong_chain := context.quorum.chain.objection(reported_chain(observation, old))) is not None:
+        findings.append(wrong_chain)
+    immediate = observation.hangs or wrong_chain is not None
+    count = _counted(old, Status.DOWN, context.settings, first=first, immediate=immediate)
     return replace(
         old or Verdict(node_id=observation.node_id, status=count.status, since=observation.at),
         status=count.status,
         since=_since(old, count.status, observation.at),
-        reasons=_reasons(count, Status.DOWN, (finding,), context.settings),
+        reasons=_reasons(count, Status.DOWN, findings, context.settings),
         latency=None,
         observed_at=observation.at,
         streak=count.streak,
         failures=count.failures,
-        rules=(finding.rule,),
+        rules=tuple(finding.rule for finding in findings),
     )
 
 
@@ -146,7 +168,10 @@ def _read(
     height = None if sample is None else sample.height
     if reading.syncing and sample is not None and stands_with_the_pool(sample, quorum):
         findings = [finding for finding in findings if finding.rule != SYNCING]
-    if of_pool := pool_findings(reading, sample, quorum):
+    chain = reported_chain(observation, old)
+    if (wrong_chain := quorum.chain.objection(chain)) is not None:
+        findings = [wrong_chain, *(finding for finding in findings if finding.rule != CHAIN)]
+    elif of_pool := pool_findings(sample, quorum):
         findings = sorted((*of_pool, *findings), key=lambda finding: finding.severity is not Status.DOWN)
     target = Status.DEGRADED if findings else Status.UP
     if any(finding.severity is Status.DOWN for finding in findings):
@@ -171,6 +196,7 @@ def _read(
         height_at=None if sample is None else sample.since,
         failures=count.failures,
         rules=tuple(dict.fromkeys(finding.rule for finding in findings)),
+        chain=chain,
     )
 
 

@@ -6,10 +6,9 @@ age of its newest block shows that it is behind.
 
 from __future__ import annotations
 
-from nodegate.common.model import Reading
-from nodegate.core.health.formats import number, quoted, seconds
+from nodegate.core.health.formats import number, seconds
 from nodegate.core.health.quorum import FULL_QUORUM, STALL_HEIGHTS, STALL_STEPS, Quorum, Sample, is_outdated
-from nodegate.core.health.rules import CHAIN, Finding, degraded, down
+from nodegate.core.health.rules import Finding, degraded, down
 
 AHEAD_SLACK = 10
 """Heights by which a node may be ahead of what the quorum knows: the best connected node of a pool sees
@@ -20,10 +19,8 @@ HALT_STEPS = 10
 witness: where blocks come at random (exponential gaps) one gap in 20,000 is that long."""
 
 
-def pool_findings(reading: Reading, sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
-    """What the pool says against one reading, in the order of its rules. `sample` has its height."""
-    if (chain := _chain(reading, quorum)) is not None:
-        return (chain,)
+def pool_findings(sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
+    """What the pool says against the height of one reading, in the order of its rules."""
     if sample is None or quorum.view.height is None:
         return ()
     has_vote = sample.node_id in quorum.votes
@@ -51,18 +48,6 @@ def stands_with_the_pool(sample: Sample, quorum: Quorum) -> bool:
         return False
     moved = 0 if quorum.step is None else quorum.drift(abs(sample.at - quorum.oldest))
     return abs(quorum.ceiling - sample.height) <= (quorum.criteria.max_lag or 0) + moved
-
-
-def _chain(reading: Reading, quorum: Quorum) -> Finding | None:
-    """Against what the majority is on, or against everybody while there is none."""
-    chain = quorum.view.chain
-    if reading.chain is None or quorum.criteria.chain is not None:
-        return None
-    if quorum.split is not None:
-        return degraded("chains", quorum.split)
-    if chain is None or reading.chain == chain:
-        return None
-    return down(CHAIN, f"on chain {quoted(reading.chain)}, the pool's majority is on {quoted(chain)}")
 
 
 def _full(voters: int, has_vote: bool) -> bool:

@@ -1,4 +1,4 @@
-"""The quorum of a pool: the height and chain that a majority of its nodes supports.
+"""The quorum of a pool: the height that a majority of its nodes supports.
 
 The quorum height is the largest height that a majority of the voters has reached, and it is sticky: it
 moves only as far as a majority forces it, up or down. With three voters or more, one liar is never part of
@@ -12,7 +12,6 @@ projected into the present: a projected chain would go on when the real one halt
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
@@ -25,11 +24,11 @@ from nodegate.common.model import (
     Node,
     Observation,
     PoolView,
-    Reading,
     Seconds,
     Verdict,
 )
 from nodegate.core.facts import PassFacts
+from nodegate.core.health.chain import PoolChain, chain_of
 from nodegate.core.health.rules import FUTURE_SLACK, plausible_height
 
 SLACK = Seconds(300.0)
@@ -125,19 +124,19 @@ class Quorum:
 
     `view.height` is None until enough have been heard once; later it stays known. `ceiling` is the largest height that a majority does
     not contradict (None: nobody could), `informed` how many voters that rests on, `oldest` the time of the
-    oldest vote. `leader` is the one of a pool of two that is ahead and believed. `split` says in words that the pool
-    is on several chains with no majority.
+    oldest vote. `leader` is the one of a pool of two that is ahead and believed. `chain` is the pool's, or why it has
+    none.
     """
 
     criteria: Criteria
     view: PoolView
     votes: Mapping[str, Sample]
     believed_after: int
+    chain: PoolChain
     ceiling: int | None = None
     informed: int = 0
     oldest: Instant | None = None
     leader: Sample | None = None
-    split: str | None = None
 
     @property
     def step(self) -> Seconds | None:
@@ -161,7 +160,9 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: PassFacts) -> Quorum:
     criteria, before = facts.criteria.get(pool, Criteria()), facts.judgement
     observations, ages = facts.observations, facts.ages
     spread = USUAL_SPREAD if criteria.max_lag is None else criteria.max_lag
-    view = before.pools.get(pool) or PoolView(pool=pool)
+    chain, view = chain_of(pool, nodes, facts), before.pools.get(pool)
+    if view is None or view.chain not in {None, chain.name}:  # the heights of another chain mean nothing
+        view = PoolView(pool=pool)
     electors = [node.id for node in nodes if node.intent is not Intent.REMOVE]
     asked = [observations.get(name) for name in electors if ages.get(name) != math.inf]
     # Once the pool is known, newcomers may not unsettle it.
@@ -171,12 +172,11 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: PassFacts) -> Quorum:
     samples = [
         one for each in seen if (one := sample_of(each, before.verdicts.get(each.node_id))) is not None
     ]
-    chain, split = _chain(view, seen, missing, criteria)
     known = Quorum(
-        criteria=criteria, view=replace(view, chain=chain), votes={}, believed_after=LEARN_FROM + 2 * spread,
-        split=split,
+        criteria=criteria, view=replace(view, chain=chain.name), votes={}, believed_after=LEARN_FROM + 2 * spread,
+        chain=chain,
     )  # fmt: skip
-    if not split:
+    if not chain.tied and not chain.pending:
         votes = {one.node_id: one for one in samples if _has_vote(one, known)}
         known = replace(known, votes=votes)
     known = replace(known, view=replace(known.view, voters=len(known.votes)))
@@ -184,33 +184,6 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: PassFacts) -> Quorum:
     counted = _counted(known, len(electors), missing, spread)
     stood_at, stall_after = _stood_at(counted.view, samples), counted.stall_limit(STALL_STEPS)
     return replace(counted, view=replace(counted.view, stood_at=stood_at, stall_after=stall_after))
-
-
-def _chain(
-    view: PoolView, seen: Iterable[Observation], missing: int, criteria: Criteria
-) -> tuple[str | None, str | None]:
-    """The pool's chain, and a sentence when its nodes are on several and nobody knows the right one.
-
-    A majority of at least three that the unheard cannot overturn teaches it; once known it stays until
-    another majority says otherwise.
-    """
-    if criteria.chain is not None:
-        return criteria.chain, None
-    claims = Counter(
-        each.outcome.chain
-        for each in seen
-        if isinstance(each.outcome, Reading) and each.outcome.chain is not None
-    )
-    total = claims.total()
-    for chain, count in claims.most_common(1):
-        if total >= FULL_QUORUM and 2 * count > total + missing:
-            return chain, None
-    if view.chain is None and len(claims) > 1 and not missing:
-        words = (
-            f"the pool's {total} nodes report {len(claims)} chains, and no majority of at least three agrees"
-        )
-        return None, words
-    return view.chain, None
 
 
 def _has_vote(sample: Sample, known: Quorum) -> bool:

@@ -21,6 +21,7 @@ from nodegate.common.model import (
     Inventory,
     Node,
     Plan,
+    PoolView,
     Server,
     ServerState,
     Standing,
@@ -62,7 +63,9 @@ def withhold_unsafe(changes: Sequence[Change], facts: PassFacts) -> Plan:
     states = {
         _key(change): change.server.state for change in changes if _sets_state(change) and change.server
     }
-    after = _After(running=running, verdicts=facts.judgement.verdicts, states=states)
+    after = _After(
+        running=running, verdicts=facts.judgement.verdicts, pools=facts.judgement.pools, states=states
+    )
     kept = _kept_on_health(by_server(inventory), after, settings)
     allowed: list[Change] = []
     withheld: list[Withheld] = []
@@ -125,6 +128,7 @@ class _After:
 
     running: Mapping[Key, Server]
     verdicts: Mapping[str, Verdict]
+    pools: Mapping[str, PoolView]
     states: Mapping[Key, ServerState]
 
     def state(self, key: Key, server: Server) -> ServerState:
@@ -170,7 +174,9 @@ def _kept_on_health(
         if after.state(key, server) is ServerState.READY:
             tally.stay += 1
             tally.answering += server.is_up
-        elif _may_be_kept(verdict):
+        elif _may_be_kept(verdict) and not _may_be_on_another_chain(
+            server, verdict, after.pools.get(node.pool)
+        ):
             tally.out.append(key)
     kept: dict[Key, _Objection] = {}
     for backend in backups | usual:
@@ -203,6 +209,13 @@ def _may_be_kept(verdict: Verdict | None) -> bool:
         and verdict.standing is not Standing.REPLACED
         and WRONG_CHAIN not in verdict.rules
     )
+
+
+def _may_be_on_another_chain(server: Server, verdict: Verdict | None, pool: PoolView | None) -> bool:
+    """Whether a server is out, and its node has not responded since a restart: its chain may be why it was taken out."""
+    if server.state is ServerState.READY or verdict is None or pool is None or pool.chain is None:
+        return False
+    return verdict.chain is None and not _NO_ANSWER.isdisjoint(verdict.rules)
 
 
 def _kept_in(backend: str, tally: _Tally, after: _After, settings: SafetySettings) -> dict[Key, _Objection]:

@@ -27,9 +27,10 @@ from nodegate.gateway.cluster.members import (
 )
 from nodegate.gateway.cluster.membership import KnownGateways, Membership
 from nodegate.gateway.cluster.policies import SharedPolicies
-from nodegate.gateway.cluster.records import ALERTS, USAGE, GatewayRecords, shared_usage, usage_json
+from nodegate.gateway.cluster.records import ALERTS, CHAINS, USAGE, GatewayRecords, shared_usage, usage_json
 from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, owner, turn
+from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.haproxy.config.sharing import OtherGateway, Sharing
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
@@ -45,7 +46,7 @@ class Cluster:
     """This gateway and the others. In the context, it puts policies and bans of all gateways in the place of this one's.
 
     `store` is what the gateways have in common. `add_observation` and `probe_soon` are the prober's; `own_usage` is what this
-    gateway has asked of nodes with quotas, `own_alerts` its record of alerts for the others."""
+    gateway has asked of nodes with quotas, `own_alerts` its record of alerts for the others, `chains` are those of its pools."""
 
     context: GatewayContext
     store: ConsulClient | ReplicatedKeys
@@ -53,6 +54,7 @@ class Cluster:
     probe_soon: Callable[[str], None]
     own_usage: Callable[[], Mapping[str, Usage]]
     own_alerts: Callable[[], bytes | None]
+    chains: ChainMemory
 
     def __post_init__(self) -> None:
         context = self.context
@@ -87,6 +89,10 @@ class Cluster:
         self.alerts = GatewayRecords(
             keys, ALERTS, me=self.me, own=self.own_alerts, what="what other gateways told of alerts"
         )
+        self._chains = GatewayRecords(
+            keys, CHAINS, me=self.me, own=self.chains.document, what="the chains of other gateways' pools"
+        )
+        self.chains.peers = lambda: self._chains.others if self._chains.tried else None
         self._lease = None if self._settings.lease is None else Lease(self._settings.lease, self.me)
         self._assessments = Assessments(context.snapshot)
         self.shared_probes: SharedProbes | None = None
@@ -110,8 +116,13 @@ class Cluster:
             *self.membership.faults,
             *self.policies.shared_faults,
             *self.firewall.faults,
+            *self.chains.conflicts,
             *([self._lease.fault] if self._lease is not None and self._lease.fault else []),
-            *(records.fault for records in (self._usage, self.alerts) if records.fault is not None),
+            *(
+                records.fault
+                for records in (self._usage, self.alerts, self._chains)
+                if records.fault is not None
+            ),
             *(f"probe results of gateway {name} cannot be read: {text}" for name, text in unreachable),
         )
 
@@ -124,6 +135,7 @@ class Cluster:
             "shared bans": self.firewall.follow,
             "shared quotas": self._usage.follow,
             "shared alerts": self.alerts.follow,
+            "shared chains": self._chains.follow,
         } | (
             {"shared probes": self._link.serve, "other gateways' probes": self._exchange.poll_others}
             if self._link is not None and self._exchange is not None

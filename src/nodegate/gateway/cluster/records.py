@@ -20,6 +20,7 @@ from nodegate.common.ports import KeyValues
 POLICIES = "nodegate/policies/"
 BANS = "nodegate/bans/"
 ALERTS = "nodegate/alerts/"
+CHAINS = "nodegate/chains/"
 SECRET = "nodegate/cluster/secret"  # noqa: S105 -- the key's name
 
 Time = Annotated[Instant, Field(ge=0, lt=1e12, strict=True)]
@@ -77,7 +78,8 @@ EVERY = 2.0
 @dataclass(eq=False)
 class GatewayRecords:
     """The records below the key `prefix`. `own` is this gateway's, None while it has nothing to say; `what` names the
-    records in the words of `fault`. The others can read `written` of it; theirs are by name, as last read."""
+    records in the words of `fault`. The others can read `written` of it; theirs are by name, as last read. `tried`: the first
+    exchange has ended, well or not."""
 
     keys: KeyValues
     prefix: str
@@ -87,6 +89,7 @@ class GatewayRecords:
     written: bytes | None = None
     others: Mapping[str, bytes] = field(default_factory=dict)
     fault: str | None = None
+    tried: bool = False
 
     async def follow(self) -> None:
         """Exchange the records, for ever."""
@@ -96,6 +99,7 @@ class GatewayRecords:
                 self.fault = None
             except NodegateError as error:
                 self.fault = f"{self.what} cannot be read: {error}"
+            self.tried = True
             await asyncio.sleep(EVERY)
 
     async def _exchange(self) -> None:

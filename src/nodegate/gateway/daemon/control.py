@@ -33,11 +33,13 @@ from nodegate.core.planner.lanes import lanes_of, main_lane
 from nodegate.core.planner.sharing import share_out
 from nodegate.core.planner.steps import placed, plan_changes
 from nodegate.core.planner.tiers import Crowding, crowding
+from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.pools import (
     criteria_of_pools,
     longest_interval,
     observation_ages,
+    pools_of,
     pools_with_affinity,
     seen_pools,
 )
@@ -82,6 +84,7 @@ class Control:
     driver: HaproxyDriver
     policies: Policies
     quotas: Quotas
+    chains: ChainMemory
     sharing: Callable[[], Sharing] = Sharing
     on_snapshot: Callable[[Snapshot], None] = lambda snapshot: None
     cached_inventory: Callable[[], Inventory | None] = lambda: None
@@ -170,6 +173,7 @@ class Control:
             self._publish()
             return
         facts = self._judge(before.inventory, before.judgement)
+        await self.chains.save()  # before a node of a newly elected chain serves
         known = replace(before, at=facts.now, observations=facts.observations, judgement=facts.judgement)
         try:
             after = await self._act(known, facts)
@@ -191,14 +195,16 @@ class Control:
 
     def _judge(self, inventory: Inventory, before: Judgement) -> PassFacts:
         """What is known now, with what the probes say of the nodes. `before` is what the last pass thought of them."""
-        settings = self._settings
+        settings, kinds = self._settings, pools_of(self._settings, inventory)
         facts = PassFacts(
             now=self._clock.now(), settings=settings, inventory=inventory, judgement=self._judged,
             observations=self.prober.observations, criteria=criteria_of_pools(settings, inventory),
             ages=observation_ages(inventory, self.prober.resting, settings),
             affine=pools_with_affinity(settings, inventory),
+            chains=self.chains.recall(kinds), may_elect=self.chains.peers() is not None,
         )  # fmt: skip
         facts = judge(facts)
+        self.chains.learn(facts, kinds)
         if self._standing:
             facts = replace(facts, judgement=resumed(facts.judgement, self._standing))
             verdicts = facts.judgement.verdicts

@@ -17,6 +17,7 @@ from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import TokenFile
 from nodegate.core.access import Role, role_of
 from nodegate.gateway.cluster.cluster import Cluster
+from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.control import Control
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
@@ -146,8 +147,9 @@ class Daemon:
 
     def _make_control(self) -> Control:
         self.quotas = Quotas(self.directory.path / "provider-usage.json", self.driver.provider_counters)
+        self.chains = ChainMemory(self.directory.path / "chains.json")
         return Control(
-            context=self.context, driver=self.driver, policies=self.policies, quotas=self.quotas,
+            context=self.context, driver=self.driver, policies=self.policies, quotas=self.quotas, chains=self.chains,
             on_snapshot=self._on_snapshot, cached_inventory=self._cached_inventory, storage_faults=self._storage_faults,
         )  # fmt: skip
 
@@ -174,7 +176,7 @@ class Daemon:
         prober = self.control.prober
         cluster = Cluster(
             context=self.context, store=store, add_observation=prober.add_observation, probe_soon=prober.probe_soon,
-            own_usage=lambda: self.quotas.own,
+            own_usage=lambda: self.quotas.own, chains=self.chains,
             own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: NOTHING_TOLD,
         )  # fmt: skip
         self.driver.firewall.shared = True  # the cluster has the bans of operators
@@ -204,7 +206,12 @@ class Daemon:
 
     def _storage_faults(self) -> tuple[str, ...]:
         events = self.alerting.fault
-        return (*self.driver.storage_faults(), *self.quotas.faults, *([] if events is None else [events]))
+        return (
+            *self.driver.storage_faults(),
+            *self.quotas.faults,
+            *self.chains.faults,
+            *([] if events is None else [events]),
+        )
 
     def _in_charge(self, pool: str) -> str:
         led_here = self.cluster is None or self.cluster.leads(f"scaling/{pool}")
@@ -227,6 +234,7 @@ class Daemon:
         it."""
         if self.cluster is not None:
             await self.cluster.membership.start()
+        await asyncio.to_thread(self.chains.load)
         await self.sourced.start()
         await self.control.read_registry()
         if self.cluster is not None:

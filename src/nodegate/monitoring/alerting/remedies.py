@@ -31,6 +31,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "node-quota": Remedy("See which calls take it; own nodes or a larger quota help.", "nodegate nodes costs {name}"),
     "pool-empty": Remedy("Bring one of its nodes back, or add one.", _POOL),
     "pool-still": Remedy("Ask others whether the whole network stands still.", _POOL),
+    "pool-chain": Remedy("Give each chain its own pool, or set the pool's `chain`.", _POOL),
     "pool-out": Remedy("Bring its nodes back, or add some.", _POOL),
     "withheld": Remedy("Bring nodes back, or drain those that are to serve no more.", "nodegate plan"),
     "registry-lost": Remedy("Start it again; the last known nodes go on serving.", "nodegate status"),

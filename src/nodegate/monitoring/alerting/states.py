@@ -10,7 +10,9 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Intent, PoolView, Snapshot
+from nodegate.common.model import Instant, Intent, PoolView, Snapshot, Verdict
+from nodegate.core.health.formats import listed, quoted
+from nodegate.core.health.rules import CHAIN
 from nodegate.core.views.formats import iso, plural, span
 from nodegate.monitoring.alerting.facts import DAY, Facts, is_new, judged, serving
 from nodegate.monitoring.telemetry.events import Kind, Severity
@@ -119,6 +121,7 @@ def pools(snapshot: Snapshot, facts: Facts, now: Instant) -> Iterator[State]:
     for view in snapshot.judgement.pools.values():
         if view.pool in alive and view.height is not None:
             yield _motion(view, view.height, _still_for(view, facts.still_after))
+    yield from _wrong_chains(snapshot)
     for pool, out in _outs(snapshot, now).items():
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
         yield State("pool-out", f"pool/{pool}", text, sum(out) / len(out))
@@ -128,6 +131,21 @@ def pools(snapshot: Snapshot, facts: Facts, now: Instant) -> Iterator[State]:
             Kind.WITHHELD, subject, f"{plural(count, 'change')} held back: {first}", count,
             summary="safety holds changes back", alert=f"{count} held back: {first}", data={"withheld": reasons[:20]},
         )  # fmt: skip
+
+
+def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
+    """The pools with nodes that should serve, and are out because of their chain."""
+    found: dict[str, list[Verdict]] = {}
+    for node, verdict in judged(snapshot):
+        if node.intent is Intent.SERVE and CHAIN in verdict.rules and verdict.chain is not None:
+            found.setdefault(node.pool, []).append(verdict)
+    for pool, verdicts in found.items():
+        own = snapshot.judgement.pools.get(pool, PoolView(pool=pool)).chain
+        others = listed(sorted({quoted(verdict.chain or "") for verdict in verdicts}))
+        state = "has no chain" if own is None else f"is on chain {quoted(own)}"
+        text = f"pool {pool} {state}, and keeps out {plural(len(verdicts), 'node')} on {others}"
+        summary = f"pool {pool} has nodes of different chains"
+        yield State("pool-chain", f"pool/{pool}", text, len(verdicts), summary=summary)
 
 
 def _motion(view: PoolView, height: int, still: float | None) -> State:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.cli.common.detection import find_node, with_kinds, with_kinds_in
+from nodegate.cli.common.detection import NamedNode, find_node, with_kinds, with_kinds_in
 from nodegate.common.errors import BadDocument
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
@@ -22,21 +22,21 @@ async def test_headers_join_those_of_the_address_and_only_a_key_replaces_its_key
     async with Lab() as lab:
         (node,) = await lab.start(1, "evm")
         async with LabProvider(node.url, Terms(key=TYPED)) as provider:
-            found = await find_node(provider.url, "URL", headers={"X-Team": "blue"})
+            found, _ = await find_node(provider.url, "URL", headers={"X-Team": "blue"})
             assert (found.url, found.key) == (provider.url.replace(TYPED, "{key}"), TYPED)
             assert found.headers == {"X-Team": "blue"}
             provider.terms = Terms(key=KEPT)
-            found = await find_node(provider.url.replace(KEPT, TYPED), "URL", key=f"file:{file}")
+            found, _ = await find_node(provider.url.replace(KEPT, TYPED), "URL", key=f"file:{file}")
             assert (found.key, found.secret.value) == (f"file:{file}", KEPT)
         login = node.url.replace("://", "://user:pass@")
-        found = await find_node(login, "URL", headers={"X-Team": "blue"})
+        found, _ = await find_node(login, "URL", headers={"X-Team": "blue"})
         assert found.headers == {"Authorization": "Basic {key}", "X-Team": "blue"}
         assert (found.url, found.key) == (node.url, "user:pass")
 
 
 def test_who_names_a_kind_or_what_is_no_node_is_not_asked() -> None:
     typed = ["iri=http://192.0.2.1:14265", "iri=192.0.2.1", "ftp://192.0.2.1"]
-    assert with_kinds(typed) == typed
+    assert with_kinds(typed) == [NamedNode(text) for text in typed]
 
 
 async def test_of_a_list_only_addresses_without_a_kind_are_asked_and_all_that_fail_are_named() -> None:

@@ -59,6 +59,7 @@ class Fleet:
         facts = facts_of(
             self.nodes.values(), now=Instant(now), judgement=self.judgement, observations=self.observations,
             criteria={"main": self.criteria}, settings=self.settings, ages=dict.fromkeys(self.resting, Seconds(inf)),
+            chains={pool: view.chain for pool, view in self.judgement.pools.items() if view.chain is not None},
         )  # fmt: skip
         self.judgement = judge(facts).judgement
         return self.judgement

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -436,28 +437,78 @@ def reading(chain: str | None) -> Reading:
     return Reading(height=100, chain=chain)
 
 
-def test_a_majority_of_three_knows_the_chain_and_the_other_is_down_at_once(fleet: Build) -> None:
+def test_a_node_that_leaves_the_pools_chain_is_down_at_once(fleet: Build) -> None:
     pool = fleet(3)
     pool.see(0.0, a=reading("x"), b=reading("x"), c=reading("x"))
     pool.see(2.0, a=reading("x"), b=reading("x"), c=reading("y"))
     assert pool.statuses() == "up up down"
-    assert pool["c"].reasons == ("on chain 'y', the pool's majority is on 'x'",)
+    assert pool["c"].reasons == (
+        "on chain 'y', but the pool is on 'x': give the node another pool, or set chain = 'y' in [pools.main] and restart",
+    )
     assert pool.judgement.pools["main"].chain == "x"
 
 
-def test_two_on_different_chains_are_both_degraded(fleet: Build) -> None:
+def test_two_on_different_chains_are_both_down_until_an_operator_decides(
+    fleet: Build, refused: Failure
+) -> None:
     pool = fleet(2)
     pool.see(0.0, a=reading("x"), b=reading("y"))
-    assert pool.statuses() == "degraded degraded"
-    assert "no majority of at least three agrees" in pool["a"].reasons[0]
+    assert pool.statuses() == "down down"
+    assert "evenly split between 'x', 'y'" in pool["a"].reasons[0]
+    pool.see(2.0, a=refused, b=reading("y"))
+    assert pool.statuses() == "down down"
+    pool.observe("a", 4.0, reading("x"))
+    pool.intend("b", Intent.REMOVE)
+    pool.judge(4.0)
+    assert pool.statuses() == "up down"
+
+
+def test_of_chains_with_equally_many_nodes_that_of_the_better_tier_is_elected(fleet: Build) -> None:
+    pool = fleet(2)
+    pool.nodes["a"] = replace(pool.nodes["a"], tier=2)
+    pool.see(0.0, a=reading("x"), b=reading("y"))
+    assert pool.statuses() == "down up"
+
+
+def test_a_node_of_another_chain_stays_on_it_while_it_reports_none(fleet: Build, refused: Failure) -> None:
+    pool = fleet(3)
+    pool.see(0.0, a=reading("x"), b=reading("x"), c=reading("y"))
+    for at, outcome in enumerate((refused, reading(None), reading(None), reading(None)), start=1):
+        pool.see(float(at), c=outcome)
+        assert (pool["c"].status, "chain" in pool["c"].rules) == (Status.DOWN, True)
+
+
+def test_the_heights_of_a_former_chain_are_forgotten(fleet: Build) -> None:
+    pool = fleet(3, max_lag=1)
+    pool.see(0.0, a=reading("x"), b=reading("x"), c=Reading(height=5, chain="y"))
+    pool.criteria = replace(pool.criteria, chain="y")
+    pool.judge(1.0)
+    assert (pool.statuses(), pool.height) == ("down down up", 5)
+
+
+@given(
+    size=st.integers(1, 5),
+    passes=st.lists(
+        st.dictionaries(st.sampled_from("abcde"), st.sampled_from(["x", "y", "z", None])), max_size=12
+    ),
+)
+def test_only_one_chain_is_ever_healthy_in_a_pool(
+    fleet: Build, refused: Failure, size: int, passes: list[dict[str, str | None]]
+) -> None:
+    pool, reported, served = fleet(size), {}, set()
+    for at, probes in enumerate(passes):
+        chains = {name: chain for name, chain in probes.items() if name in pool.nodes}
+        pool.see(20.0 * at, **{name: reading(chain) if chain else refused for name, chain in chains.items()})
+        reported |= {name: chain for name, chain in chains.items() if chain}
+        served |= {reported[name] for name in pool.serving}
+    assert len(served) <= 1
 
 
 def test_the_unheard_could_turn_a_majority_so_it_waits_for_them(fleet: Build) -> None:
     pool = fleet(7)
     pool.see(0.0, a=reading("y"), b=reading("y"), c=reading("x"))
-    assert pool["c"].status is Status.UP
+    assert not pool.serving
     pool.see(1.0, d=reading("x"), e=reading("x"), f=reading("x"), g=reading("x"))
-    pool.see(2.0, a=reading("y"), b=reading("y"))
     assert pool.statuses() == "down down up up up up up"
 
 

@@ -8,7 +8,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Change, FailureKind, Instant, Intent, Plan, Server, ServerState, Status
+from nodegate.common.model import (
+    Change,
+    FailureKind,
+    Instant,
+    Intent,
+    Plan,
+    PoolView,
+    Server,
+    ServerState,
+    Status,
+)
 from nodegate.core.planner.diff import applied, diff
 
 Build = Callable[..., Any]
@@ -141,6 +151,18 @@ def test_a_wrong_chain_is_never_kept_not_even_as_the_last(gateway: Build) -> Non
     plan = gate.step()
     assert gate.ready == set()
     assert plan.withheld == ()
+
+
+@pytest.mark.parametrize(("chain", "back"), [("x", {"n1"}), (None, set())])
+def test_a_silent_node_comes_back_in_panic_only_if_it_was_seen_on_the_pools_chain(
+    gateway: Build, chain: str | None, back: set[str]
+) -> None:
+    gate = gateway(1)
+    gate.set_running("n1", state=ServerState.MAINT)
+    gate.judged("n1", Status.DOWN, chain=chain)
+    judgement = replace(gate.judgement, pools={"main": PoolView(pool="main", chain="x")})
+    plan = withhold_unsafe((), replace(gate.facts, judgement=judgement))
+    assert {change.server.name for change in plan.changes if change.server} == back
 
 
 def test_nodes_that_never_joined_do_not_count(gateway: Build) -> None:

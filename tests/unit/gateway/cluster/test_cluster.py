@@ -28,6 +28,7 @@ from nodegate.core.views.cluster import GatewayRow
 from nodegate.gateway.cluster.cluster import UNHEARD, Cluster
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.members import Member
+from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from support import free_port, running, until
 
@@ -58,6 +59,7 @@ class Gateway:
         self.cluster = Cluster(
             context=context, store=self.keys, add_observation=self.seen.append, probe_soon=self.to_probe.append,
             own_usage=lambda: {"paid": Usage(day=1, today=2, this_month=3)}, own_alerts=name.encode,
+            chains=ChainMemory(folder / name / "chains.json"),
         )  # fmt: skip
 
     def row(self, name: str) -> GatewayRow:

@@ -35,6 +35,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.routes import Route
 from nodegate.common.settings import Settings
+from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.control import Control, only_adds
 from nodegate.gateway.daemon.pools import LANES_UP_TO, pools_of
@@ -133,7 +134,10 @@ class Bed:
         self.registry = MemoryRegistry(self.clock)
         context = DaemonDouble(clock=self.clock).context()
         context.registry = self.registry
-        self.control = Control(context=context, driver=self.data, policies=self.data, quotas=self.data)
+        chains = ChainMemory(Path("/nowhere/chains.json"))
+        self.control = Control(
+            context=context, driver=self.data, policies=self.data, quotas=self.data, chains=chains
+        )
 
     async def declare(self, node: Node) -> Node:
         stored = await self.registry.put(node)

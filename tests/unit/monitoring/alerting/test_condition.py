@@ -115,6 +115,7 @@ WRONG: dict[str, tuple[Snapshot, Facts]] = {
     "node-quota": (replace(UP, inventory=replace(UP.inventory, nodes=(PAID,)), usage=SPENT), Facts()),
     "pool-empty": (fleet(asked("a", Status.DOWN), out=("a",)), Facts()),
     "pool-still": (replace(UP, judgement=replace(UP.judgement, pools={"main": STANDING})), Facts()),
+    "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), Facts()),
     "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), Facts()),
     "registry-lost": (replace(UP, registry_error="locked"), Facts()),
     "registry-stale": (replace(UP, registry_error="locked", inventory=replace(UP.inventory, read_at=Instant(T0 - 400))), Facts()),
