@@ -41,8 +41,8 @@ SIGNALS: Mapping[str, str] = {
 """What holds for a while and can be measured, with the value that `above` and `below` are compared with."""
 
 OCCURRENCES = (
-    "node-added", "node-removed", "intent", "refused", "registry-fault", "haproxy-restarted", "banned", "unbanned",
-    "block-refused",
+    "node-added", "node-removed", "intent", "refused", "registry-fault", "haproxy-restarted", "relay-restarted",
+    "banned", "unbanned", "block-refused",
     "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
 )  # fmt: skip

@@ -264,6 +264,7 @@ class Daemon:
             RuntimeSocket(self.driver.paths.runtime_socket),
             QuickProbe(self.settings).answers,
             self.clock, snapshot=self.context.snapshot, observed=self.control.prober.add_observation,
+            suspected=self.driver.streams.suspect,
         )  # fmt: skip
         jobs: dict[str, Run] = {
             "registry": self.control.watch_registry,
@@ -281,7 +282,9 @@ class Daemon:
                 gone=self.control.wake,
                 hangs=self.control.haproxy_hangs,
             ),
-            "subscriptions": self.subscriptions.run,
+            "subscriptions": lambda: self.subscriptions.run(
+                lambda why: self.alerting.emit(event(self.clock.now(), Kind.RELAY_RESTARTED, "gateway", why))
+            ),
             "open subscriptions": self.open.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
         }

@@ -55,6 +55,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="haproxy-lost", on=("haproxy-lost",), hold=Seconds(5.0), severity=_CRITICAL,
          mutes=("haproxy-restarted",)),
     Rule(name="haproxy-restarted", on=("haproxy-restarted",), clear=Seconds(300.0)),
+    Rule(name="relay-restarted", on=("relay-restarted",), clear=Seconds(300.0)),
     Rule(name="connections", on=("connections",), above=0.9, hold=Seconds(10.0), severity=_CRITICAL),
     Rule(name="certificate", on=("certificate-days",), below=14, repeat=Seconds(86_400.0)),
     Rule(name="certificate-critical", on=("certificate-days",), below=3, repeat=Seconds(21_600.0),

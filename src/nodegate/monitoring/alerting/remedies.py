@@ -39,6 +39,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "nodes-lost": Remedy("Restore them, or let them go if they were removed on purpose.", "nodegate registry restore"),
     "haproxy-lost": Remedy("See nodegate's log: clients may get no answer.", "nodegate status"),
     "haproxy-restarted": Remedy("See nodegate's log for the reason.", _EVENTS),
+    "relay-restarted": Remedy("See haproxy/subscriptions.log.1 in the state directory, and whether memory ran out.", _EVENTS),
     "connections": Remedy("See who holds them, or raise gateway.maxconn.", "nodegate clients"),
     "certificate-days": Remedy("Renew it (nodegate certificate get); a changed file is taken over at once.", "nodegate status"),
     "certificate-refused": Remedy("Correct the file; the former certificate stays in use.", _EVENTS),
