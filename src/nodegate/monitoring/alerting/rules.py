@@ -27,6 +27,11 @@ REPEAT = Seconds(86_400.0)
 ENDS: Mapping[str, str] = {"unbanned": "banned"}
 """Events that end what another one began: alerts on that one are over at once, without waiting for `clear`."""
 
+FAULTS = frozenset({"storage-fault", "policy-fault", "registry-fault"})
+"""Events that report different faults under one subject: only their texts distinguish them."""
+MAX_FAULT_TEXT_CHARS = 2000
+"""Length of an alert that lists faults; the oldest ones are cut off."""
+
 Key = tuple[str, str]
 """(rule, subject)"""
 
@@ -190,7 +195,7 @@ def _with_signals(
         for rule in by_name.get(signal.name, ()):
             if rule.meets(signal):
                 key = (rule.name, signal.subject)
-                after[key] = _with_condition(rule, before.get(key), signal, now)
+                after[key] = _with_condition(rule, after.get(key) or before.get(key), signal, now)
     return before, after
 
 
@@ -205,10 +210,20 @@ def _with_condition(rule: Rule, alert: Alert | None, signal: Signal, now: Instan
         fired_at = now
     # The notice of the end says what was wrong, not that the first good answers came.
     text = alert.text if signal.recovers else signal.text
+    if signal.name in FAULTS and rule.momentary:
+        alert = _with_fault(alert, signal.text)
+        text = alert.text
     return replace(
         alert, severity=rule.severity, text=text, value=signal.value, seen_at=now, fired_at=fired_at,
         ended_at=None, signal=signal.name, pool=signal.pool,
     )  # fmt: skip
+
+
+def _with_fault(alert: Alert, fault: str) -> Alert:
+    """The alert with one more fault. A fault that it does not list yet is sent, even if the alert has been."""
+    if fault[:MAX_FAULT_TEXT_CHARS] in alert.text:
+        return alert
+    return replace(alert, text=f"{fault}; {alert.text}"[:MAX_FAULT_TEXT_CHARS], told_at=None)
 
 
 def _condition_began(rule: Rule, signal: Signal, now: Instant) -> Instant:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Instant, Seconds
 from nodegate.monitoring.alerting.rules import (
+    MAX_FAULT_TEXT_CHARS,
     REPEAT,
     Alert,
     Key,
@@ -403,3 +404,31 @@ def test_the_end_of_a_ban_ends_only_alerts_about_bans() -> None:
         "over": "unbanned",
         "both": "unbanned",
     }
+
+
+def storage_fault(text: str) -> Signal:
+    return Signal("storage-fault", "gateway", 1.0, text)
+
+
+STORAGE = Rule(name="storage", on=("storage-fault",), group=Seconds(0.0), clear=Seconds(600.0))
+
+
+@given(st.lists(st.lists(st.sampled_from(["log lines", "bans", "events"]), max_size=3), max_size=8))
+def test_each_storage_fault_is_sent_as_soon_as_it_first_occurs_and_a_repeated_one_sends_nothing(
+    evaluations: list[list[str]],
+) -> None:
+    rules, known = Rules(STORAGE), set[str]()
+    for second, faults in enumerate(evaluations):
+        notices = rules.at(second, *map(storage_fault, faults))
+        sent = [set(alert.text.split("; ")) for notice in notices for alert in notice.firing]
+        assert sent == ([known | set(faults)] if set(faults) - known else [])
+        known |= set(faults)
+
+
+def test_an_alert_keeps_the_newest_of_very_many_faults() -> None:
+    rules = Rules(STORAGE)
+    for second in range(500):
+        [notice] = rules.at(second, storage_fault(f"file {second} is not written"))
+    [alert] = notice.firing
+    assert alert.text.startswith("file 499 is not written; file 498 is not written; ")
+    assert len(alert.text) == MAX_FAULT_TEXT_CHARS
