@@ -90,6 +90,7 @@ class Hub:
         self._has_pages = asyncio.Event()
         self._data: LiveData | None = None
         self._number = 0
+        self._tables_number = 0  # of the refresh whose tables, alerts and registrations are shown
 
     def subscribe(self, name: str, show: Show, is_connected: Callable[[], bool]) -> None:
         """Call `show` at each update while `is_connected` is true; a page may lose its connection for a while."""
@@ -125,19 +126,27 @@ class Hub:
         if before is None or before.snapshot is not snapshot:
             rows = {row["id"]: row for row in node_rows(snapshot)}
             fresh |= {"snapshot": snapshot, "rows": rows}
+        seldom: dict[str, Any] = {}
         if before is None or whole or self._number % TABLES_EVERY == 0:
-            fresh["tables"], fresh["tables_error"] = await _read(context.firewall.tables())
-            fresh["open"], fresh["recent"] = await read_open(context), await read_recent(context)
-            fresh["alerts"], why = await _read(context.alerting.document())
+            seldom["tables"], seldom["tables_error"] = await _read(context.firewall.tables())
+            seldom["open"], seldom["recent"] = await read_open(context), await read_recent(context)
+            seldom["alerts"], why = await _read(context.alerting.document())
             if why:
                 log.warning("the dashboard cannot show alerts: %s", why)
             if context.registrations is not None:
                 found = await _read(context.registrations.listed())
-                fresh["registrations"], fresh["registrations_error"] = found
-        latest = self._data
-        if latest is not None and latest.number > fresh["number"]:
-            return latest  # it was begun later, maybe after an action
-        self._data = LiveData(**fresh) if latest is None else replace(latest, **fresh)
+                seldom["registrations"], seldom["registrations_error"] = found
+        # Refreshes overlap, and each part comes from the one that began last: that one may follow an action.
+        latest, number = self._data, fresh["number"]
+        if latest is None:
+            latest = before
+        elif latest.number > number:
+            fresh = {}
+        if latest is not None and self._tables_number > number:
+            seldom = {}
+        elif seldom:
+            self._tables_number = number
+        self._data = LiveData(**fresh, **seldom) if latest is None else replace(latest, **fresh, **seldom)
         return self._data
 
     async def run(self) -> None:

@@ -147,3 +147,28 @@ async def test_a_look_that_began_before_an_action_does_not_hide_what_that_change
     tables = (await hub.latest()).tables
     assert tables is not None
     assert [ban.client for ban in tables.bans] == ["198.51.100.1"]
+
+
+async def test_a_periodic_update_that_overtakes_an_action_does_not_hide_what_that_changed(
+    hub: Hub, daemon: DaemonDouble, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hubs, "TABLES_EVERY", 1000)
+    await hub.refresh()
+    reading, overtaken, read = asyncio.Event(), asyncio.Event(), daemon.firewall.tables
+
+    async def slow() -> Tables:
+        reading.set()
+        await overtaken.wait()
+        return await read()
+
+    monkeypatch.setattr(daemon.firewall, "tables", slow)
+    await daemon.firewall.ban("198.51.100.1", 60)
+    after_action = asyncio.create_task(hub.refresh(whole=True))
+    await reading.wait()
+    daemon.add(an_iri("b"))
+    await hub.refresh()
+    overtaken.set()
+    data = await after_action
+    assert data.tables is not None
+    assert [ban.client for ban in data.tables.bans] == ["198.51.100.1"]
+    assert list(data.rows) == ["a", "b"]
