@@ -18,6 +18,7 @@ from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
+from nodegate.common.errors import Unsafe
 from nodegate.core.views.formats import span
 
 SEVERITIES: Mapping[str, str] = {"info": "dim", "warning": "yellow", "critical": "bold red"}
@@ -126,6 +127,17 @@ def ask(question: str, kind: Any, default: str | None = None) -> Any:
             raise typer.BadParameter(message) from None
 
     return typer.prompt(question, default=default, value_proc=value, err=True)
+
+
+def is_interactive() -> bool:
+    """Whether somebody at a terminal can be asked. Scripts are never asked."""
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def confirm() -> None:
+    """Ask whether to go on. Raises Unsafe unless the answer is yes."""
+    if not typer.confirm("go on?", err=True):
+        raise Unsafe("nothing is changed")
 
 
 GAP = "  "

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
 from typer import Argument, Option
 
 from nodegate.cli.common import options, output
@@ -14,7 +12,7 @@ from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.waiting import staying, until_drained, until_gone
 from nodegate.cli.nodes.naming import emptied_pools, no_such_nodes, second_names
 from nodegate.cli.nodes.values import Header, KeyPlace, ProviderOptions, changed, parse_headers, shown
-from nodegate.common.errors import BadDocument, NodegateError, NotFound, Refused, Unsafe
+from nodegate.common.errors import BadDocument, NodegateError, NotFound, Refused
 from nodegate.common.model import Intent, Node, Source
 
 if TYPE_CHECKING:
@@ -192,9 +190,8 @@ def _warn(rows: Sequence[NodeRow], going: Sequence[str], *, yes: bool) -> None:
     pools = emptied_pools(rows, going)
     for pool in pools:
         output.note(f"no other node of pool {pool} serves: its clients will get errors")
-    asked = pools and not yes and sys.stdin.isatty() and sys.stderr.isatty()
-    if asked and not typer.confirm("go on?", err=True):
-        raise Unsafe("nothing is changed")
+    if pools and not yes and output.is_interactive():
+        output.confirm()
 
 
 def _each(node_ids: Sequence[str], change: Callable[[str], object]) -> None:

@@ -20,9 +20,10 @@ from nodegate.common.documents import load
 from nodegate.common.errors import BadDocument, NotFound
 from nodegate.core.policy.check import Finding, Level, require_sound
 from nodegate.core.policy.check import check as find
+from nodegate.core.policy.controls import exposures, new_exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.inforce import PolicyApplied
-from nodegate.core.policy.values import KEY_HEADER, MethodName, key_hash
+from nodegate.core.policy.values import KEY_HEADER, MethodName, Policy, key_hash
 from nodegate.core.views.formats import plural
 from nodegate.core.views.policy import PoliciesDocument
 from nodegate.nodes.kinds import adapters
@@ -31,6 +32,7 @@ policy = typer.Typer(no_args_is_help=True)
 
 PolicyFile = Annotated[Path, Argument(metavar="FILE", help="Policy document (TOML).")]
 Kind = Annotated[str | None, Option("--kind", "-k", help="Kind of node, if the file does not name it.")]
+Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask, even if clients get control over the nodes.")]
 KEY_BYTES = 32
 """Random bytes of an API key: nobody guesses them, so that a plain hash keeps them."""
 
@@ -107,11 +109,16 @@ def diff(
 
 
 @policy.command("apply")
-def apply(*, file: PolicyFile, kind: Kind = None, options: JsonOptions) -> None:
-    """Check a document and apply it, as a whole or not at all. Changed numbers need no reload."""
+def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: JsonOptions) -> None:
+    """Check a document and apply it, as a whole or not at all. Changed numbers need no reload.
+
+    At a terminal it asks before it opens a method that controls a node.
+    """
     loaded = load_file(file, kind)
     require_sound(loaded)
     kind, document = loaded.policy.kind, load(file)
+    if not yes and output.is_interactive() and exposures(loaded.policy):
+        _confirm_exposures(in_force(kind, None, options).policy, loaded.policy)
     text = document.text if "kind" in document.data else f'kind = "{kind}"\n{document.text}'
     _print_applied(
         options,
@@ -173,6 +180,14 @@ def _chosen(kind: str | None, pool: str | None, options: DaemonOptions) -> list[
         if pool in row.pools and kind in {None, row.kind}:
             return [(row.kind, pool)]
     raise NotFound(f"no pool {pool!r} has a policy")
+
+
+def _confirm_exposures(before: Policy, after: Policy) -> None:
+    """Ask about the methods that control a node and were not open before. Raises Unsafe."""
+    if opened := new_exposures(before, after):
+        for each in opened:
+            output.note(f"warning: {each}")
+        output.confirm()
 
 
 def _told(finding: Finding) -> str:

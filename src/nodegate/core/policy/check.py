@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 
 from nodegate.common.errors import BadDocument, Fault
+from nodegate.core.policy.controls import exposures, needs_named_key
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.patterns import PathRule, parse_path
 from nodegate.core.policy.values import LONGEST_READ, ArgRule, ItemRule, Method, Policy
@@ -155,13 +156,17 @@ def _unreachable(policy: Policy) -> Iterable[Found]:
 
 
 def _doors(policy: Policy) -> Iterable[Found]:
-    for name, method in _open(policy):
-        if method.class_ == "admin" and not method.token and not _guarded_admin(policy, name):
-            key = ("methods", name)
-            yield _error(
-                key,
-                "an admin method is open: deny it, ask for a token of the node, or require keys and name it in one of them",
-            )
+    forbidden = [
+        ("methods", name)
+        for name, method in _open(policy)
+        if method.class_ == "admin" and not method.token and not needs_named_key(policy, name)
+    ]
+    for key in forbidden:
+        yield _error(
+            key,
+            "an admin method is open: deny it, ask for a token of the node, or require keys and name it in one of them",
+        )
+    yield from (_warning(each.key, each.effect) for each in exposures(policy) if each.key not in forbidden)
     if policy.default == "allow":
         yield _warning(("default",), "methods that are not listed are let through")
         if policy.form == "rest":
@@ -174,14 +179,6 @@ def _doors(policy: Policy) -> Iterable[Found]:
     for network in policy.client.trusted:
         if ipaddress.ip_network(network).prefixlen == 0:
             yield _error(("client", "trusted"), f"{network} exempts everybody from the limits")
-
-
-def _guarded_admin(policy: Policy, name: str) -> bool:
-    if not policy.client.key_required or not policy.keys:
-        return False
-    return all(key.methods is not None for key in policy.keys.values()) and any(
-        name in (key.methods or ()) for key in policy.keys.values()
-    )
 
 
 def _networks(policy: Policy) -> Iterable[Found]:

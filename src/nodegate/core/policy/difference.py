@@ -10,6 +10,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from nodegate.core.policy.controls import control_of
 from nodegate.core.policy.reasons import about_arg
 from nodegate.core.policy.values import ApiKey, Method, Policy, Price, Rate
 
@@ -102,6 +103,8 @@ def _method(before: Policy, after: Policy, name: str) -> Iterable[Found]:
         yield Effect.CLOSES, "closed, was open"
     elif now_open and not was_open:
         words = f"class {new.class_}, {price_words(new.cost)}, {rate_words(new.rate)} for one client"
+        if effect := control_of(after, name):
+            words = f"controls the node: it {effect}; {words}"
         yield Effect.OPENS, f"open, was closed ({words})"
     # What a closed method would cost is nobody's matter.
     if was_open and now_open:

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
+from itertools import zip_longest
 
 _QUANTIFIER = re.compile(r"\{([0-9]{1,5})(?:(,)([0-9]{1,5})?)?\}|([*+?])")
 _SEGMENT = re.compile(r"[A-Za-z0-9._~@:$&'()+,=!-]+")
@@ -134,6 +136,7 @@ def _code(text: str, at: int) -> int:
     return ord(text[at])
 
 
+@lru_cache(maxsize=1024)
 def parse_path(text: str) -> PathRule:
     """`text` as a path rule. Raises ValueError with the reason."""
     if text == "/":
@@ -155,3 +158,36 @@ def _segment(part: str, text: str) -> Segment:
             f"in the path {text!r} {part!r} is neither plain text nor {{name}} nor {{name:pattern}}"
         )
     return Segment(part)
+
+
+def intersection(first: PathRule, second: PathRule) -> PathRule | None:
+    """The paths that match both rules, None if there are none. Two variables with patterns are compared only by their first
+    characters, and that of `first` is kept: the result may match more."""
+    shorter = min(first, second, key=lambda rule: len(rule.segments))
+    if len(first.segments) != len(second.segments) and not shorter.rest:
+        return None
+    segments = []
+    for one, other in zip_longest(first.segments, second.segments, fillvalue=Segment(None)):
+        narrow, wide = sorted((one, other), key=lambda each: (each.literal is None, each.atoms is None))
+        if narrow.literal is not None and not _matches(wide, narrow.literal):
+            return None
+        if narrow.atoms and wide.atoms and _begin_differently(narrow.atoms[0], wide.atoms[0]):
+            return None
+        segments.append(narrow)
+    return PathRule(segments=tuple(segments), rest=first.rest and second.rest)
+
+
+def _begin_differently(one: Atom, other: Atom) -> bool:
+    return bool(one.least and other.least) and one.chars.isdisjoint(other.chars)
+
+
+def _matches(segment: Segment, text: str) -> bool:
+    if segment.atoms is None:
+        return segment.literal in {None, text}
+    left = text.encode()
+    for atom in segment.atoms:
+        taken = min(len(left) - len(left.lstrip(bytes(atom.chars))), atom.most or len(left))
+        if taken < atom.least:
+            return False
+        left = left[taken:]
+    return not left

@@ -60,6 +60,9 @@ class PolicyPreview(View):
     kind: str
     differences: tuple[Difference, ...]
     warnings: tuple[Finding, ...]
+    exposures: tuple[str, ...] = Field(
+        (), description="methods that control a node and that it opens: ask the operator before applying it"
+    )
     since: str | None = Field(description="time of the oldest of these requests; null: there are none")
     requests: int
     now_refused: int = Field(description="let through until now, and refused then")

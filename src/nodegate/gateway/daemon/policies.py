@@ -15,6 +15,7 @@ from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.core.policy import inforce
 from nodegate.core.policy.check import require_sound
+from nodegate.core.policy.controls import exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.enforcement import enforce
@@ -163,6 +164,8 @@ class Policies(inforce.Policies):
             operator = load(path) if path.exists() else None
             loaded = load_policy(kind, operator)
             require_sound(loaded)
+            for exposure in exposures(loaded.policy):
+                log.warning("%s: %s", path, exposure)
             enforcement = enforce(loaded.policy, name)
             return _InForce(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:

@@ -14,6 +14,7 @@ from nodegate.common.documents import Document, parse
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.model import Heights
 from nodegate.core.policy.check import require_sound
+from nodegate.core.policy.controls import new_exposures
 from nodegate.core.policy.difference import differences, is_open
 from nodegate.core.policy.document import LoadedPolicy, kind_of
 from nodegate.core.policy.guard import GuardRequest, guard
@@ -163,6 +164,7 @@ def _preview(directory: Path, before: Policy, loaded: LoadedPolicy) -> PolicyPre
     changes = {
         "differences": differences(before, after),
         "warnings": warnings,
+        "exposures": [str(each) for each in new_exposures(before, after)],
         "since": lines[0].time if lines else None,
         "clients": [
             {**row, "client": client, "rules": tuple(row["rules"])}

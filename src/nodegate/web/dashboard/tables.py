@@ -16,7 +16,8 @@ from nicegui import ui
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.model import Instant
 from nodegate.core.access_line import AccessLine
-from nodegate.core.policy.limits import remedy
+from nodegate.core.policy.controls import control_of
+from nodegate.core.policy.limits import CLOSED, remedy
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.requests import RequestRow
 from nodegate.monitoring.telemetry.access_log import newest
@@ -50,7 +51,10 @@ def let_through(frame: Frame, kind: str, rule: str | None, method: str | None, c
     policies = frame.context.policies
     if not frame.may_write or rule is None or kind not in policies.kinds():
         return
-    if remedy(policies.loaded(kind).policy, rule, method=method, client=client) is not None:
+    policy = policies.loaded(kind).policy
+    if remedy(policy, rule, method=method, client=client) is not None:
+        if rule in CLOSED and method and (effect := control_of(policy, method)):
+            ui.label(f"Warning: {method} controls the node: it {effect}.").classes("faults")
         asked = urlencode({"kind": kind, "rule": rule, "method": method or "", "client": client})
         link("Let it through", f"{ROOT}/policy?{asked}#change").classes("main")
 

@@ -378,3 +378,41 @@ def test_a_document_for_a_kind_that_no_node_has_is_a_finding(command: Command, t
     done = command("policy", "check", str(file), "--json")
     (finding,) = json.loads(done.out)["findings"]
     assert (done.code, finding["line"], finding["key"], finding["level"]) == (3, 2, "kind", "error")
+
+
+@pytest.fixture
+def rewinding(daemon: DaemonDouble, state: Path, tmp_path: Path) -> Path:
+    """A document that opens debug_setHead, for a gateway with EVM nodes."""
+    daemon.policies.documents["evm"] = None
+    file = tmp_path / "rewinding.toml"
+    file.write_text('kind = "evm"\n[methods.debug_setHead]\nunknown_args = "allow"\n')
+    return file
+
+
+def test_a_script_is_warned_of_a_method_that_controls_a_node_and_is_not_asked(
+    command: Command, daemon: DaemonDouble, rewinding: Path
+):
+    warning = f"{rewinding}:2: warning: methods.debug_setHead: controls the node: it rewinds"
+    checked = command("policy", "check", str(rewinding))
+    assert (checked.code, warning in checked.out) == (0, True)
+    applied = command("policy", "apply", str(rewinding))
+    assert (applied.code, warning in applied.err) == (0, True)
+    assert "debug_setHead" in daemon.policies.loaded("evm").policy.methods
+
+
+@pytest.mark.parametrize(
+    ("flags", "typed", "code"), [((), "n\n", 9), ((), "\n", 9), ((), "y\n", 0), (("--yes",), "", 0)]
+)
+def test_an_operator_at_a_terminal_is_asked_once_about_a_method_that_controls_a_node(
+    command: Command, daemon: DaemonDouble, rewinding: Path, monkeypatch: pytest.MonkeyPatch,
+    flags: tuple[str, ...], typed: str, code: int,
+):  # fmt: skip
+    monkeypatch.setattr("nodegate.cli.common.output.is_interactive", lambda: True)
+    monkeypatch.setattr("sys.stdin", TextIOWrapper(BytesIO(typed.encode())))
+    done = command("policy", "apply", str(rewinding), *flags)
+    assert (done.code, "go on?" in done.err) == (code, not flags)
+    assert "methods.debug_setHead: controls the node" in done.err
+    assert ("debug_setHead" in daemon.policies.loaded("evm").policy.methods) == (code == 0)
+    if code == 0:
+        again = command("policy", "apply", str(rewinding))
+        assert (again.code, "go on?" in again.err) == (0, False)

@@ -301,6 +301,13 @@ class PolicyChange:
         found = await self.preview()
         if found is None:
             return
+        if found.exposures and not await ask_sure(
+            self._frame,
+            "Let clients control the nodes?",
+            " ".join(f"{each}." for each in found.exposures[:MOST]),
+            "Open it all the same",
+        ):
+            return
         if found.locks_out and not await ask_sure(
             self._frame,
             "Lock clients out?",
@@ -338,7 +345,8 @@ def _show_preview(found: PolicyPreview) -> None:
         if len(found.differences) > MOST:
             tag("li", f"and {len(found.differences) - MOST:,} more")
     for finding in found.warnings:
-        note(f"Warning: {finding.key}: {finding.message}")
+        text = f"{finding.key}: {finding.message}"
+        tag("p", f"Warning: {text}").classes("faults" if text in found.exposures else "soft")
     if not found.requests:
         note("The access log has no request to try it on.")
         return

@@ -1,0 +1,187 @@
+"""Methods and routes that control a node, and which of them a policy opens. Pure.
+
+The tables follow the clients' own sources and references. They only warn: what is refused is up to the policy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from nodegate.core.policy.patterns import PathRule, intersection, parse_path
+from nodegate.core.policy.values import Method, Policy
+
+_EVM: Mapping[str, str | None] = {
+    # Reads among the patterns below. The first match counts.
+    "hardhat_metadata anvil_metadata *_getAutomine anvil_getIntervalMining personal_ecRecover": None,
+    "admin_*": "manages or reveals the node's peers, listeners and files",
+    "personal_* account_* wallet_* eth_sendTransaction* eth_sendUnsignedTransaction eth_resend eth_sign*"
+    " parity_*Account* parity_sign* parity_postTransaction": "uses or manages the node's accounts",
+    "miner_* eth_submitWork eth_submitHashrate": "controls block production",
+    "engine_* reth_newPayload reth_forkchoiceUpdated testing_*": "decides which chain the node follows",
+    "clique_propose clique_discard *bft_proposeValidatorVote *bft_discardValidatorVote": (
+        "casts the node's votes on validators"
+    ),
+    "perm_* plugins_* parity_set* parity_*Peer* debug_getConfigValue": (
+        "changes or reveals the node's configuration"
+    ),
+    "anvil_* hardhat_* evm_* ganache_* tenderly_set* tenderly_add* dev_*": (
+        "rewrites the state of a development chain"
+    ),
+    "debug_setHead debug_resetHead debug_deleteChainSlice debug_resync* debug_sync": (
+        "rewinds the node's chain or makes it sync again"
+    ),
+    "debug_chaindbCompact debug_insertReceipts debug_migrateReceipts debug_setTrieFlushInterval": (
+        "changes the node's database"
+    ),
+    "debug_clearTxpool txpool_clear*": "empties the node's transaction pool",
+    "debug_*Profile* debug_*GoTrace debug_*ToFile debug_*FromFile debug_getBadBlocks": (
+        "can read or write files on the node's machine"
+    ),
+    "debug_trace* debug_getRaw* debug_getModifiedAccounts* debug_account* debug_storageRangeAt debug_preimage"
+    " debug_executionWitness* debug_intermediateRoots debug_simulateV1 debug_codeByHash debug_chainConfig"
+    " debug_getBlockAccessList debug_getBlockRlp debug_getHeaderRlp debug_printBlock debug_dumpBlock"
+    " debug_getAccessibleState debug_batchSendRawTransaction": None,
+    # Each client adds its own, so a method of this namespace counts unless it is known to be a read.
+    "debug_*": "can change or reveal the internals of the node's process",
+}
+"""Geth, Erigon, Nethermind, Besu, Reth, Anvil and Hardhat: shell patterns, and what their methods do."""
+
+_IRI: Mapping[str, str | None] = {
+    "addNeighbors removeNeighbors getNeighbors": "manages or reveals the node's neighbours",
+    "interruptAttachingToTangle": "aborts the proof of work of all clients",
+    "setApiRateLimit": "changes the node's rate limit",
+}
+
+_METHODS = {"evm": _EVM, "iri": _IRI}
+"""By kind. IOTA Rebased has none: its admin API listens on a port of its own."""
+
+
+class _Routes(NamedTuple):
+    """Path patterns, the HTTP methods with which they control a node, and how."""
+
+    paths: str
+    http: frozenset[str]
+    effect: str
+
+
+_WRITES = frozenset({"post", "put", "patch", "delete"})
+_ALL = _WRITES | {"get"}
+
+_ROUTES: Mapping[str, Sequence[_Routes]] = {
+    "hornet": (
+        _Routes("/api/core/v2/peers/** /api/v1/peers/**", _ALL, "manages or reveals the node's peers"),
+        _Routes("/api/core/v2/control/** /api/v1/control/**", _ALL, "prunes the database or writes snapshots"),
+        _Routes(
+            "/api/core/v2/whiteflag /api/debug/** /api/plugins/debug/**", _ALL, "runs the node's debug operations"
+        ),
+        _Routes(
+            "/api/participation/v1/admin/** /api/plugins/participation/admin/** /api/plugins/spammer/**", _ALL,
+            "manages the node's plug-ins",
+        ),
+    ),
+    "beacon": (
+        _Routes(
+            "/eth/v1/keystores /eth/v1/remotekeys /eth/v1/validator/{pubkey:0x[0-9a-fA-F]+}/**", _ALL,
+            "manages validators' keys, fee recipients and exits",
+        ),
+        _Routes(
+            "/lighthouse/database/** /lighthouse/compaction /lighthouse/finalize /lighthouse/custody/**", _WRITES,
+            "changes the node's database",
+        ),
+        _Routes(
+            "/lighthouse/add_peer /lighthouse/remove_peer /teku/v1/admin/add_peer /prysm/node/trusted_peers/**"
+            " /prysm/v1/node/trusted_peers/**", _WRITES, "manages the node's peers",
+        ),
+        _Routes(
+            "/teku/v1/admin/** /nimbus/v1/chronicles/settings /nimbus/v1/graffiti /eth/v1/lodestar/**", _WRITES,
+            "changes the settings or internals of the node's process",
+        ),
+    ),
+}  # fmt: skip
+"""By kind. Beacon: the keymanager API, and the own routes of Lighthouse, Teku, Nimbus, Prysm and Lodestar."""
+
+
+@dataclass(frozen=True, slots=True)
+class Exposure:
+    """A key of the policy document that gives clients control over a node, and what they can do."""
+
+    key: tuple[str, ...]
+    effect: str
+
+    def __str__(self) -> str:
+        return f"{'.'.join(self.key)}: {self.effect}"
+
+
+def exposures(policy: Policy) -> tuple[Exposure, ...]:
+    """Where the policy lets clients control a node. Methods that only chosen API keys may call are left out."""
+    found = [
+        Exposure(("methods", name), f"controls the node: it {effect}")
+        for name, method in policy.methods.items()
+        if not method.deny and not needs_named_key(policy, name) and (effect := control_of(policy, name))
+    ]
+    # The shipped policy of IRI lists all of its commands, which no policy can do for whole namespaces.
+    if policy.kind == "evm":
+        effect = "lets through methods that control the node, such as debug_setHead, admin_* and personal_*"
+        if policy.default == "allow" and not policy.unlisted.deny and not _keys_name_methods(policy):
+            found.append(Exposure(("default",), effect))
+        if policy.head.websocket and not policy.has_subscriptions:
+            found.append(Exposure(("head", "websocket"), effect))
+    return tuple(found)
+
+
+def new_exposures(before: Policy, after: Policy) -> tuple[Exposure, ...]:
+    """The exposures that a change of the policy adds: those that an operator is asked about."""
+    known = exposures(before)
+    return tuple(each for each in exposures(after) if each not in known)
+
+
+def control_of(policy: Policy, name: str) -> str | None:
+    """How the method controls a node, such as "manages the node's peers"; None if it is not known to."""
+    method = policy.method(name)
+    if policy.form != "rest":
+        effect = _control_by_name(policy.kind, name)
+    elif name in policy.methods:
+        effect = ", and ".join(dict.fromkeys(_controls_by_path(policy, name)))
+    else:
+        effect = None
+    return effect or ("is an admin method" if method.class_ == "admin" else None)
+
+
+def needs_named_key(policy: Policy, name: str) -> bool:
+    """Whether the method is open only to API keys that name it."""
+    return _keys_name_methods(policy) and any(name in (key.methods or ()) for key in policy.keys.values())
+
+
+def _keys_name_methods(policy: Policy) -> bool:
+    keys = policy.keys.values()
+    return policy.client.key_required and bool(keys) and all(key.methods is not None for key in keys)
+
+
+def _control_by_name(kind: str, name: str) -> str | None:
+    for patterns, effect in _METHODS.get(kind, {}).items():
+        # Some nodes ignore the case of a method's name.
+        if any(fnmatchcase(name.lower(), pattern) for pattern in patterns.lower().split()):
+            return effect
+    return None
+
+
+def _controls_by_path(policy: Policy, name: str) -> Iterator[str]:
+    """The effects of the routes that the method's path matches, unless a method that is tried earlier takes them."""
+    method = policy.methods[name]
+    order = sorted(policy.methods, key=lambda each: not _path(policy.methods[each]).literal)
+    earlier = [policy.methods[each] for each in order[: order.index(name)]]
+    for routes in _ROUTES.get(policy.kind, ()):
+        for text in routes.paths.split():
+            matched = intersection(_path(method), parse_path(text))
+            if matched is None:
+                continue
+            taken = (each.http for each in earlier if intersection(_path(each), matched) == matched)
+            if routes.http.intersection(method.http).difference(*taken):
+                yield routes.effect
+
+
+def _path(method: Method) -> PathRule:
+    return parse_path(method.path or "/")
