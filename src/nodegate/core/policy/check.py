@@ -75,9 +75,14 @@ def _argument(key: Where, rule: ArgRule) -> Iterable[Found]:
     if rule.required and rule.forbidden:
         yield _error(key, "is both required and forbidden: nobody could call this method")
     yield from _bounds(key, rule, "min", "max")
-    if (rule.min is not None or rule.max is not None) and rule.type not in _NUMBERS | {"any", "block"}:
+    if (rule.min is not None or rule.max is not None) and rule.type not in _NUMBERS | {
+        "any",
+        "block",
+        "duration",
+    }:
         yield _error(
-            (*key, "type"), f"min and max need type integer, quantity, block or any, not {rule.type}"
+            (*key, "type"),
+            f"min and max need type integer, quantity, duration, block or any, not {rule.type}",
         )
     yield from _bounds(key, rule, "min_items", "max_items")
     lists = rule.min_items is not None or rule.max_items is not None or rule.items is not None
