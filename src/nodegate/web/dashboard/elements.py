@@ -27,6 +27,7 @@ PLACES = {
     "policy-faults": "/policy",
     "registered": "/registrations",
     "haproxy-restarted": "/events",
+    "relay-restarted": "/events",
     "connections": "/clients?by=open",
 }
 """Pages where one sees more of an alert's signal than on the page of its subject."""
