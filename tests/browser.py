@@ -22,6 +22,8 @@ AXE = ROOT / "tests" / "js" / "node_modules" / "axe-core" / "axe.min.js"
 CHROMIUM = shutil.which("chromium-headless-shell")
 """Chromium without its windows: it starts in a third of the time."""
 DEAF = ROOT / "tests" / "deafchromium.py"
+IN_TRANSITION = ".q-dialog[aria-modal=false], [class*=-enter-active], [class*=-leave-active]"
+"""A dialog that is opening or closing: it is half transparent, or has lost its title already."""
 WIDE, PHONE = (1360, 900), (390, 844)
 THEMES: tuple[Literal["dark", "light"], ...] = ("dark", "light")
 
@@ -76,6 +78,7 @@ class Tab:
         """What axe-core finds wrong, one sentence each. Skips where it is not installed."""
         if not AXE.is_file():
             pytest.skip("axe-core is not installed; `make setup` does it")
+        await expect(self.page.locator(IN_TRANSITION)).to_have_count(0)
         await self.page.evaluate(AXE.read_text("utf-8"))
         report: dict[str, Any] = await self.page.evaluate("axe.run({resultTypes: ['violations']})")
         return [

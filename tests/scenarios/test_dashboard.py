@@ -9,6 +9,7 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Literal
 
 import aiohttp
@@ -18,9 +19,11 @@ from aiohttp import web
 from playwright.async_api import Browser, Page, expect
 
 from browser import PHONE, Tab, chromium, is_live, needs_chromium, open_at, tab
-from gateway import NODEGATE, QUICK, Gateway, ids, quick_lab
+from gateway import QUICK, Gateway, ids, quick_lab
 from nodegate.common.model import Seconds
+from nodegate.core.access import Role
 from nodegate.tools.lab.load import Load
+from nodegate.web.dashboard.passwords import Passwords
 from support import until
 
 pytestmark = [
@@ -64,8 +67,8 @@ hold = 0
 
 
 class Stage:
-    """One gateway for all tests of this module, with a stream of requests. One of its nodes is dead; `spare` is the URL of
-    one that it does not have."""
+    """A gateway with a stream of requests, and a browser. One of its nodes is dead; `spare` is the URL of one that it does
+    not have."""
 
     def __init__(self, gateway: Gateway, browser: Browser, load: Load, spare: str) -> None:
         self.gateway = gateway
@@ -89,6 +92,18 @@ class Stage:
         await page.get_by_label("Password or admin token").fill(password)
         await page.get_by_role("button", name="Log in").click()
         await is_live(page)
+
+    async def refused_request(self) -> str:
+        """Send a request that the policy refuses; its id, once the access log has it."""
+        async with (
+            aiohttp.ClientSession(headers={"X-IOTA-API-Version": "1"}) as session,
+            session.post(self.gateway.url, json={"command": "attachToTangle", "trytes": ["A"]}) as response,
+        ):
+            assert response.status == 403
+            request = response.headers["X-Request-Id"]
+        log = self.gateway.state / "access.log"
+        await until(lambda: request in log.read_text(), what="the request is logged")
+        return request
 
     async def cookie(self, password: str = OPERATOR) -> str:
         """The cookie of a login without a browser."""
@@ -137,7 +152,27 @@ def refusing() -> Iterator[str]:
 
 
 @pytest_asyncio.fixture(loop_scope="module", scope="module")
-async def stage() -> AsyncIterator[Stage]:
+async def browser() -> AsyncIterator[Browser]:
+    async with chromium() as browser:
+        yield browser
+
+
+@pytest_asyncio.fixture(loop_scope="module", scope="module")
+async def stage(browser: Browser) -> AsyncIterator[Stage]:
+    """Shared by the tests that change nothing."""
+    async with new_stage(browser) as shared:
+        yield shared
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def own_stage(browser: Browser) -> AsyncIterator[Stage]:
+    """For one test: bans, alerts, policies and logged errors outlast an undo, and a failure."""
+    async with new_stage(browser) as own:
+        yield own
+
+
+@asynccontextmanager
+async def new_stage(browser: Browser) -> AsyncIterator[Stage]:
     async with AsyncExitStack() as stack:
         lab = await stack.enter_async_context(quick_lab())
         await lab.start(5)
@@ -148,21 +183,12 @@ async def stage() -> AsyncIterator[Stage]:
         places = {node.id: node.url for node in nodes}
         for name, url in {**places, "evil": evil, "dead": stack.enter_context(refusing())}.items():
             await gateway.api("POST", "/api/v1/nodes", {"id": name, "url": url, "kind": "iri"})
-        for role, password in (("operator", OPERATOR), ("viewer", VIEWER)):
-            await set_password(gateway, role, password)
-        await gateway.until_serving(*ids(nodes))
+        for role, password in ((Role.OPERATOR, OPERATOR), (Role.VIEWER, VIEWER)):
+            await asyncio.to_thread(Passwords(gateway.state).put, role, password)
+        await gateway.until_serving(*ids(nodes), "evil")
+        await gateway.until_out("dead")
         load = await stack.enter_async_context(gateway.load(rate=30.0, duration=Seconds(86_400)))
-        browser = await stack.enter_async_context(chromium())
         yield Stage(gateway, browser, load, spare.url)
-
-
-async def set_password(gateway: Gateway, role: str, password: str) -> None:
-    process = await asyncio.create_subprocess_exec(
-        *NODEGATE, "password", "set", "--role", role, "--state", str(gateway.state),
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    await process.communicate(password.encode())
-    assert process.returncode == 0
 
 
 async def test_every_page_is_whole_in_both_themes_and_on_a_phone_and_asks_nobody_else(stage: Stage) -> None:
@@ -190,6 +216,12 @@ async def test_every_page_is_whole_in_both_themes_and_on_a_phone_and_asks_nobody
             await page.set_viewport_size({"width": DESK[0], "height": DESK[1]})
         assert window.faults == []
         assert window.hosts == {stage.gateway.admin}
+
+
+async def arrives(page: Page, title: str) -> None:
+    """Wait until a link has led to the page of that title, and that page takes input: the former one was live, too."""
+    await expect(page.get_by_role("heading", level=1)).to_have_text(title)
+    await is_live(page)
 
 
 async def in_theme(page: Page, theme: Literal["dark", "light"]) -> None:
@@ -236,7 +268,7 @@ async def test_a_wrong_password_is_said_and_the_right_one_leads_to_the_page(stag
         await expect(page.get_by_role("alert")).to_contain_text("neither a password")
         await page.get_by_label("Password or admin token").fill(stage.token)
         await page.get_by_role("button", name="Log in").click()
-        await expect(page.get_by_role("heading", level=1)).to_have_text("iri-2")
+        await arrives(page, "iri-2")
         cookies = await window.context.cookies()
         assert [(one["httpOnly"], one["sameSite"], one["path"]) for one in cookies] == [
             (True, "Strict", "/ui")
@@ -248,8 +280,8 @@ async def test_a_wrong_password_is_said_and_the_right_one_leads_to_the_page(stag
         await expect(page.get_by_role("button", name="Log in")).to_be_visible()
 
 
-async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(stage: Stage) -> None:
-    async with stage.logged_in("/ui/nodes") as window:
+async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(own_stage: Stage) -> None:
+    async with own_stage.logged_in("/ui/nodes") as window:
         page = window.page
         await page.get_by_role("button", name="Change iri-2").click()
         dialog = page.get_by_role("dialog")
@@ -257,9 +289,9 @@ async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(st
         await expect(apply).to_be_disabled()
         await dialog.get_by_role("radio", name="Drain: no new requests").click()
         await expect(dialog).to_contain_text("4 other nodes of the pool main serve")
-        await stage.gateway.intend("iri-4", "drain")  # somebody else, while the dialog is open
+        await own_stage.gateway.intend("iri-4", "drain")  # somebody else, while the dialog is open
         await expect(dialog).to_contain_text("3 other nodes of the pool main serve")
-        await stage.gateway.intend("iri-4", "serve")
+        await own_stage.gateway.intend("iri-4", "serve")
         await expect(dialog).to_contain_text("4 other nodes of the pool main serve")
         for weight in ("900", "3.7"):
             await dialog.get_by_label("Weight, 0 to 256").fill(weight)
@@ -269,26 +301,26 @@ async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(st
             await expect(apply).to_be_enabled()
         await apply.click()
         await expect(page.locator(".message")).to_contain_text("iri-2 drains")
-        await stage.gateway.until_node("iri-2", lambda row: row["serving"] is False, "is out of HAProxy")
-        servers = (await stage.gateway.api("GET", "/api/v1/nodes/iri-2"))["servers"]
+        await own_stage.gateway.until_node("iri-2", lambda row: row["serving"] is False, "is out of HAProxy")
+        servers = (await own_stage.gateway.api("GET", "/api/v1/nodes/iri-2"))["servers"]
         assert {server["state"] for server in servers} == {"drain"}
         await expect(page.locator("tr", has_text="iri-2").locator(".s-draining")).to_have_text("draining")
         await page.get_by_role("button", name="Undo").click()
         await expect(page.locator(".message")).to_contain_text("as it was before")
-        await stage.gateway.until_serving("iri-2")
+        await own_stage.gateway.until_serving("iri-2")
 
-        await open_at(page, f"{stage.url}/ui/nodes/iri-3")
+        await open_at(page, f"{own_stage.url}/ui/nodes/iri-3")
         await page.get_by_role("button", name="Change", exact=True).click()
         await dialog.get_by_label("Weight, 0 to 256").fill("7")
         await apply.click()
         await expect(page.locator(".message")).to_contain_text("weight of iri-3 is 7")
-        await until(lambda: weight_of(stage, "iri-3", 7), what="HAProxy has the weight")
+        await until(lambda: weight_of(own_stage, "iri-3", 7), what="HAProxy has the weight")
         await page.get_by_role("button", name="Undo").click()
-        await until(lambda: weight_of(stage, "iri-3", 100), what="HAProxy has the former weight")
+        await until(lambda: weight_of(own_stage, "iri-3", 100), what="HAProxy has the former weight")
         await page.get_by_role("button", name="Drain").click()
-        await stage.gateway.until_node("iri-3", lambda row: row["serving"] is False, "is out of HAProxy")
+        await own_stage.gateway.until_node("iri-3", lambda row: row["serving"] is False, "is out of HAProxy")
         await page.get_by_role("button", name="Serve").click()
-        await stage.gateway.until_serving("iri-3")
+        await own_stage.gateway.until_serving("iri-3")
         await page.get_by_role("button", name="Change", exact=True).click()
         await dialog.get_by_role("radio", name="Remove: drain, then forget").click()
         await apply.click()
@@ -297,14 +329,14 @@ async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(st
         await expect(page.get_by_text("The node is not in HAProxy.")).to_be_visible()
         await expect(page.get_by_role("button", name="Change", exact=True)).to_be_hidden()
         await page.get_by_role("button", name="Undo").click()
-        await stage.gateway.until_serving("iri-3")
+        await own_stage.gateway.until_serving("iri-3")
         await expect(page.get_by_role("button", name="Change", exact=True)).to_be_visible()
 
 
 async def test_a_node_is_added_by_its_address_and_an_alert_is_silenced_for_one_node_alone(
-    stage: Stage,
+    own_stage: Stage,
 ) -> None:
-    async with stage.logged_in("/ui/add", size=PHONE, bypass_csp=True) as window:
+    async with own_stage.logged_in("/ui/add", size=PHONE, bypass_csp=True) as window:
         page = window.page
         address = page.get_by_label("Address of its API")
         answer = page.locator("p.effect")
@@ -312,24 +344,25 @@ async def test_a_node_is_added_by_its_address_and_an_alert_is_silenced_for_one_n
             await address.fill(nobody)
             await page.keyboard.press("Enter")
             await expect(answer).to_contain_text("refused")
-        await address.fill(f' "{stage.spare.removeprefix("http://")}/", ')
+        await address.fill(f' "{own_stage.spare.removeprefix("http://")}/", ')
         await page.keyboard.press("Enter")
-        await expect(answer).to_contain_text(f"{stage.spare} is a node of kind iri")
+        await expect(answer).to_contain_text(f"{own_stage.spare} is a node of kind iri")
         assert await window.axe() == []
         await address.fill("http://192.0.2.1")
         await expect(answer).to_contain_text("Nothing is added before you have seen")
         await expect(page.get_by_role("button", name="Add", exact=True)).to_be_hidden()
-        await address.fill(stage.spare)
+        await address.fill(own_stage.spare)
         await page.keyboard.press("Enter")
         await page.get_by_label("Name").fill("spare")
         await page.get_by_role("button", name="Add", exact=True).click()
         await expect(page.locator(".message")).to_contain_text("spare is added")
-        await stage.gateway.until_serving("spare")
+        await own_stage.gateway.until_serving("spare")
         await page.get_by_role("button", name="Undo").click()
         await expect(page.locator(".message")).to_contain_text("spare leaves again")
 
-        await until(lambda: counts_alerts(page, stage, dead=True), what="the header counts the dead node")
+        await until(lambda: counts_alerts(page, own_stage, dead=True), what="the header counts the dead node")
         await page.locator(".top").get_by_role("link", name="alert").click()
+        await arrives(page, "Alerts")
         await page.get_by_role("button", name="Silence node-down of dead").click()
         await expect(page.get_by_role("radio", name="Only node-down of dead")).to_be_checked()
         await window.screenshot("dashboard-silence-dark-390")
@@ -337,26 +370,26 @@ async def test_a_node_is_added_by_its_address_and_an_alert_is_silenced_for_one_n
         await page.get_by_role("dialog").get_by_role("button", name="Silence").click()
         await expect(page.locator(".message")).to_contain_text("node-down of node/dead is silent for 2 h")
         await until(
-            lambda: counts_alerts(page, stage, dead=False), what="the header leaves the dead node out"
+            lambda: counts_alerts(page, own_stage, dead=False), what="the header leaves the dead node out"
         )
-        [silence] = (await stage.gateway.api("GET", "/api/v1/alerts"))["silences"]
+        [silence] = (await own_stage.gateway.api("GET", "/api/v1/alerts"))["silences"]
         assert (silence["rule"], silence["subject"]) == ("node-down", "node/dead")
         await page.get_by_role("button", name="End the silence of node-down of node/dead").click()
-        await until(lambda: counts_alerts(page, stage, dead=True), what="the header counts it again")
+        await until(lambda: counts_alerts(page, own_stage, dead=True), what="the header counts it again")
         assert window.faults == []
 
 
 async def counts_alerts(page: Page, stage: Stage, *, dead: bool) -> bool:
-    """Whether the header counts what fires and is not silenced, with or without the dead node. Other tests leave alerts
-    behind, such as that of a ban."""
+    """Whether the header counts what fires and is not silenced, with or without the dead node. A busy machine may
+    bring other alerts."""
     alerts = (await stage.gateway.api("GET", "/api/v1/alerts"))["alerts"]
     loud = [
         alert["subject"]
         for alert in alerts
         if alert["state"] == "firing" and not alert["muted"] and not alert["silenced_until"]
     ]
-    link = page.locator(".top").get_by_role("link", name="alert")
-    shown = await link.inner_text() if await link.is_visible() else ""
+    # In one read: the link is hidden as soon as nothing fires.
+    shown = "".join(await page.locator(".top").get_by_role("link", name="alert").all_inner_texts())
     expected = f"{len(loud)} alert{'s' if len(loud) > 1 else ''}" if loud else ""
     return shown == expected and ("node/dead" in loud) is dead
 
@@ -384,8 +417,8 @@ async def test_a_viewer_sees_everything_and_can_change_nothing(stage: Stage) -> 
         assert (await title.evaluate("title => title.getClientRects()[0].height")) < 30, "it has two lines"
 
 
-async def test_a_client_is_banned_and_set_free(stage: Stage) -> None:
-    async with stage.logged_in("/ui/clients") as window:
+async def test_a_client_is_banned_and_set_free(own_stage: Stage) -> None:
+    async with own_stage.logged_in("/ui/clients") as window:
         page = window.page
         await expect(page.get_by_text("all are trusted")).to_be_visible()  # as the stream of requests is
         await page.get_by_role("button", name="Ban a client").dblclick()
@@ -404,12 +437,12 @@ async def test_a_client_is_banned_and_set_free(stage: Stage) -> None:
         await expect(page.locator(".message")).to_contain_text("198.51.100.9 is banned for 90 minutes.")
         await expect(dialog).to_have_count(0)
         await expect(page.get_by_role("button", name="Lift the ban of 198.51.100.9")).to_be_visible()
-        assert [ban["client"] for ban in (await stage.gateway.api("GET", "/api/v1/bans"))["bans"]] == [
+        assert [ban["client"] for ban in (await own_stage.gateway.api("GET", "/api/v1/bans"))["bans"]] == [
             "198.51.100.9"
         ]
         await page.get_by_role("button", name="Lift the ban of 198.51.100.9").click()
         await expect(page.get_by_text("Nobody is banned.")).to_be_visible()
-        assert (await stage.gateway.api("GET", "/api/v1/bans"))["bans"] == []
+        assert (await own_stage.gateway.api("GET", "/api/v1/bans"))["bans"] == []
         await page.get_by_role("button", name="Ban a client").click()
         await page.get_by_role("dialog").get_by_label("IP address").fill(HOSTILE)
         await page.get_by_role("button", name="Ban", exact=True).click()
@@ -444,12 +477,15 @@ class Keyboard:
         self.presses = 0
 
     async def go(self, name: str) -> None:
-        """Walk to what has that name, as a pattern."""
+        """Walk to what has that name, as a pattern, once the page shows it."""
+        whole = re.compile(f"^{name}$")
+        by_role = partial(self.page.get_by_role, name=whole)
+        await expect(by_role("link").or_(by_role("button")).or_(by_role("searchbox")).first).to_be_visible()
         seen: list[str] = []
         while len(seen) < 150:
             await self.page.keyboard.press("Tab")
             seen.append(await self.page.evaluate(FOCUSED))
-            if re.fullmatch(name, seen[-1]):
+            if whole.match(seen[-1]):
                 return
         raise AssertionError(f"there is no {name}: {seen}")
 
@@ -472,54 +508,41 @@ class Keyboard:
 
 
 async def test_each_job_of_an_operator_takes_three_presses_from_the_overview_by_keyboard_alone(
-    stage: Stage,
+    own_stage: Stage,
 ) -> None:
-    asked = {"command": "attachToTangle", "trytes": ["A"]}
-
-    async def refused() -> str:
-        async with (
-            aiohttp.ClientSession(headers={"X-IOTA-API-Version": "1"}) as session,
-            session.post(stage.gateway.url, json=asked) as answer,
-        ):
-            assert answer.status == 403
-            return answer.headers["X-Request-Id"]
-
-    async with stage.logged_in(bypass_csp=True) as window:
+    async with own_stage.logged_in(bypass_csp=True) as window:
         page = window.page
 
         @asynccontextmanager
         async def job() -> AsyncIterator[Keyboard]:
-            await open_at(page, f"{stage.url}/ui/")
+            await open_at(page, f"{own_stage.url}/ui/")
             keyboard = Keyboard(page)
             yield keyboard
             assert keyboard.presses <= 3
 
         async with job() as keyboard:  # a request by its id
-            await keyboard.find(await refused())
+            await keyboard.find(await own_stage.refused_request())
             await expect(page.get_by_text("asked for attachToTangle")).to_be_visible()
         async with job() as keyboard:  # the cause of a client's errors
             await keyboard.find("127.0.0.1")
             await expect(page.get_by_text("the method attachToTangle does not exist").first).to_be_visible()
         async with job() as keyboard:  # a bad node out, and in again
             await keyboard.press("dead is down.*")
-            await expect(page.get_by_role("heading", level=1)).to_have_text("dead")
-            await is_live(page)
+            await arrives(page, "dead")
             await keyboard.press("Drain")
             await expect(page.get_by_role("button", name="Serve")).to_be_visible()
             await keyboard.press("Serve")
             await expect(page.get_by_role("button", name="Drain")).to_be_visible()
         async with job() as keyboard:  # a ban, and its end
-            await refused()
+            await own_stage.refused_request()
             await keyboard.press("Clients")
-            await expect(page.get_by_role("heading", level=1)).to_have_text("Clients")
-            await is_live(page)
+            await arrives(page, "Clients")
             await keyboard.press("Ban 10 min: 127.0.0.1")
             await keyboard.press("Lift the ban of 127.0.0.1")
             await expect(page.get_by_text("Nobody is banned.")).to_be_visible()
         async with job() as keyboard:  # a change of the policy, tried and applied
             await keyboard.find("attachToTangle")
-            await expect(page.get_by_role("heading", level=1)).to_have_text("Search")
-            await is_live(page)
+            await arrives(page, "Search")
             await keyboard.press("Let it through")
             form = page.locator("#change")
             await expect(form).to_contain_text("methods.attachToTangle: open, was closed")
@@ -531,51 +554,87 @@ async def test_each_job_of_an_operator_takes_three_presses_from_the_overview_by_
 
 
 async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_is_previewed_applied_and_undone(
-    stage: Stage,
+    own_stage: Stage,
 ) -> None:
-    asked = {"command": "attachToTangle", "trytes": ["A"]}
-    async with (
-        aiohttp.ClientSession(headers={"X-IOTA-API-Version": "1"}) as session,
-        session.post(stage.gateway.url, json=asked) as answer,
-    ):
-        assert answer.status == 403
-        request = answer.headers["X-Request-Id"]
-    async with stage.logged_in(bypass_csp=True) as window:
+    request = await own_stage.refused_request()
+    async with own_stage.logged_in(bypass_csp=True) as window:
         page = window.page
         field = page.get_by_role("searchbox")
         await field.fill("127.0.0.1")
         await page.keyboard.press("Enter")
+        await arrives(page, "Search")
         await expect(page.get_by_text("the method attachToTangle does not exist").first).to_be_visible()
         await field.fill(f" {request} ")
         await page.keyboard.press("Enter")
         await expect(page.get_by_text("asked for attachToTangle")).to_be_visible()
         await page.get_by_role("link", name="Let it through").click()
-        await is_live(page)
+        await arrives(page, "Policy")
         form = page.locator("#change")
         await expect(form).to_contain_text("methods.attachToTangle: open, was closed")
         assert await window.axe() == []
-        before = (await stage.gateway.api("GET", "/api/v1/policies/iri"))["version"]
+        before = (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"]
         await form.get_by_role("button", name="Apply").click()
         await expect(page.locator(".message")).to_contain_text("the policy of iri is in force: 1 change")
-        assert (await stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] != before
+        assert (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] != before
         await page.get_by_role("button", name="Undo").click()
         await expect(page.locator(".message")).to_contain_text("is as it was before")
-        assert (await stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] == before
+        assert (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] == before
 
         await form.get_by_label("Your document").fill(
             'kind = "iri"\n[client]\nallowed = ["198.51.100.0/24"]\n'
         )
         await form.get_by_role("button", name="Preview").click()
-        await expect(form.get_by_role("button", name="Apply")).to_be_enabled()
+        await expect(form).to_contain_text(
+            "allowed: 198.51.100.0/24"
+        )  # the former preview had enabled Apply, too
         await form.get_by_role("button", name="Apply").click()
         await expect(page.get_by_role("dialog")).to_contain_text("most clients would get errors")
         await page.get_by_role("dialog").get_by_role("button", name="Cancel").click()
-        assert (await stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] == before
+        # The dialog gives the focus back when it has closed: an Enter for the search field would then press Apply.
+        await expect(page.get_by_role("dialog")).to_have_count(0)
+        await expect(form.get_by_role("button", name="Apply")).to_be_focused()
+        assert (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] == before
 
         await field.fill(HOSTILE)
         await page.keyboard.press("Enter")
         await expect(page.get_by_text("No node, no method and no client is called")).to_be_visible()
         assert await page.evaluate("window.pwned") is None
+
+
+async def test_letting_through_a_method_that_controls_a_node_warns_and_asks(browser: Browser) -> None:
+    toml = QUICK.replace("[pools.main]\n", '[pools.main]\nkind = "evm"\n')
+    async with Gateway(toml=toml) as gateway, tab(browser) as window:
+        call = {"jsonrpc": "2.0", "id": 1, "method": "debug_setHead", "params": ["0x0"]}
+        async with aiohttp.ClientSession() as session, session.post(gateway.url, json=call) as response:
+            request = response.headers["X-Request-Id"]
+        await until(lambda: request in (gateway.state / "access.log").read_text(), what="it is logged")
+
+        async def is_open() -> bool:
+            return (
+                "debug_setHead" in (await gateway.api("GET", "/api/v1/policies/evm"))["effective"]["methods"]
+            )
+
+        page, warning = window.page, "debug_setHead: controls the node: it rewinds"
+        await page.goto(f"http://{gateway.admin}/ui/")
+        await page.get_by_label("Password or admin token").fill((gateway.state / "token").read_text().strip())
+        await page.get_by_role("button", name="Log in").click()
+        await is_live(page)
+        await open_at(page, f"http://{gateway.admin}/ui/search?q={request}")
+        await expect(page.get_by_text("Warning: debug_setHead controls the node")).to_be_visible()
+        await page.get_by_role("link", name="Let it through").click()
+        await arrives(page, "Policy")
+        form, dialog = page.locator("#change"), page.get_by_role("dialog")
+        await expect(form).to_contain_text(f"Warning: methods.{warning}")
+        await form.get_by_role("button", name="Apply").click()
+        await expect(dialog).to_contain_text(warning)
+        await window.screenshot("dashboard-controls-dark-1360")
+        await dialog.get_by_role("button", name="Cancel").click()
+        await expect(dialog).to_have_count(0)
+        assert not await is_open()
+        await form.get_by_role("button", name="Apply").click()
+        await dialog.get_by_role("button", name="Open it all the same").click()
+        await expect(page.locator(".message")).to_contain_text("the policy of evm is in force")
+        assert await is_open()
 
 
 async def test_a_filter_is_in_the_address_for_back_and_for_a_colleague(stage: Stage) -> None:
@@ -647,9 +706,9 @@ async def test_everything_can_be_reached_by_keyboard(stage: Stage) -> None:
 
 
 async def test_the_table_of_nodes_is_sorted_and_filtered_and_a_row_that_moves_keeps_the_focus(
-    stage: Stage,
+    own_stage: Stage,
 ) -> None:
-    async with stage.logged_in("/ui/nodes") as window:
+    async with own_stage.logged_in("/ui/nodes") as window:
         page = window.page
         names = page.locator("tbody tr td:first-child a")
         await page.get_by_role("button", name="Node", exact=True).click()
@@ -666,14 +725,11 @@ async def test_the_table_of_nodes_is_sorted_and_filtered_and_a_row_that_moves_ke
         await page.get_by_role("button", name="Weight").click()
         await expect(page.locator("th[aria-sort=ascending]")).to_contain_text("Weight")
         await page.get_by_role("button", name="Change iri-4").focus()
-        try:
-            for weight, place in ((200, -1), (1, 0)):
-                await stage.gateway.api("PATCH", "/api/v1/nodes/iri-4", {"weight": weight})
-                await expect(names.nth(place)).to_have_text("iri-4")
-                held = await page.evaluate("document.activeElement.getAttribute('aria-label')")
-                assert held == "Change iri-4"
-        finally:
-            await stage.gateway.api("PATCH", "/api/v1/nodes/iri-4", {"weight": 100})
+        for weight, place in ((200, -1), (1, 0)):
+            await own_stage.gateway.api("PATCH", "/api/v1/nodes/iri-4", {"weight": weight})
+            await expect(names.nth(place)).to_have_text("iri-4")
+            held = await page.evaluate("document.activeElement.getAttribute('aria-label')")
+            assert held == "Change iri-4"
 
 
 async def test_theme_and_time_zone_are_kept_for_the_session(stage: Stage) -> None:
@@ -702,9 +758,10 @@ async def test_theme_and_time_zone_are_kept_for_the_session(stage: Stage) -> Non
         assert await started() - utc == timedelta(hours=5, minutes=30)
 
 
-async def test_a_new_password_sends_open_pages_back_to_the_login(stage: Stage) -> None:
-    async with stage.logged_in("/ui/nodes", password=VIEWER) as window:
-        await set_password(stage.gateway, "viewer", VIEWER)  # the same words, but another hash
+async def test_a_new_password_sends_open_pages_back_to_the_login(own_stage: Stage) -> None:
+    async with own_stage.logged_in("/ui/nodes", password=VIEWER) as window:
+        # The same words, but another hash.
+        assert (await own_stage.gateway.cli("password", "set", "--role", "viewer", stdin=VIEWER)).code == 0
         await expect(window.page.get_by_role("alert")).to_contain_text("session has ended")
 
 

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import pytest_asyncio
 from playwright.async_api import Browser, expect
 
 from browser import Tab, chromium, needs_chromium, open_at, tab
@@ -25,8 +24,6 @@ pytestmark = [
     pytest.mark.scenario,
     pytest.mark.timeout(900),
     needs_chromium,
-    pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("dashboard fleet"),
 ]
 
 CLUSTER = """
@@ -80,7 +77,7 @@ class Stage:
         return {row["email"]: row for row in document["registrations"]}
 
 
-@pytest_asyncio.fixture(loop_scope="module", scope="module")
+@pytest.fixture
 async def stage() -> AsyncIterator[Stage]:
     consul_binary()
     async with AsyncExitStack() as stack:
@@ -188,4 +185,3 @@ async def test_the_other_gateways_are_shown_with_what_is_wrong_with_them(stage: 
 
         await until(told, what="the loss is an event")
         assert window.faults == []
-    await stage.second.start()

@@ -69,14 +69,14 @@ async def test_a_session_ends_without_a_click_and_in_any_case_and_an_open_page_s
             assert await busy.click(), "who clicks stays in"
             return not await idle.is_in()
 
-        await until(idle_is_out, within=120, every=0.5, what="the session without a click has ended")
+        await until(idle_is_out, every=0.5, what="the session without a click has ended")
         # A page that only stands open is no click: it goes back to the login by itself, and says why.
         await expect(window.page.get_by_role("alert")).to_contain_text("session has ended")
 
         async def busy_is_out() -> bool:
             return not await busy.click()
 
-        await until(busy_is_out, within=120, every=0.5, what="the session of who clicks has ended too")
+        await until(busy_is_out, every=0.5, what="the session of who clicks has ended too")
         assert not await busy.is_in()
         await busy.log_in()
         assert await busy.click()
