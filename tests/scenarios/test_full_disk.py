@@ -50,7 +50,10 @@ async def metric(gateway: Gateway, name: str) -> float:
     return next(float(line.split()[1]) for line in text.splitlines() if line.startswith(f"{name} "))
 
 
-async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_so(tmp_path: Path) -> None:
+@pytest.mark.parametrize("restart", [False, True])
+async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_so(
+    tmp_path: Path, *, restart: bool
+) -> None:
     told = tmp_path / "told"
     channel = (
         f'[alerts]\ngroup = 0\n[alerts.channels.ops]\nkind = "command"\ncommand = ["tee", "-a", "{told}"]\n'
@@ -75,7 +78,8 @@ async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_
                     await gateway.until_fault("access.log are lost")
                     assert await metric(gateway, "nodegate_access_log_lost_total") > 0
                     await until(lambda: alerted("access.log are lost"), what="an alert tells of it")
-                    await gateway.restart()
+                    if restart:
+                        await gateway.restart()
                     assert [*await gateway.nodes()] == ["iri-1"]
                     await gateway.until_fault("no events are stored")
                     await until(lambda: alerted("no events are stored"), what="an alert tells of it, too")
