@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
 import aiohttp
 import pytest
 
-from gateway import AFFINE, Gateway, ids, quick_lab, unharmed
+from gateway import AFFINE, Declared, Gateway, ids, quick_lab, unharmed
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, made_up, replaced
@@ -106,7 +106,7 @@ async def test_no_client_sees_the_chain_go_back_while_nodes_stand_at_different_h
     async with Lab(UNEVEN) as lab:
         await lab.start(4, "evm")
         async with Gateway(lab.nodes, toml=AFFINE) as gateway:
-            await until_all_serve(gateway, lab)
+            await until_all_serve(gateway, lab.nodes)
             async with readers(gateway, 12) as clients:
                 await until(lambda: _all_asked(clients, 20), what="clients ask")
             nobody_noticed(clients)
@@ -123,7 +123,7 @@ async def test_who_has_to_move_does_not_land_on_a_node_that_is_behind() -> None:
     async with Lab(LEVEL) as lab:
         await lab.start(4, "evm")
         async with Gateway(lab.nodes, toml=PATIENT) as gateway:
-            await gateway.until_serving(*ids(lab.nodes))
+            await until_all_serve(gateway, lab.nodes)
             async with readers(gateway, 12) as clients:
                 await lab.fault("evm-2", "frozen")
                 row = await gateway.until_node("evm-2", in_reserve, "is held in reserve")
@@ -147,12 +147,12 @@ async def test_drains_new_nodes_a_reload_and_a_killed_nodegate_show_nobody_an_ol
         await lab.start(5, "evm")
         new = lab.nodes[4]
         async with Gateway(lab.nodes[:4], toml=PATIENT) as gateway:
-            await gateway.until_serving(*ids(lab.nodes[:4]))
+            await until_all_serve(gateway, lab.nodes[:4])
             async with readers(gateway, 12) as clients:
                 await gateway.intend("evm-3", "drain")
                 await gateway.until_node("evm-3", lambda row: row["serving"] is False, "is drained")
                 await gateway.api("POST", "/api/v1/nodes", {"id": new.id, "url": new.url, "kind": "evm"})
-                await gateway.until_serving(new.id)
+                await until_all_serve(gateway, [new])
                 await asks_on(clients)
                 before = [client.last for client in clients]
                 other = {
@@ -181,9 +181,9 @@ def serves_as_usual(row: dict[str, Any]) -> bool:
     return row["status"] == "up" and row["serving"] and not row["reasons"]
 
 
-async def until_all_serve(gateway: Gateway, lab: Lab) -> None:
+async def until_all_serve(gateway: Gateway, nodes: Sequence[Declared]) -> None:
     """No node is held in reserve, as a new one may be: when it is let in, clients move to it."""
-    for node in ids(lab.nodes):
+    for node in ids(nodes):
         await gateway.until_node(node, serves_as_usual, "serves as usual")
 
 
@@ -193,7 +193,6 @@ async def asks_on(clients: Iterable[Client]) -> None:
     await until(
         lambda: all(client.seen["asked"] >= goal for client, goal in goals.items()),
         what="clients ask",
-        within=60,
     )
 
 
@@ -201,7 +200,7 @@ async def test_a_client_finds_what_it_has_just_stored() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes, toml=AFFINE) as gateway:
-            await until_all_serve(gateway, lab)
+            await until_all_serve(gateway, lab.nodes)
             client = Client(gateway, 1)
             for number in range(10):
                 address = made_up(f"address {number}")
@@ -218,7 +217,7 @@ async def test_many_clients_are_spread_evenly_and_one_busy_client_reaches_all_no
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes, toml=AFFINE) as gateway:
-            await until_all_serve(gateway, lab)
+            await until_all_serve(gateway, lab.nodes)
             async with gateway.load(connections=200, rate=100.0, requests=600) as stream:
                 report = await stream.wait()
             unharmed(report)

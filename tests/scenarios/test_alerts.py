@@ -137,6 +137,11 @@ async def test_a_dead_node_is_told_once_by_mail_webhook_and_command_and_so_is_it
                 await until(
                     lambda: told.exists() and "resolved" in told.read_text(), what="the command hears of it"
                 )
+
+                async def end_is_stored() -> list[object]:
+                    return list((await gateway.api("GET", "/api/v1/events?kind=alert-resolved"))["events"])
+
+                await until(end_is_stored, what="the end is an event")
                 events = await gateway.api("GET", f"/api/v1/events?node={sick}")
 
     [firing], [ended] = hook.of("firing"), hook.of("resolved")

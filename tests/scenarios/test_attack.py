@@ -16,6 +16,7 @@ from nodegate.tools.lab.attack_report import AttackReport
 from nodegate.tools.lab.load import Load, LoadOptions
 from nodegate.tools.lab.remote import LabNode, LabProcess
 from nodegate.tools.lab.server import WORKERS
+from support import PATIENCE
 
 pytestmark = pytest.mark.scenario
 
@@ -61,9 +62,9 @@ async def stalls(lab: LabProcess) -> int:
     return sum(node["requests"].get(STALL, 0) for node in await lab.remote.nodes())
 
 
-async def asked(url: str) -> dict[str, int]:
+async def asked(url: str, within: float = PATIENCE) -> dict[str, int]:
     """Why a single getNodeInfo fails; nothing when it does not."""
-    load = Load(LoadOptions(url=url, connections=1, requests=1, timeout=Seconds(2.0)))
+    load = Load(LoadOptions(url=url, connections=1, requests=1, timeout=Seconds(within)))
     await load.start()
     return dict((await load.wait()).failed)
 
@@ -90,7 +91,7 @@ async def test_a_bare_node_stops_answering_under_the_stall_and_connections_pile_
         assert said.code == 1
         (report,) = said.json["attacks"]
         assert report["harmed"] == ["reads", "lookups"]
-        assert await asked(node.url) == {"timeout": 1}
+        assert await asked(node.url, 2.0) == {"timeout": 1}
         seen = await lab.remote.node(node.id)
         # The attackers have left; the node does not know.
         assert seen["open"] >= WORKERS

@@ -69,7 +69,12 @@ async def test_a_node_registered_on_one_gateway_serves_through_all(cluster: Clus
     )
     for gateway in others:
         await gateway.until_serving("n4", within=PATIENCE)
-    await first.api("DELETE", "/api/v1/nodes/n4")
+    await remove_n4(cluster, first)
+
+
+async def remove_n4(cluster: Cluster, through: HostGateway) -> None:
+    """Remove the node, and wait until no gateway has it: another test adds one of that name."""
+    await through.api("DELETE", "/api/v1/nodes/n4")
     for gateway in cluster.gateways:
 
         async def gone(gateway: HostGateway = gateway) -> bool:
@@ -99,7 +104,7 @@ async def test_a_gateway_that_loses_its_way_to_a_node_takes_it_out_for_itself_al
         assert (row["status"], row["serving"]) == ("up", True), row
     sick.host.hear(address)
     await sick.gateway.until_serving("n4", within=PATIENCE)
-    await sick.gateway.api("DELETE", "/api/v1/nodes/n4")
+    await remove_n4(cluster, sick.gateway)
     relay.terminate()
     near.host.run("ip", "addr", "del", f"{address}/32", "dev", "eth0")
 

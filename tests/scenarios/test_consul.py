@@ -26,7 +26,7 @@ url = {urls}
 
 [probe]
 interval = 0.25
-timeout = {timeout}
+timeout = 5.0
 
 [pools.main]
 server_timeout = 3.0
@@ -35,12 +35,12 @@ server_timeout = 3.0
 POLICY = Path(__file__).parents[2] / "docs" / "consul.md"
 
 
-def toml(agent: ConsulAgent, more: str = "", timeout: float = 1.0) -> str:
-    return toml_of([agent.url.replace("http:", "consul:")], more, timeout)
+def toml(agent: ConsulAgent, more: str = "") -> str:
+    return toml_of([agent.url.replace("http:", "consul:")], more)
 
 
-def toml_of(urls: list[str], more: str = "", timeout: float = 1.0) -> str:
-    return TOML.format(urls=urls, more=more, timeout=timeout)
+def toml_of(urls: list[str], more: str = "") -> str:
+    return TOML.format(urls=urls, more=more)
 
 
 def policy_of_the_docs() -> str:
@@ -185,10 +185,9 @@ async def _lacks(gateway: Gateway, node: str) -> bool:
 async def test_consul_dies_and_returns_while_gateways_restart_and_no_request_is_lost(
     agent: ConsulAgent,
 ) -> None:
-    patient = toml(agent, timeout=5.0)  # Consul's own check has this time, too
     async with quick_lab() as lab:
         await lab.start(3)
-        async with Gateway(toml=patient) as gateway:
+        async with Gateway(toml=toml(agent)) as gateway:
             for node in lab.nodes[:2]:
                 await add(gateway, node)
             await gateway.until_serving(*ids(lab.nodes[:2]))
@@ -341,7 +340,8 @@ async def test_verdicts_are_published_so_that_consul_dns_follows_them(passing_ag
                 await add(gateway, node)
             sick = lab.nodes[1].id
             await checked(agent, "_nodegate_verdict:theirs", "passing")
-            await checked(agent, f"_nodegate_verdict:nodegate-{sick}", "passing")
+            for node in lab.nodes[1:]:
+                await checked(agent, f"_nodegate_verdict:nodegate-{node.id}", "passing")
             await lab.fault(sick, "refuse")
             check = await checked(agent, f"_nodegate_verdict:nodegate-{sick}", "critical")
             assert check["Output"].startswith("down: ")

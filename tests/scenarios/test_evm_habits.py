@@ -10,10 +10,11 @@ from typer.testing import CliRunner
 from gateway import Gateway, declared, quick_lab
 from nodegate.cli import application
 from nodegate.tools.lab.habits import HABITS
+from support import until
 
 pytestmark = pytest.mark.scenario
 
-TOML = "[probe]\ninterval = 1.0\n\n[pools.main]\n"
+TOML = "[probe]\ninterval = 1.0\ntimeout = 5.0\n\n[pools.main]\n"
 
 
 async def test_a_node_is_up_whatever_its_habit_also_alone_in_its_pool() -> None:
@@ -23,7 +24,16 @@ async def test_a_node_is_up_whatever_its_habit_also_alone_in_its_pool() -> None:
         toml = TOML + pools + "".join(declared([node], pool=node.id) for node in nodes)
         async with Gateway(toml=toml) as gateway:
             await gateway.until_serving(*(node.id for node in nodes))
-            await asyncio.sleep(3)
+            for _ in range(3):
+                before = {node.id: node.requests.total() for node in nodes}
+                await until(
+                    lambda before=before: all(node.requests.total() > before[node.id] for node in nodes),
+                    what="each node is probed again",
+                )
+                passes = (await gateway.status())["passes"]
+                await gateway.until_status(
+                    lambda status, least=passes: status["passes"] > least, "has judged that"
+                )
             rows = await gateway.nodes()
             assert {name: row["reasons"] for name, row in rows.items() if row["status"] != "up"} == {}
         refusing = [node for node in nodes if node.id.startswith("batch-") and "reversed" not in node.id]

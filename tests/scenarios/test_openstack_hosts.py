@@ -151,7 +151,7 @@ def test_nova_that_fails_half_way_leaves_the_file_and_the_next_run_completes(
     finally:
         os.killpg(cloud["nova_pid"], signal.SIGCONT)
     try:
-        until_sync(lambda: "compute10" in file.read_text(), within=120, what="the watch has caught up")
+        until_sync(lambda: "compute10" in file.read_text(), what="the watch has caught up")
     finally:
         watch.terminate()
         watch.wait(PATIENCE)

@@ -53,7 +53,7 @@ def test_a_server_is_started_once_found_again_and_stopped(provider: Provider) ->
     assert (json.loads(again.stdout), provider.servers()) == (node, [provider.node]), "an answer may get lost"
 
     assert provider.call("stop").returncode == 0
-    until_sync(lambda: not provider.servers(), what="the cloud has removed the server", within=60)
+    until_sync(lambda: not provider.servers(), what="the cloud has removed the server")
     assert provider.call("stop").returncode == 0, "one that is gone is no error"
 
 

@@ -153,7 +153,7 @@ async def test_nodegate_killed_at_any_moment_of_its_start_harms_nobody() -> None
                 (gateway.state / "lock").write_text("")
                 for what, has_come in moments.items():
                     await gateway.start(ready=False)
-                    await until(has_come, what=what, within=60)
+                    await until(has_come, what=what)
                     await gateway.kill()
                     await flowing(stream, 20)
                 await gateway.start()

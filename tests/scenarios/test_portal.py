@@ -102,12 +102,13 @@ async def test_the_whole_way_from_the_form_to_traffic_and_out_again(
 
         async def shown() -> bool:
             await page.goto(f"{base}/mine")
-            return "Your node is well and serves." in await page.inner_text("main")
+            if "Your node is well and serves." not in await page.inner_text("main"):
+                return False
+            served = await page.locator("dt:text-is('Requests served') + dd").inner_text()
+            return int(served.replace(",", "")) > 20
 
-        await until(shown, what="the owner sees that the node serves")
+        await until(shown, what="the owner sees that the node serves, and its requests")
         await window.screenshots("portal-mine")
-        served = await page.locator("dt:text-is('Requests served') + dd").inner_text()
-        assert int(served.replace(",", "")) > 20
 
         await press(page, "Pause")
         await gateway.until_node(name, lambda row: row["intent"] == "drain", "is paused")
@@ -143,9 +144,12 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
         link = (await mails.mail(OWNER, "Confirm your node")).link
         await page.goto(link)
         await press(page, "Confirm and join")
-        log = (gateway.state / "access.log").read_text()
-        assert r'"path":"\/join\/confirm"' in log
-        assert link.rpartition("/")[2] not in log + gateway.log
+        log = gateway.state / "access.log"
+        await until(
+            lambda: log.read_text().count(r'"path":"\/join\/confirm"') >= 2,
+            what="the link and the confirmation are logged",
+        )
+        assert link.rpartition("/")[2] not in log.read_text() + gateway.log
         assert "The operator now looks at it" in await page.inner_text("main")
         await window.screenshots("portal-waiting")
         await mails.mail(OWNER, "waits for approval")

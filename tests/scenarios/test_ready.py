@@ -21,7 +21,7 @@ async def test_readyz_is_503_before_the_first_pass_and_200_after_it() -> None:
             lab.nodes, toml=QUICK.replace("timeout = 5.0", "timeout = 30.0"), start=False
         ) as gateway:
             await gateway.start(ready=False)
-            first = await until(gateway.readyz, what="/readyz answers", within=60)
+            first = await until(gateway.readyz, what="/readyz answers")
             assert first == 503
             assert (await gateway.status())["state"] == "starting"
             await lab.heal("iri-2")
@@ -29,7 +29,7 @@ async def test_readyz_is_503_before_the_first_pass_and_200_after_it() -> None:
             async def ready() -> bool:
                 return await gateway.readyz() == 200
 
-            await until(ready, what="/readyz is 200", within=60)
+            await until(ready, what="/readyz is 200")
             async with gateway.load(connections=1) as stream:
                 await flowing(stream, 5)
             unharmed(stream.report())

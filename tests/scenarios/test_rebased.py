@@ -111,11 +111,12 @@ async def test_graphql_and_grpc_have_pools_with_health_of_their_own(new_certific
                     await gateway.until_out(services[2].id, "behind the pool")
                 await gateway.until_history(graphqls[0].id, pool="graphql")
                 told = await told_by("iota-graphql.mjs", f"{gateway.url}/graphql")
+                began = time.time()
                 answers = await asyncio.to_thread(called, gateway.listen)
     assert told["chainIdentifier"] == "6364aad5"
     assert told["old"] == [2000] * 4
     assert told["errors"] == ['Cannot query field "everything" on type "Query".']
-    assert min(answers["heights"]) > time.time() * 5 - 100
+    assert min(answers["heights"]) > began * 5 - 100
     assert answers["nodes"] == {"grpc-0", "grpc-1"}
     assert answers["stream"] == [b"one", b"two", b"three"]
     assert answers["execute"] == LARGEST

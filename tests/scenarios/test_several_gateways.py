@@ -33,7 +33,7 @@ url = {registry}
 
 [cluster]
 name = "{name}"
-service = "{service}"
+service = "gw"
 peers = "127.0.0.1:{peers}"
 {more}
 [probe]
@@ -47,8 +47,9 @@ server_timeout = 3.0
 """
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def consul() -> Iterator[ConsulAgent]:
+    """For one test: gateways that were killed leave their services behind."""
     with ConsulAgent() as agent:
         yield agent
 
@@ -65,12 +66,8 @@ async def gateways(
     consul: ConsulAgent | None, names: str = "ab", *, lab: Lab | None = None, interval: float = 0.25, exchange: bool = False,
     strict: bool = False, node: Node | None = None, tables: str = "", policy: str | None = None,
 ) -> AsyncIterator[list[Gateway]]:  # fmt: skip
-    """Gateways of one cluster, each of which knows all others. The service has a name of its own, and what a
-    former test left in Consul is gone. Without `consul` they keep the registry themselves. With `node` that is the only
-    one; `tables` of the settings may have a {port}."""
-    if consul is not None:
-        consul.call("DELETE", "/v1/kv/nodegate/?recurse")
-    service = f"gw{free_port()}"
+    """Gateways of one cluster, each of which knows all others. Without `consul` they keep the registry themselves. With
+    `node` that is the only one; `tables` of the settings may have a {port}."""
     places = [f"127.0.0.1:{free_port()}" for _ in names]
     registry = json.dumps([f"gateways://{place}" for place in places] if consul is None else consul.url)
     async with AsyncExitStack() as stack:
@@ -79,7 +76,7 @@ async def gateways(
             more = f'exchange = "{place}"\n' if exchange or consul is None else ""
             more += 'secret_file = "secret"\n' if consul is None else ""
             toml = SETTINGS.format(
-                registry=registry, name=name, service=service, peers=free_port(), more=more, interval=interval,
+                registry=registry, name=name, peers=free_port(), more=more, interval=interval,
                 tables=tables.format(port=free_port()), kind=node.kind if node else "iri",
             )  # fmt: skip
             nodes = [node] if node else lab.nodes if lab else ()
@@ -165,16 +162,15 @@ async def test_consul_dns_names_the_living_gateways_only(consul: ConsulAgent) ->
         assert name == "a"
         server = (consul.address, consul.ports.dns)
         ports = sorted(int(gateway.listen.rpartition(":")[2]) for gateway in (one, two))
-        service = consul_service(consul, ports[0])
         await until(
-            lambda: services(f"{service}.service.consul", server) == ports,
+            lambda: services("gw.service.consul", server) == ports,
             what="Consul DNS names both gateways",
         )
-        assert addresses(f"{service}.service.consul", server) == ["127.0.0.1"]
+        assert addresses("gw.service.consul", server) == ["127.0.0.1"]
         await two.kill()
         await until_gateways(one, {"a"})
         await until(
-            lambda: services(f"{service}.service.consul", server) == [int(one.listen.rpartition(":")[2])],
+            lambda: services("gw.service.consul", server) == [int(one.listen.rpartition(":")[2])],
             what="Consul DNS has dropped the dead gateway",
         )
         said = await one.cli("gateways")
@@ -182,19 +178,8 @@ async def test_consul_dns_names_the_living_gateways_only(consul: ConsulAgent) ->
         assert "dead" in said.out
         await start(two)
         await until_gateways(one, {"a", "b"})
-        consul.deregister(f"{service}-b")
+        consul.deregister("gw-b")
         await until_gateways(two, {"a", "b"})
-
-
-def consul_service(consul: ConsulAgent, port: int) -> str:
-    """The service of gateways whose clients come in at `port`; Consul may still know those of former tests."""
-    names = [name for name in consul.get("/v1/catalog/services") if name.startswith("gw")]
-    (found,) = [
-        name
-        for name in names
-        if any(one["ServicePort"] == port for one in consul.get(f"/v1/catalog/service/{name}"))
-    ]
-    return str(found)
 
 
 async def test_a_policy_applied_on_one_gateway_is_in_force_on_all_and_outlives_consul(
