@@ -13,7 +13,8 @@ from nodegate.haproxy.config.affinity import affinity_lines, ahead_lines, has_af
 from nodegate.haproxy.config.conditions import cond, if_found, set_var, unless_found
 from nodegate.haproxy.config.firewall import history, rules, tokens
 from nodegate.haproxy.config.firewall.cache import keep_lines
-from nodegate.haproxy.config.firewall.policies import HISTORY_LANE, MAIN_LANE, PAST, LaneShape
+from nodegate.haproxy.config.firewall.policies import HISTORY_LANE, MAIN_LANE, PAST, UPGRADE_LANE, LaneShape
+from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import Gateway
 from nodegate.haproxy.config.headers import SERVER
 from nodegate.haproxy.config.names import alias_sample
@@ -29,8 +30,9 @@ RETRY_ON = ("conn-failure", "empty-response", "junk-response", "502", "503")
 time-out, a node's own 504 among them: a call that is too heavy must not be given to one node after the other. Never 500:
 nodes answer so to bad parameters. A plain read that waits long moves once, by `_moving_lines`."""
 
-LOOK_AFTER = "4s"
-"""Each request is looked at only once. By then it is known of nearly every node that it hangs."""
+LOOK_AFTER = "2s"
+"""Each request is looked at only once. A node that hangs is suspected within a second, or two where there are 1,000 nodes
+(`nodegate.gateway.daemon.hanging`), and named in the map from then on."""
 
 SLOW_READ = "1500ms"
 """When a plain read has waited unusually long. No node is known to hang sooner (`nodegate.gateway.daemon.hanging`), so that a call
@@ -57,52 +59,56 @@ def pool_backend(gateway: Gateway, name: str, lane: str) -> Backend:
     repeatable = _repeatable(name, traffic) if policy is None else rules.repeatable(lane)
     if once and traffic.metered:
         repeatable = ()
-    return Backend(
-        name=backend_name(name, lane),
-        lines=(
-            *_moving_lines(pool, traffic, repeatable, reads=policy is not None and lane == MAIN_LANE),
-            *keep_lines(gateway, name, lane, affine=affine),
-            *_balance(gateway, name, lane, affinity=affine),
-            words("option", "allbackups"),  # HAProxy would take only the first node of a tier on standby
-            words("timeout", "connect", milliseconds(pool.connect_timeout)),
-            words("timeout", "check", milliseconds(pool.connect_timeout)),
-            # Then 504; a policy has a time for each method.
-            words("timeout", "server", milliseconds(pool.server_timeout)),
-            words("timeout", "queue", milliseconds((shape and shape.queue_timeout) or pool.queue_timeout)),
-            words("timeout", "tunnel", milliseconds(pool.tunnel_timeout)),
-            _connections(shape),
-            words("retries", pool.retries),
-            _retry_on(traffic, once=once),
-            *(_method_lines(traffic) if policy is None and name not in gateway.method_keys else ()),
-            *rules.lane_lines(policy, lane),
-            *_second_tries(repeatable),
-            *(provider_terms.pool_lines() if traffic.metered else ()),
-            # For gRPC the service asks again.
-            *(() if traffic.grpc else history.retry_lines(gateway, name, lane)),
-            *replies.http_errors(
-                replies.style_of(traffic),
-                pool=f"{name}, nodes with {PAST[lane]}" if lane in PAST else name,
-                policy=policy.name if policy is not None else "",
-            ),
-            # A server added at run time may only name authorities that were loaded at the start.
-            *([words("default-server", "ca-file", trust.file)] if trust else []),
-            # The servers say so themselves. This makes a pool whose kind changes a new configuration.
-            *([words("default-server", "proto", "h2")] if traffic.http2 else []),
-            *(rules.private_headers(forwarded=gateway.services is not None) if policy is None else ()),
-            *([] if pool.websocket else [_no_websocket(traffic)]),
-            *_request_id(options, lane),
-            *_forwarding(gateway, pool, traffic),
-            _no_own_cookies(),
-            *_upstream(pool, traffic),
-            *(_own_names() if named else ()),
-            *([words("http-send-name-header", SERVER)] if traffic.tells_server else []),
-            *tokens.server_lines(lane),
-            *ahead_lines(guarded, name),
-            # How long a node keeps its connection says nothing of ours: IRI promises 500 s.
-            words("http-response", "del-header", "Keep-Alive"),
-            *([words("http-response", "set-header", header, f"%[{shown}]")] if header else []),
+    queue_timeout = (shape and shape.queue_timeout) or pool.queue_timeout
+    sheds = policy is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
+    lines = (
+        *_moving_lines(pool, traffic, repeatable, reads=policy is not None and lane == MAIN_LANE),
+        *keep_lines(gateway, name, lane, affine=affine),
+        *_balance(gateway, name, lane, affinity=affine),
+        words("option", "allbackups"),  # HAProxy would take only the first node of a tier on standby
+        words("timeout", "connect", milliseconds(pool.connect_timeout)),
+        words("timeout", "check", milliseconds(pool.connect_timeout)),
+        # Then 504; a policy has a time for each method.
+        words("timeout", "server", milliseconds(pool.server_timeout)),
+        words("timeout", "queue", milliseconds(queue_timeout)),
+        words("timeout", "tunnel", milliseconds(pool.tunnel_timeout)),
+        _connections(shape),
+        words("retries", pool.retries),
+        _retry_on(traffic, once=once),
+        *(_method_lines(traffic) if policy is None and name not in gateway.method_keys else ()),
+        *rules.lane_lines(policy, lane),
+        *_second_tries(repeatable),
+        *(provider_terms.pool_lines() if traffic.metered else ()),
+        # For gRPC the service asks again.
+        *(() if traffic.grpc else history.retry_lines(gateway, name, lane)),
+        *replies.http_errors(
+            replies.style_of(traffic),
+            pool=f"{name}, nodes with {PAST[lane]}" if lane in PAST else name,
+            policy=policy.name if policy is not None else "",
         ),
+        # A server added at run time may only name authorities that were loaded at the start.
+        *([words("default-server", "ca-file", trust.file)] if trust else []),
+        # The servers say so themselves. This makes a pool whose kind changes a new configuration.
+        *([words("default-server", "proto", "h2")] if traffic.http2 else []),
+        *(rules.private_headers(forwarded=gateway.services is not None) if policy is None else ()),
+        *([] if pool.websocket else [_no_websocket(traffic)]),
+        *_request_id(options, lane),
+        *_forwarding(gateway, pool, traffic),
+        _no_own_cookies(),
+        *_upstream(pool, traffic),
+        *(_own_names() if named else ()),
+        *([words("http-send-name-header", SERVER)] if traffic.tells_server else []),
+        *tokens.server_lines(lane),
+        *ahead_lines(guarded, name),
+        # How long a node keeps its connection says nothing of ours: IRI promises 500 s.
+        words("http-response", "del-header", "Keep-Alive"),
+        *([words("http-response", "set-header", header, f"%[{shown}]")] if header else []),
+        # Last, because most requests skip the rules after its first.
+        *(shedding_lines(replies.style_of(traffic), name, queue_timeout) if sheds else ()),
     )
+    # HAProxy warns of a rule that stands after a `use-server`.
+    ordered = sorted(lines, key=lambda line: line[0] == "use-server")
+    return Backend(name=backend_name(name, lane), lines=tuple(ordered))
 
 
 def _balance(gateway: Gateway, name: str, lane: str, *, affinity: bool) -> tuple[Words, ...]:

@@ -137,6 +137,20 @@ def _http_error(style: Style, status: int, text: str, pool: str = "", policy: st
     return words("http-error", "status", status, *content, "hdr", "Cache-Control", "no-store", *after, *rule)
 
 
+def overloaded(style: Style, pool: str, retry: str) -> Words:
+    """The arguments of `http-request deny` for a request that is shed. `retry` is the sample of the seconds for Retry-After."""
+    text = f"pool {pool}: the nodes are overloaded, try again later"
+    if style is Style.GRPC:
+        pushback = ("hdr", "grpc-retry-pushback-ms", f"%[{retry},mul(1000)]")
+        content = words("hdr", "grpc-status", GRPC_CODES[429], "hdr", "grpc-message", text, *pushback)
+    else:
+        content = _content(style, 503, text, of_pool=True, by_call=True)
+    return words(
+        "status", 503, *content, "hdr", "Cache-Control", "no-store",
+        "hdr", "Retry-After", retry_after(style, f"%[{retry}]"), "hdr", "X-Nodegate-Rule", "queue",
+    )  # fmt: skip
+
+
 def _patience(policy: str) -> str:
     """Seconds after which to come back. Under a policy, who has asked for nothing for ten goes first in queues."""
     return "%[nbsrv,iif(10,1)]" if policy else "1"

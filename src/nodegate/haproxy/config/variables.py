@@ -49,6 +49,12 @@ class Var(StrEnum):
     # `own_service`.
     CONNECTION = "txn.connection"  # the WebSocket that the call came through
 
+    # `firewall.shedding`: numbers of requests.
+    IN_LANE = "txn.in_lane"  # queued or at a node
+    AT_NODES = "txn.at_nodes"  # not queued, this one included
+    BACKLOG = "txn.backlog"  # found a queue, and are unfinished
+    COMPLETED = "txn.completed"  # found a queue, and were completed recently
+
     # `firewall.history`.
     OLDER = "txn.older"  # path and query of a read that the node may have pruned
     HEADERS = "txn.headers"  # its headers

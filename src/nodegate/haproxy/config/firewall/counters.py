@@ -28,6 +28,12 @@ COUNTERS = 8
 TRACK_FIRST = TRACK_BAN
 """That of the first of equal calls. It has reached a lane, so no rule has refused it."""
 
+TRACK_BACKLOG = TRACK_RULE
+"""That of a lane's backlog (`shedding`). It is free in lanes, because only refusals count their rule."""
+
+THROUGHPUT_SECONDS = 3
+"""The window in which a lane's completed requests are counted."""
+
 CONNECTIONS = "st_connections"
 CLIENTS = "st_clients"
 CLIENTS_1M = "st_clients_1m"
@@ -36,6 +42,7 @@ RATES = "st_rates"
 RULES = "st_rules"
 BANS = "st_bans"
 FIRST = "st_first"
+BACKLOGS = "st_backlogs"
 
 TABLES: Mapping[str, tuple[int, str, str, str]] = {
     # name: (length of a key, entries, forgotten after, counters)
@@ -52,11 +59,12 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     RULES: (128, "10k", "24h", "gpc0,gpc0_rate(1m)"),
     BANS: (48, "100k", "595h", "gpt0,gpc0"),
     FIRST: (24, "50k", "10m", "conn_cur"),
+    BACKLOGS: (12, "10k", "10m", f"conn_cur,conn_rate(1s),gpc0,gpc0_rate({THROUGHPUT_SECONDS}s)"),
 }
 """Made always, so that any limit can change at run time. An entry costs about 200 bytes. A ban is forgotten so long
 after it was made, however long it is: 24 days at most, and HAProxy knows no more than 596 hours."""
 
-OF_PROCESS = (CONNECTIONS, FIRST)
+OF_PROCESS = (CONNECTIONS, FIRST, BACKLOGS)
 """Tables of what a process has under way: the next one has others."""
 
 LIMITING = (CLIENTS, CLIENTS_1M, RATES)
