@@ -20,6 +20,7 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.core.planner.diff import applied, diff
+from nodegate.core.planner.safety import withhold_unsafe
 
 Build = Callable[..., Any]
 
