@@ -20,6 +20,8 @@ def firewall_default_drop(facts: Facts, _expect: Expect) -> Verdict:
 
 def firewall_persistent(facts: Facts, _expect: Expect) -> Verdict:
     units = [name for name, on in facts.get("firewall_at_boot").items() if on]
+    if len(units) > 1:
+        return bad(f"{listed(units)} all start at boot, and replace or block each other's rules")
     return good(f"{listed(units)} at boot") if units else bad("no firewall's unit is enabled")
 
 

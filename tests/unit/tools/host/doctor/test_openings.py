@@ -18,6 +18,15 @@ def test_a_guarded_host_passes_the_firewall_rules() -> None:
             "firewall-ssh-open", "ssh-port"} <= fine  # fmt: skip
 
 
+def test_two_firewalls_that_start_at_boot_fail() -> None:
+    values = recorded(
+        "bare", nftables={"nftables": GUARDED}, firewall_at_boot={"nftables": True, "firewalld": True}
+    )
+    state, text = judged(values)["firewall-persistent"]
+    assert state is State.FAIL
+    assert "nftables, firewalld all start at boot" in text
+
+
 def test_a_firewall_without_ssh_is_told_before_it_locks_out() -> None:
     values = recorded("bare", nftables={"nftables": GUARDED})
     assert judged(values)["firewall-ssh-open"][0] is State.FAIL

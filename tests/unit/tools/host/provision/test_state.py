@@ -135,6 +135,46 @@ def test_ufw_is_refused_when_it_is_on(state: SimpleNamespace, tmp_path: Path) ->
     assert any("ufw" in reason for reason in state.firewall_refusals())
 
 
+@pytest.mark.parametrize(
+    ("unit", "at_boot", "rules", "refused"),
+    [
+        ("firewalld", "enabled", "", True),
+        ("firewalld", "disabled", "", False),
+        ("firewalld", "masked", "", False),
+        ("netfilter-persistent", "enabled", ":INPUT DROP [0:0]", True),
+        (
+            "netfilter-persistent",
+            "enabled",
+            ":INPUT ACCEPT [0:0]\n-A INPUT -j REJECT --reject-with icmp-host-prohibited",
+            True,
+        ),
+        ("netfilter-persistent", "enabled", ":INPUT ACCEPT [0:0]\n-A INPUT -s 192.0.2.1/32 -j DROP", False),
+        ("netfilter-persistent", "disabled", ":INPUT DROP [0:0]", False),
+    ],
+)
+def test_a_stopped_firewall_is_refused_if_it_would_lock_the_operator_out_at_the_next_boot(
+    state: SimpleNamespace,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    unit: str,
+    at_boot: str,
+    rules: str,
+    refused: bool,
+) -> None:
+    put(tmp_path, "/bin/systemctl", f'#!/bin/sh\n[ "$*" = "is-enabled {unit}" ] && echo {at_boot}\n', 0o755)
+    put(tmp_path, "/etc/iptables/rules.v4", f"*filter\n{rules}\nCOMMIT\n")
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    assert [f"systemctl disable {unit}" in reason for reason in state.firewall_refusals()] == [True] * refused
+
+
+@pytest.mark.parametrize(("version", "missing"), [("12", []), ("13", ["no-such-package"])])
+def test_a_package_may_be_for_some_systems_only(
+    state: SimpleNamespace, tmp_path: Path, version: str, missing: list[str]
+) -> None:
+    put(tmp_path, "/etc/os-release", f'ID=debian\nVERSION_ID="{version}"\n')
+    assert state.missing_packages([{"name": "no-such-package", "systems": ["debian 13"]}]) == missing
+
+
 def test_only_a_foreign_table_that_drops_input_is_in_the_way(state: SimpleNamespace) -> None:
     chains = [
         {"family": "ip", "table": "filter", "hook": "forward", "policy": "drop"},

@@ -7,6 +7,7 @@ import json
 import os
 import struct
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -107,4 +108,8 @@ def firewalld(_ask: Mapping[str, Any]) -> dict[str, str]:
 
 def firewall_at_boot(_ask: Mapping[str, Any]) -> dict[str, bool]:
     on = enabled(tuple(_FIREWALLS.values()))
-    return {name: unit in on for name, unit in _FIREWALLS.items()}
+    found = {name: unit in on for name, unit in _FIREWALLS.items()}
+    # `ufw disable` leaves the unit enabled, which then loads nothing.
+    with suppress(OSError):
+        found["ufw"] = found["ufw"] and "ENABLED=no" not in read("/etc/ufw/ufw.conf").splitlines()
+    return found

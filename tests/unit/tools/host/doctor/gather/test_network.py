@@ -59,6 +59,9 @@ def test_addresses_of_this_host_alone_are_left_out_and_firewalls_are_told_apart(
     )
     assert network.addresses({}) == [{"interface": "eth0", "address": "192.0.2.1"}]
     told.unit("ufw.service")
+    told.files["/etc/ufw/ufw.conf"] = "ENABLED=no\n"
+    assert not network.firewall_at_boot({})["ufw"]
+    told.files["/etc/ufw/ufw.conf"] = "ENABLED=yes\n"
     assert network.firewall_at_boot({}) == {
         "nftables": False, "ufw": True, "firewalld": False, "iptables": False
     }  # fmt: skip

@@ -97,9 +97,20 @@ def loaded(units: list[str]) -> list[str]:
     return [name for name in units if output(*show, name) == "LoadState=loaded\n"]
 
 
+def os_release() -> dict[str, str]:
+    """The fields of /etc/os-release."""
+    fields = (line.partition("=") for line in text_of("/etc/os-release").splitlines())
+    return {name: value.strip('"') for name, _, value in fields}
+
+
 def needless(item: Any) -> bool:
-    """Whether something else does the item's work already."""
-    others = item.get("unless", []) if isinstance(item, dict) else []
+    """Whether the item is for other `systems` only, or something else does its work already (`unless`)."""
+    if not isinstance(item, dict):
+        return False
+    if "systems" in item:
+        system = os_release()
+        return f"{system.get('ID')} {system.get('VERSION_ID')}" not in item["systems"]
+    others = item.get("unless", [])
     return bool(others) and "active" in output("systemctl", "is-active", *others, whatever=True).split()
 
 

@@ -9,7 +9,7 @@ import os
 import re
 from collections.abc import Iterator
 
-from .facts import Item, at, keys_of, names_in, output, text_of, user, without_comment
+from .facts import Item, at, keys_of, names_in, os_release, output, text_of, user, without_comment
 
 SSHD_CONFIG = "/etc/ssh/sshd_config"
 DROP_INS = "/etc/ssh/sshd_config.d"
@@ -17,8 +17,8 @@ DROP_INS = "/etc/ssh/sshd_config.d"
 
 def refusals(wanted: Item) -> Iterator[str]:
     """Why this host must not be touched; nothing when all is well."""
-    system = dict(line.partition("=")[::2] for line in text_of("/etc/os-release").splitlines())
-    family = f"{system.get('ID', '')} {system.get('ID_LIKE', '')}".replace('"', "").split()
+    system = os_release()
+    family = f"{system.get('ID', '')} {system.get('ID_LIKE', '')}".split()
     if "debian" not in family:
         yield f"this is {system.get('PRETTY_NAME', 'an unknown system')}: only Debian and its like are known"
     if not os.path.isdir(at("/run/systemd/system")):
@@ -51,11 +51,31 @@ def firewall_refusals() -> Iterator[str]:
         yield "ufw is enabled; `ufw disable` first, nftables take its place"
     if output("systemctl", "is-active", "firewalld").strip() == "active":
         yield "firewalld runs; `systemctl disable --now firewalld` first, nftables take its place"
+    elif starts_at_boot("firewalld"):
+        yield (
+            "firewalld is stopped but enabled, and would lock you out at the next boot; `systemctl disable firewalld` "
+            "first, nftables take its place"
+        )
+    if starts_at_boot("netfilter-persistent"):
+        for path in filter(drops_input, ("/etc/iptables/rules.v4", "/etc/iptables/rules.v6")):
+            yield (
+                f"netfilter-persistent loads {path} at each boot, which drops what comes in: take its rules over into "
+                "firewall.open, and `systemctl disable netfilter-persistent`"
+            )
     for table in foreign_drops(output("nft", "-j", "list", "chains")):
         yield (
             f"nftables' table {table} drops what comes in, and would drop what ours lets in: take its rules over into "
             f"firewall.open, out of /etc/nftables.conf, and `nft delete table {table}`"
         )
+
+
+def starts_at_boot(unit: str) -> bool:
+    return output("systemctl", "is-enabled", unit).strip() == "enabled"
+
+
+def drops_input(path: str) -> bool:
+    """Whether the rules that `iptables-save` wrote there drop incoming packets by default, or by a catch-all rule."""
+    return re.search(r"^(:INPUT DROP|-A INPUT -j (DROP|REJECT))\b", text_of(path), re.MULTILINE) is not None
 
 
 def foreign_drops(chains: str) -> list[str]:

@@ -110,6 +110,7 @@ def differences(wanted: Item) -> Item:
     before, edited = read(), wanted["neighbours"].get("file")
     unread = merge(wanted, before)
     files = [item for item in wanted["files"] if item["path"] != wanted["sudo_file"] or sudo_file(wanted)]
+    files = [item for item in files if not needless(item)]
     stale = [item["path"] for item in (*files, *wanted["uploads"]) if differs(item) or item["path"] in unread]
     ours = made(wanted, before)
     needed = [item for item in wanted["units"] if not needless(item)]
