@@ -117,7 +117,7 @@ def plugin() -> Any:
 def result(task: str, **facts: Any) -> SimpleNamespace:
     """What Ansible tells the plugin of a task on the host `a`."""
     named, host = (SimpleNamespace(get_name=lambda name=name: name) for name in (f"nodehost : {task}", "a"))
-    return SimpleNamespace(_result=facts, _task=named, _host=host)
+    return SimpleNamespace(result=facts, task=named, host=host)
 
 
 def said(capsys: pytest.CaptureFixture[str]) -> list[dict[str, Any]]:
@@ -153,7 +153,7 @@ def test_a_failed_command_tells_what_it_did_before_and_its_own_words(
 
 def test_each_thing_that_was_done_is_told_once(plugin: Any, capsys: pytest.CaptureFixture[str]) -> None:
     diff = {"before": "a\n", "after": "b\n", "before_header": "/etc/x", "after_header": "/etc/x"}
-    plugin.v2_playbook_on_task_start(result("Write files")._task, False)
+    plugin.v2_playbook_on_task_start(result("Write files").task, False)
     plugin.v2_runner_on_ok(result("Write files", stdout=json.dumps({"item": "/etc/x", "diff": diff})))
     plugin.v2_runner_item_on_ok(result("Add users", changed=True, _ansible_item_label="iri"))
     plugin.v2_runner_on_ok(result("Add users", changed=True, results=[{}]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import json
 from typing import Any
 
@@ -22,6 +23,26 @@ ONE_A_LINE = (
 """Steps that do many things, and tell of each as a line of JSON (`files/put.py`, `files/services.sh`)."""
 
 
+def diff_text(diffs: Any) -> str:
+    """A module's `diff`, or its list of them, as a unified diff."""
+    lines: list[str] = []
+    for diff in diffs if isinstance(diffs, list) else [diffs]:
+        if "before" in diff and "after" in diff:
+            before, after = (_lines_of(diff[side]) for side in ("before", "after"))
+            headers = [
+                f"{side}: {diff.get(f'{side}_header', '')}".removesuffix(": ") for side in ("before", "after")
+            ]
+            lines += difflib.unified_diff(before, after, headers[0], headers[1], lineterm="")
+        lines += diff.get("prepared", "").splitlines()
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _lines_of(side: Any) -> list[str]:
+    """A file's content, or its attributes."""
+    text = json.dumps(side, indent=4, sort_keys=True) if isinstance(side, dict) else side or ""
+    return text.splitlines()
+
+
 class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
     """Prints what happened; judges nothing."""
 
@@ -36,7 +57,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
         if self._task_name(result) in ONE_A_LINE:
             self._lines(result)
         # The results of a loop's items came one by one.
-        elif "results" not in result._result:
+        elif "results" not in result.result:
             self._result("ok", result)
 
     def v2_runner_item_on_ok(self, result: Any) -> None:
@@ -52,27 +73,27 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
         self._result("unreachable", result)
 
     def v2_on_file_diff(self, result: Any) -> None:
-        for one in result._result.get("results", [result._result]):
+        for one in result.result.get("results", [result.result]):
             if one.get("diff") and one.get("changed"):
-                self._emit(event="diff", host=result._host.get_name(), text=self._get_diff(one["diff"]))
+                self._emit(event="diff", host=result.host.get_name(), text=diff_text(one["diff"]))
 
     def v2_playbook_on_stats(self, stats: Any) -> None:
         hosts = sorted(stats.processed)
         self._emit(event="stats", hosts={host: dict(stats.summarize(host)) for host in hosts})
 
     def _task_name(self, result: Any) -> str:
-        return str(result._task.get_name()).rpartition(" : ")[2]
+        return str(result.task.get_name()).rpartition(" : ")[2]
 
     def _lines(self, result: Any) -> None:
-        host, task = result._host.get_name(), self._task_name(result)
-        for line in result._result.get("stdout", "").splitlines():
+        host, task = result.host.get_name(), self._task_name(result)
+        for line in result.result.get("stdout", "").splitlines():
             done = json.loads(line)
             self._emit(event="ok", host=host, task=task, changed=True, item=done["item"], message="")
             if "diff" in done:
-                self._emit(event="diff", host=host, text=self._get_diff(done["diff"]))
+                self._emit(event="diff", host=host, text=diff_text(done["diff"]))
 
     def _result(self, status: str, result: Any) -> None:
-        facts = result._result
+        facts = result.result
         words = [str(one.get("msg", "")) for one in facts.get("results", []) if one.get("failed")]
         if not words:  # of a loop, Ansible's own words only say that an item failed
             words = [str(facts.get(key, "")) for key in ("msg", "stderr", "module_stderr")]
@@ -85,7 +106,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
                 if " error" in f" {line.lower()}"
             ]
         self._emit(
-            event=status, host=result._host.get_name(), task=self._task_name(result),
+            event=status, host=result.host.get_name(), task=self._task_name(result),
             changed=bool(facts.get("changed")), item=str(facts.get("_ansible_item_label") or ""),
             message="\n".join(dict.fromkeys(word for word in words if word)) if status != "ok" else "",
         )  # fmt: skip
