@@ -131,6 +131,11 @@ async def test_a_gateway_in_a_container_serves_and_keeps_its_state(image: Builda
                 assert await gateway.wait() == 0
 
 
+def test_the_image_has_debians_haproxy(image: Buildah) -> None:
+    container = image("from", "--pull-never", *LIMITS, "nodegate")
+    assert "+deb13" in image("run", "--isolation", "chroot", container, "--", "nodegate", "version")
+
+
 def test_a_container_that_cannot_keep_its_state_says_so(image: Buildah, tmp_path: Path) -> None:
     os.chown(tmp_path, 14267, 14267)
     container = image("from", "--pull-never", *LIMITS, "nodegate")

@@ -67,6 +67,10 @@ def test_who_follows_the_readme_has_a_gateway_and_then_services(tmp_path: Path) 
         assert host.must("systemctl", "is-enabled", "nodegate", "nodegate-haproxy") == "enabled\nenabled\n"
 
         traffic = host.must("systemctl", "show", "nodegate-haproxy", "--property=MainPID")
+        assert (
+            host.must("readlink", f"/proc/{traffic.strip().partition('=')[2]}/exe") == "/usr/sbin/haproxy\n"
+        )
+        assert host.inside("systemctl", "is-active", "haproxy").stdout == "inactive\n"
         _typed(host, services.removesuffix(" nodegate.toml"))
         assert host.must("systemctl", "show", "nodegate-haproxy", "--property=MainPID") == traffic, (
             "an upgrade"

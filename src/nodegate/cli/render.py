@@ -17,7 +17,7 @@ from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.settings import load_settings
 from nodegate.common.settings.checks import checked_address
 from nodegate.common.systemfile.text import Unusable, read_text
-from nodegate.tools.host.services import CONFIG, closed_to, own_program
+from nodegate.tools.host.services import CONFIG, closed_to, own_program, uses_jit
 from nodegate.tools.render import Rendered
 from nodegate.tools.render.consul import ConsulHost, render_consul
 from nodegate.tools.render.dns import NearestGateway, parse_site, render_dns
@@ -214,7 +214,9 @@ def systemd(
         if closed := closed_to(user, needed):
             words = f"{path}: the user {user} may not enter {closed}. `nodegate install` puts all where services may read it"
             raise BadDocument.at(option, words)
-    host = Host.of(gateway, program=str(place), state=state, user=user, config=str(file))
+    host = Host.of(
+        gateway, program=str(place), jit=uses_jit(gateway), state=state, user=user, config=str(file)
+    )
     deliver(render_systemd(host), output)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import pwd
 import shlex
 import shutil
@@ -13,13 +14,15 @@ import sysconfig
 import time
 import venv
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import nodegate
 from nodegate.common.documents import load
 from nodegate.common.errors import BadDocument, Conflict, Fault, NotFound, Refused, Unavailable, Unsafe
-from nodegate.common.settings import load_settings, names_beside
-from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY
+from nodegate.common.settings import GatewaySettings, load_settings, names_beside
+from nodegate.haproxy.runtime.binary import find_haproxy
+from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY, HAPROXY_SYSTEMS
 from nodegate.tools.render import Rendered
 from nodegate.tools.render.systemd import Host, render_systemd
 
@@ -86,9 +89,10 @@ def install(given: Path | None, *, replace: bool, say: Callable[[str], None]) ->
         raise Conflict(f"{', '.join(other)}: {why}")
 
     program = _runnable_program(say)
-    user, *units = sorted(
-        render_systemd(Host.of(settings.gateway, program=str(program))), key=lambda file: file.path.endswith(".service")
-    )  # fmt: skip
+    if settings.gateway.haproxy is None:
+        _install_haproxy(say)
+    host = Host.of(settings.gateway, program=str(program), jit=uses_jit(settings.gateway))
+    user, *units = sorted(render_systemd(host), key=lambda file: "/systemd/" in file.install)
     _write(user)
     _run("systemd-sysusers", user.install)
     _bring(files)
@@ -97,6 +101,44 @@ def install(given: Path | None, *, replace: bool, say: Callable[[str], None]) ->
     _write_command(program, say)
     _start(changed)
     say(f"{CONTROL} and {TRAFFIC} run, with {CONFIG}")
+
+
+def uses_jit(gateway: GatewaySettings) -> bool:
+    """Whether nodegate chooses an HAProxy on this machine that compiles regular expressions to machine code."""
+    with suppress(Unsafe):
+        return gateway.haproxy is None and find_haproxy().jit
+    return False
+
+
+def _install_haproxy(say: Callable[[str], None]) -> None:
+    """Install the distribution's HAProxy where it is one that nodegate prefers. One that is installed already is left alone,
+    with its service."""
+    system = platform.freedesktop_os_release()
+    if f"{system['ID']} {system.get('VERSION_ID')}" not in HAPROXY_SYSTEMS or shutil.which(
+        "haproxy", path=SEARCH["PATH"]
+    ):
+        return
+    _run("systemctl", "mask", "haproxy.service")  # or the package would start an HAProxy of its own
+    apt = (
+        "env",
+        "DEBIAN_FRONTEND=noninteractive",
+        "apt-get",
+        "--quiet",
+        "--yes",
+        "-o",
+        "DPkg::Lock::Timeout=60",
+    )
+    try:
+        with suppress(Unavailable):  # one broken source need not be Debian's
+            _run(*apt, "update")
+        _run(*apt, "install", "--no-install-recommends", "haproxy")
+    except Unavailable as error:
+        _run("systemctl", "unmask", "haproxy.service")
+        say(
+            f"the package haproxy cannot be installed, so the HAProxy that comes with nodegate is used: {error}"
+        )
+    else:
+        say("the package haproxy is installed; its own haproxy.service is masked")
 
 
 def _differ(there: Path, here: Path) -> bool:

@@ -18,6 +18,17 @@ from nodegate.tools.render import Rendered, refuse
 PRIVILEGED = 1024
 """Ports below this one need a capability."""
 
+_ALLOW_JIT = """\
+# The distribution's HAProxy compiles regular expressions to machine code, also when nodegate has it check a configuration.
+[Service]
+MemoryDenyWriteExecute=no
+"""
+JIT_DROP_INS = tuple(
+    Rendered(path=path, install=f"/etc/systemd/system/{path}", text=_ALLOW_JIT)
+    for path in ("nodegate.service.d/jit.conf", "nodegate-haproxy.service.d/jit.conf")
+)
+"""Drop-ins, because a changed unit would restart HAProxy. These take effect at its next start."""
+
 _USER = re.compile(r"[a-z_][a-z0-9_-]{0,30}")
 _PATH = re.compile(r"/[A-Za-z0-9._/+@-]*")
 
@@ -27,7 +38,7 @@ class Host:
     """One machine. `program` is nodegate's file, `config` its nodegate.toml, `state` a directory below
     /var/lib that systemd makes for `user`. `maxconn` are the connections that HAProxy is to serve; `low_ports`
     says that it listens below 1024. `own_haproxy` is False for an HAProxy that the operator chose, which may
-    compile patterns to machine code."""
+    compile patterns to machine code. `jit` is for the distribution's, which does."""
 
     program: str
     config: str = "/etc/nodegate/nodegate.toml"
@@ -36,12 +47,13 @@ class Host:
     maxconn: int = 4000
     low_ports: bool = False
     own_haproxy: bool = True
+    jit: bool = False
 
     @classmethod
-    def of(cls, gateway: GatewaySettings, *, program: str, **places: str) -> Host:
+    def of(cls, gateway: GatewaySettings, *, program: str, jit: bool = False, **places: str) -> Host:
         """The machine for a gateway with these settings; `places` are `config`, `state` and `user`."""
         return cls(
-            program=program, maxconn=gateway.maxconn, own_haproxy=gateway.haproxy is None,
+            program=program, maxconn=gateway.maxconn, own_haproxy=gateway.haproxy is None, jit=jit,
             low_ports=any(split_host_port(place)[1] < PRIVILEGED for place in gateway.places), **places,
         )  # fmt: skip
 
@@ -54,6 +66,7 @@ def render_systemd(host: Host) -> tuple[Rendered, ...]:
         Rendered(path="nodegate.service", install="/etc/systemd/system/nodegate.service", text=_nodegate(host)),
         Rendered(path="nodegate-haproxy.service", install="/etc/systemd/system/nodegate-haproxy.service", text=_haproxy(host)),
         Rendered(path="nodegate.sysusers.conf", install="/etc/sysusers.d/nodegate.conf", text=sysusers),
+        *(JIT_DROP_INS if host.jit and host.own_haproxy else ()),
     )  # fmt: skip
 
 
@@ -75,8 +88,7 @@ RestartSec=1
 KillMode=process
 # HAProxy is the other unit's; nodegate must not try to start one in this unit's sandbox.
 Environment=NODEGATE_GATEWAY__START_HAPROXY=false
-{_sandbox(host)}MemoryDenyWriteExecute=yes
-CapabilityBoundingSet=
+{_sandbox(host)}CapabilityBoundingSet=
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
 OOMScoreAdjust=-100
 
@@ -110,7 +122,7 @@ Restart=always
 RestartSec=200ms
 # Two for each connection, and as many again for a reload.
 LimitNOFILE={files}
-{_sandbox(host)}{"MemoryDenyWriteExecute=yes" + chr(10) if host.own_haproxy else ""}CapabilityBoundingSet={capability}
+{_sandbox(host)}CapabilityBoundingSet={capability}
 {ambient}RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
 OOMScoreAdjust=-500
 
@@ -123,6 +135,7 @@ def _sandbox(host: Host) -> str:
     """What both units are shut in. The home directories are hidden unless the program or its configuration lies in one."""
     at_home = any(place.startswith(("/home/", "/root/")) for place in (host.program, host.config))
     state = PurePosixPath(host.state).relative_to("/var/lib")
+    no_jit = "MemoryDenyWriteExecute=yes\n" if host.own_haproxy else ""
     return f"""\
 User={host.user}
 StateDirectory={state}
@@ -151,7 +164,7 @@ SystemCallArchitectures=native
 SystemCallFilter=@system-service
 SystemCallFilter=~@privileged @resources
 SystemCallErrorNumber=EPERM
-"""
+{no_jit}"""
 
 
 def _faults(host: Host) -> Iterator[tuple[str, str]]:

@@ -66,6 +66,15 @@ def text_of(name: str, host: Host = HOST) -> str:
     return next(file.text for file in render_systemd(host) if file.path == name)
 
 
+def test_both_may_compile_patterns_unless_the_bundled_haproxy_is_used() -> None:
+    """nodegate's unit too: it has HAProxy check each new configuration."""
+    for name in ("nodegate.service", "nodegate-haproxy.service"):
+        assert "MemoryDenyWriteExecute=yes" in text_of(name)
+        assert "MemoryDenyWriteExecute" not in text_of(name, replace(HOST, own_haproxy=False))
+        assert "MemoryDenyWriteExecute=no" in text_of(f"{name}.d/jit.conf", replace(HOST, jit=True))
+        assert text_of(name, replace(HOST, jit=True)) == text_of(name), "a changed unit would restart HAProxy"
+
+
 def test_haproxy_may_bind_low_ports_only_where_it_has_to() -> None:
     assert "CAP_NET_BIND_SERVICE" not in text_of("nodegate-haproxy.service")
     assert "AmbientCapabilities=CAP_NET_BIND_SERVICE" in text_of(

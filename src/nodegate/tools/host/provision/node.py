@@ -51,8 +51,8 @@ class Build:
         self.directory(path.rpartition("/")[0])
         self.upload(name, path, mode=mode)
 
-    def file(self, path: str, content: str, *, owner: str = "root", mode: str = "0644") -> None:
-        self.add("part_files", path=path, content=content, owner=owner, group=owner, mode=mode)
+    def file(self, path: str, content: str, *, owner: str = "root", mode: str = "0644", **more: Any) -> None:
+        self.add("part_files", path=path, content=content, owner=owner, group=owner, mode=mode, **more)
 
     def rendered(self, files: tuple[Rendered, ...], *, owner: str = "root") -> list[str]:
         for file in files:

@@ -14,13 +14,15 @@ from nodegate.tools.host.rules import role_variables
 from nodegate.tools.render import Rendered
 from nodegate.tools.render.consul import ConsulHost, render_consul
 from nodegate.tools.render.keepalived import Vrrp, render_keepalived
+from nodegate.tools.render.systemd import JIT_DROP_INS, render_systemd
 from nodegate.tools.render.systemd import Host as Machine
-from nodegate.tools.render.systemd import render_systemd
 
 WHEEL = "/var/lib/nodehost/"
 GATEWAY = "/opt/nodegate"
 COMMAND = "/usr/local/bin/nodegate"
 """In the PATH of everybody on the host."""
+HAPROXY_SYSTEMS = ("debian 13",)
+"""Systems whose package of HAProxy is installed, as ID and VERSION_ID of os-release. Debian 12's is too old."""
 PRIORITY = 150
 """Of the first host of the document for the shared address; each next one has ten less."""
 
@@ -80,6 +82,11 @@ def _add_gateway(build: Build) -> None:
         build.file(COMMAND, COMMAND_TEXT.format(program=f"{GATEWAY}/bin/nodegate"), mode="0755")
     if settings.gateway.acme is not None:
         build.variables["nodehost_packages"].append("certbot")
+    if settings.gateway.haproxy is None:
+        build.variables["nodehost_packages"].append({"name": "haproxy", "systems": list(HAPROXY_SYSTEMS)})
+        for file in JIT_DROP_INS:
+            build.directory(file.install.rpartition("/")[0])
+            build.file(file.install, file.text, systems=list(HAPROXY_SYSTEMS))
     machine = Machine.of(settings.gateway, program=gateway.program or f"{GATEWAY}/bin/nodegate")
     paths = build.rendered(render_systemd(machine))
     build.unit("nodegate-haproxy.service", *(path for path in paths if "haproxy" in path))

@@ -7,6 +7,12 @@
   changed_when: false
   when: nodehost_state.record | length > 0
 
+# nodegate runs the program in a unit of its own. An HAProxy that was installed before keeps its service.
+- name: Mask the service of the package haproxy
+  ansible.builtin.command:
+    argv: [systemctl, mask, haproxy.service]
+  when: "'haproxy' in nodehost_state.packages"
+
 - name: Install packages
   ansible.builtin.apt:
     name: "{{ nodehost_state.packages }}"
