@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.configuration import set_hypothesis_home_dir
 
+from haproxies import ON_BOTH, VERSIONS, haproxy
 from hostimage import CACHE
 from nodegate.haproxy.guard import library
 from order import long_first
@@ -21,6 +23,27 @@ settings.register_profile("nodegate", deadline=None, suppress_health_check=[Heal
 settings.load_profile("nodegate")
 # It looks for constants in all modules that are loaded, which takes each process of a new checkout seconds.
 set_hypothesis_home_dir(CACHE / "hypothesis")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--haproxy", choices=VERSIONS, help="the HAProxy of all tests that do not choose their own"
+    )
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    path = metafunc.definition.path
+    if path.parent.name == "scenarios" and path.name in ON_BOTH and not metafunc.config.getoption("haproxy"):
+        metafunc.parametrize("haproxy_in_path", VERSIONS, indirect=True, scope="module")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def haproxy_in_path(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Puts the chosen HAProxy where nodegate finds it by itself."""
+    with pytest.MonkeyPatch.context() as patch:
+        if name := getattr(request, "param", None) or request.config.getoption("haproxy"):
+            patch.setenv("PATH", str(haproxy(name).parent), prepend=os.pathsep)
+        yield
 
 
 def pytest_configure() -> None:

@@ -6,16 +6,23 @@ import os
 import shlex
 from pathlib import Path
 
+import pytest
+
 from debianpackages import unpacked
+from nodegate.haproxy.runtime.binary import bundled_path
 
 VERSIONS = {"wheel": "2.8", "debian-13": "3.0"}
 
 
-def haproxy(name: str) -> Path | None:
-    """What `gateway.haproxy` has to be for this one of `VERSIONS`; None for the one that nodegate finds by itself.
-    Skips the test, with the reason, where it cannot be had."""
+ON_BOTH = frozenset({"test_reload.py", "test_second_tries.py", "test_tls.py"})
+"""Scenario files that run on each of `VERSIONS`. `pytest --haproxy NAME` runs any test on one of them."""
+
+
+def haproxy(name: str) -> Path:
+    """The program of this one of `VERSIONS`, for `gateway.haproxy` or for PATH. Skips the test, with the reason, where it
+    cannot be had."""
     if name == "wheel":
-        return None
+        return bundled_path() or pytest.skip("there is no HAProxy on PyPI for this machine")
     root = unpacked("haproxy", "trixie")
     # Its libraries are newer than the system's, the C library and the loader too. HAProxy starts itself anew under
     # the name that it was called by, so that has to be this script's.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from gateway import QUICK, Gateway, flowing, quick_lab, served_by, unharmed
 from haproxies import VERSIONS, haproxy
 from nodegate.common.model import ChangeKind, Instant, Judgement, Status, Verdict
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
@@ -28,10 +30,10 @@ def words_on(config: Path, binary: Binary) -> str:
     return done.stdout.strip()
 
 
-@pytest.mark.parametrize("name", VERSIONS)
-async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str) -> None:
+@pytest.mark.parametrize(("name", "binding"), [*((name, "auto") for name in VERSIONS), ("debian-13", "lua")])
+async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str, binding: str) -> None:
     program = haproxy(name)
-    chosen = f'[gateway]\nhaproxy = "{program}"\n' if program else ""
+    chosen = f'[gateway]\nhaproxy = "{program}"\nguard_binding = "{binding}"\n'
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes[:1], toml=chosen + QUICK) as gateway:
@@ -39,6 +41,10 @@ async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str) ->
             binary = find_haproxy(program)
             assert binary.version.startswith(VERSIONS[name])
             assert f"started HAProxy {binary.version}" in gateway.log
+            (sample,) = await RuntimeSocket(gateway.state / "haproxy/haproxy.sock").send(
+                ["show env NODEGATE_GUARD"]
+            )
+            assert ("lua.nodegate_guard" in sample) is (binding == "lua"), sample
 
             async with aiohttp.ClientSession() as client:
                 body = {"command": "interruptAttachingToTangle"}
@@ -73,7 +79,7 @@ async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str) ->
 @pytest.mark.parametrize("name", VERSIONS)
 async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_error(name: str) -> None:
     program = haproxy(name)
-    async with Rig({"gateway": {"haproxy": program} if program else {}}) as rig:
+    async with Rig({"gateway": {"haproxy": program}}) as rig:
         hangs, well = await rig.node("hangs"), await rig.node("well")
         verdict = Verdict(node_id="hangs", status=Status.DOWN, since=Instant(0.0), rules=("timeout",))
 
@@ -110,3 +116,49 @@ async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_e
             assert await subscriber.reader.readexactly(1) == b"x"
             await let_go(10.0 + timeout)
             assert await subscriber.reader.read() == b""
+
+
+async def test_a_running_haproxy_serves_on_when_nodegate_comes_to_prefer_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """As after an upgrade on Debian 13: 3.0 checks the configuration, and the running 2.8 loads it."""
+    debians = haproxy("debian-13")
+    monkeypatch.setenv("PATH", str(haproxy("wheel").parent), prepend=os.pathsep)
+    async with quick_lab() as lab:
+        first, second = await lab.start(2)
+        async with Gateway([first]) as gateway:
+            await gateway.until_serving(first.id)
+            master = gateway.haproxy_pids[0]
+            monkeypatch.setenv("PATH", str(debians.parent), prepend=os.pathsep)
+            async with gateway.load() as stream:
+                await flowing(stream)
+                await gateway.restart()
+                document = {"id": second.id, "url": second.url, "kind": "iri", "pool": "second"}
+                await gateway.api("POST", "/api/v1/nodes", document)
+                await gateway.until_serving(second.id)
+                await flowing(stream)
+            unharmed(stream.report())
+            assert "reloading HAProxy: " in gateway.log
+            assert gateway.haproxy_pids[0] == master
+            assert "Restart it in a quiet moment to change to 3.0" in gateway.log
+
+            gateway.kill_haproxy()
+            await until(lambda: "started HAProxy 3.0" in gateway.log, what="the next HAProxy is Debian's")
+            async with gateway.load() as stream:
+                await served_by(stream, first.id)
+
+
+async def test_haproxy_3_moves_a_request_from_a_suspected_node_before_the_verdict() -> None:
+    async with Rig({"gateway": {"haproxy": haproxy("debian-13")}}) as rig:
+        hangs, well = await rig.node("hangs"), await rig.node("well")
+        await rig.add(server(hangs))
+        await rig.driver.streams.run((await rig.driver.running()).routing, Judgement(), Instant(0.0))
+        await rig.driver.streams.suspect({"hangs"})
+        hangs.gate.clear()
+        async with rig.client() as reader:
+            read = asyncio.create_task(reader.send("POST", "/", call("getNodeInfo")))
+            await until(lambda: hangs.requests, what="the node has the request")
+            await rig.add(server(well))
+            assert (await read).status == 200
+        assert (len(hangs.requests), len(well.requests)) == (1, 1)
+        hangs.gate.set()

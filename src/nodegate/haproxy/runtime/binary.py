@@ -85,7 +85,7 @@ def find_haproxy(setting: Path | None = None) -> Binary:
     """
     if setting is not None:
         return _examined(setting)
-    bundled, systems = _wheel_binary(), _system_binaries()
+    bundled, systems = bundled_path(), _system_binaries()
     for path in systems:
         with suppress(Unsafe):
             if (found := _examined(path)).names_nodes:
@@ -136,7 +136,7 @@ def _examined(path: Path) -> Binary:
         released=date.fromisoformat(found["date"].replace("/", "-")) if found["date"] else None,
         bugs=bugs and bugs["url"],
         environment=environment,
-        bundled=path == _wheel_binary(),
+        bundled=path == bundled_path(),
         jit=jit,
     )
 
@@ -158,7 +158,7 @@ def _numbers(version: str) -> tuple[int, int]:
     return int(major), int(minor)
 
 
-def _wheel_binary() -> Path | None:
+def bundled_path() -> Path | None:
     """The binary in the installed wheel, found without importing the package."""
     spec = importlib.util.find_spec(_WHEEL)
     if spec is None or spec.origin is None:
@@ -170,7 +170,7 @@ def _wheel_binary() -> Path | None:
 def _library_path(path: Path) -> dict[str, str]:
     """The wheel brings its own libraries, beside the binary."""
     libraries = path.parent / "lib"
-    if path != _wheel_binary() or not libraries.is_dir():
+    if path != bundled_path() or not libraries.is_dir():
         return {}
     others = os.environ.get("LD_LIBRARY_PATH")
     return {"LD_LIBRARY_PATH": f"{libraries}:{others}" if others else str(libraries)}

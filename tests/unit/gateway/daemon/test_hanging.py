@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping, Sequence, Set
 from contextlib import asynccontextmanager
 from decimal import Decimal
 from pathlib import Path
@@ -89,6 +89,25 @@ async def test_a_silent_node_hangs_if_it_answers_no_probe_either_and_others_do(
         await asyncio.sleep(0)
     assert {each.node_id for each in seen if each.hangs} == hang
     assert set(asked) == ({"a"} if "a" in well else {"a", "b", "c"})
+
+
+async def test_a_node_is_suspected_for_as_long_as_its_probe_has_no_response(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(hanging, "EVERY", 0.01)
+    responds, snapshot = asyncio.Event(), snapshot_of(*map(a_node, "abc"))
+    changes: list[Set[str]] = []
+
+    async def suspected(nodes: Set[str]) -> None:
+        changes.append(nodes)
+
+    watch = HangingNodes(
+        Counters(), lambda *_: responds.wait(), SteadyClock(), lambda: snapshot, lambda _: None, suspected
+    )
+    async with running(watch.run()):
+        await until(lambda: changes == [{"a"}], every=0.01)
+        responds.set()
+        await until(lambda: changes == [{"a"}, set()], every=0.01)
 
 
 async def test_a_node_that_answers_as_soon_as_others_do_does_not_hang(

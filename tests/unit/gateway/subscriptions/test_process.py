@@ -18,7 +18,7 @@ from nodegate.gateway.subscriptions import process
 from nodegate.gateway.subscriptions.process import SubscriptionService
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime.alive import alive
-from support import remove_folder, running, until
+from support import freeze, remove_folder, running, until
 
 
 async def met(paths: Paths) -> int:
@@ -34,7 +34,8 @@ async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
     service = SubscriptionService(paths, lambda: False)
     try:
-        async with running(service.run()):
+        restarts: list[str] = []
+        async with running(service.run(restarts.append)):
             await until(paths.subscriptions_socket.exists)
             assert await service.state() is None, "nobody needs it yet"
             first = await met(paths)
@@ -43,11 +44,36 @@ async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -
             os.kill(first, signal.SIGKILL)
             second = await until(lambda: met(paths), what="there is another one")
             assert second != first
+            assert restarts == ["the relay has died, and is started again"]
         other = SubscriptionService(paths, lambda: False)
         async with running(other.run()):
             assert (await until(other.state))["pid"] == second, "a new nodegate takes it over"
             await other.stop()
             assert not alive(second)
+    finally:
+        await service.stop()
+        await remove_folder(paths.directory)
+
+
+async def test_a_relay_that_froze_while_nodegate_was_away_is_replaced_or_stopped(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(process, "EVERY", 0.05)
+    monkeypatch.setattr(process, "STOP_TIMEOUT", 0.5)
+    paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
+    service = SubscriptionService(paths, lambda: False)
+    try:
+        async with running(service.run()):
+            first = await until(lambda: met(paths))
+        freeze(first)
+        restarts: list[str] = []
+        async with running(service.run(restarts.append)):
+            second = await until(lambda: met(paths), what="there is another one")
+        assert restarts == ["the relay hangs: it does not respond and does not move; it is replaced"]
+        assert not alive(first)
+        freeze(second)
+        await service.stop()
+        await until(lambda: not alive(second))
     finally:
         await service.stop()
         await remove_folder(paths.directory)

@@ -1,12 +1,15 @@
 from __future__ import annotations
 
 import subprocess
+import sys
+from dataclasses import replace
 from datetime import date
 from pathlib import Path
 
 import pytest
 
 from nodegate.common.errors import Unsafe
+from nodegate.haproxy.runtime import binary as binaries
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
 
 GOOD = "HAProxy version 2.8.1-dev 2023/01/01 - https://haproxy.org/\nFeature list : +LUA +OPENSSL +PROMEX -QUIC\n"
@@ -14,7 +17,7 @@ GOOD = "HAProxy version 2.8.1-dev 2023/01/01 - https://haproxy.org/\nFeature lis
 
 def script(path: Path, text: str) -> Path:
     """An executable that says `text` whatever it is asked."""
-    path.write_text(f"#!/bin/sh\ncat <<'END'\n{text}\nEND\n")
+    path.write_text(f"#!/bin/sh\n/bin/cat <<'END'\n{text}\nEND\n")
     path.chmod(0o755)
     return path
 
@@ -83,19 +86,45 @@ def test_whether_it_gives_nodes_their_names_is_known_from_its_version(version: s
 @pytest.mark.parametrize(
     ("systems", "preferred"),
     [
-        ("2.8.99", True),
-        ("2.8.0", False),
-        ("2.8.99-dev1", False),
-        ("3.0.99-1+deb13u9", False),
         ("2.6.99", False),
+        ("2.8.5-1ubuntu3.4", True),
+        ("3.0.11-1+deb13u4", True),
+        ("3.2.19", True),
+        ("3.3.0", False),
     ],
 )
-def test_a_later_release_of_the_same_branch_comes_before_the_one_installed_with_nodegate(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, systems: str, preferred: bool
+@pytest.mark.parametrize("in_path", [True, False], ids=["in PATH", "in sbin"])
+def test_the_systems_haproxy_comes_first_if_it_is_2_8_to_3_2(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, systems: str, preferred: bool, in_path: bool
 ) -> None:
     other = script(tmp_path / "haproxy", GOOD.replace("2.8.1-dev", systems))
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    assert (find_haproxy().path == other) is preferred
+    monkeypatch.setenv("PATH", str(tmp_path) if in_path else "")
+    monkeypatch.setattr(binaries, "SYSTEM_PATH", () if in_path else (str(tmp_path),))
+    assert find_haproxy().path == (other if preferred else binaries.bundled_path())
+    monkeypatch.setattr(binaries, "bundled_path", lambda: None)
+    if systems != "2.6.99":
+        assert find_haproxy().path == other
+
+
+def test_a_service_that_may_not_compile_keeps_the_bundled_haproxy(tmp_path: Path) -> None:
+    """The units of earlier releases have MemoryDenyWriteExecute, under which Debian's build refuses every configuration."""
+    jit = script(tmp_path / "haproxy", GOOD.replace("+LUA", "+LUA +PCRE2_JIT"))
+    program = (
+        "import ctypes, sys; from nodegate.haproxy.runtime.binary import find_haproxy; print(find_haproxy().path); "
+        "ctypes.CDLL(None).prctl(65, 1, 0, 0, 0) and sys.exit(); print(find_haproxy().path)"  # PR_SET_MDWE
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        env={"PATH": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    free, *confined = done.stdout.split()
+    assert free == str(jit)
+    if not confined:
+        pytest.skip("needs Linux 6.3")
+    assert confined == [str(binaries.bundled_path())]
 
 
 def test_an_old_release_says_its_age_and_where_its_bugs_are_listed(tmp_path: Path) -> None:
@@ -103,6 +132,7 @@ def test_an_old_release_says_its_age_and_where_its_bugs_are_listed(tmp_path: Pat
     binary = find_haproxy(script(tmp_path / "haproxy", said))
     assert binary.age_fault(date(2023, 3, 1)) is None
     assert binary.age_fault(date(2023, 5, 1)) == (
-        "HAProxy 2.8.1-dev is of 2023-01-01, 120 days old, and lacks all fixes since: "
-        "http://www.haproxy.org/bugs/bugs-2.8.1.html"
+        "HAProxy 2.8.1-dev is of 2023-01-01, 120 days old, and lacks all fixes since "
+        f"(http://www.haproxy.org/bugs/bugs-2.8.1.html). Upgrade {binary.path}; then restart HAProxy"
     )
+    assert "apt install haproxy" in str(replace(binary, bundled=True).age_fault(date(2023, 5, 1)))

@@ -16,7 +16,7 @@ from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive
 from nodegate.haproxy.runtime.logpipe import AccessLog, is_held, rotate
 from nodegate.haproxy.runtime.logwriter import Log
-from support import until_sync
+from support import freeze, until_sync
 
 LINE = b'{"id":"a"}\n'
 
@@ -107,6 +107,19 @@ def test_a_writer_that_was_killed_is_replaced_and_no_line_is_lost(paths: Paths) 
     os.close(lines)
     until_sync(lambda: not is_held(paths.lost_lines), what="the new writer ends with HAProxy")
     assert not log.look()
+
+
+def test_a_frozen_writer_is_replaced_once_lines_wait_for_it(paths: Paths) -> None:
+    log = AccessLog(paths, 1_000_000)
+    lines, writer = logpipe.attached(paths)
+    freeze(writer)
+    assert not any(log.look() for _ in range(20))
+    assert alive(writer), "an idle writer looks the same"
+    os.write(lines, LINE * 3)
+    until_sync(log.look, what="the writer is replaced")
+    until_sync(lambda: older(paths.access_log, "access.log") == [LINE * 3], what="the lines are written")
+    os.close(lines)
+    until_sync(lambda: not alive(writer), what="the frozen one is gone")
 
 
 def test_a_writer_is_known_by_its_lock(tmp_path: Path) -> None:

@@ -110,6 +110,15 @@ async def test_haproxy_3_is_told_who_hangs_and_moves_the_requests_itself(rig: Ri
     assert rig.haproxy.maps["silent"] == {}
 
 
+async def test_a_suspected_node_is_named_at_once_and_stays_named_when_it_is_down(rig: Rig) -> None:
+    await rig.release.run(routing(a_server("a"), OTHER), judged(), T0)
+    await rig.release.suspect({"a", "b"})
+    assert rig.haproxy.maps["silent"] == {"a": "1", "b": "1"}
+    await rig.release.run(routing(OUT, OTHER), judged(*HANGS), T0)
+    await rig.release.suspect(set())
+    assert rig.haproxy.maps["silent"] == {"a": "1"}
+
+
 async def test_websockets_end_at_once_unless_their_node_is_drained_which_gives_them_time(rig: Rig) -> None:
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_TUNNEL") + stream(
         2, "a", "MSG_TUNNEL", frontend="reads"

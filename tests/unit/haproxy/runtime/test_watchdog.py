@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,8 +16,12 @@ import pytest
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime import watchdog
 from nodegate.haproxy.runtime.watchdog import (
+    FROZEN_SAMPLES,
     LONGEST_COMPUTATION,
+    MAX_BUSY_CPU,
+    HangDetector,
     Response,
+    Thread,
     Watched,
     count_misses,
     kill,
@@ -180,3 +185,31 @@ async def test_a_haproxy_that_hangs_is_ended_with_the_reason_and_a_new_one_start
     watching.cancel()
     assert killed == [(2, paths.config)]
     assert told == ["process 2 hangs: it answers nothing and turns in a loop; it is replaced"]
+
+
+ASLEEP = Thread(own=10**6, kernel=5, rests=7, interruptions=3, runnable=False)
+BUSY = replace(ASLEEP, runnable=True)
+TICKS = os.sysconf("SC_CLK_TCK")
+
+
+@pytest.mark.parametrize(
+    ("samples", "found"),
+    [
+        pytest.param([ASLEEP] * (FROZEN_SAMPLES + 1), Response.MOTIONLESS, id="frozen"),
+        pytest.param([*[ASLEEP] * FROZEN_SAMPLES, BUSY] * 9, None, id="pauses"),
+        pytest.param([BUSY] * 999, None, id="gets no CPU"),
+        pytest.param([replace(ASLEEP, waits_for_disk=True)] * 999, None, id="waits for the disk"),
+        pytest.param([replace(ASLEEP, rests=n) for n in range(999)], None, id="runs between samples"),
+        pytest.param(
+            [replace(BUSY, own=BUSY.own + n * TICKS) for n in range(int(MAX_BUSY_CPU) + 1)],
+            Response.SPINNING,
+            id="loops",
+        ),
+    ],
+)
+def test_a_helper_process_hangs_only_if_it_is_frozen_or_loops(
+    samples: list[Thread], found: Response | None
+) -> None:
+    detector = HangDetector([1])
+    *earlier, last = (detector.observe({"1": thread}) for thread in samples)
+    assert (set(earlier), last) == ({None}, found)
