@@ -15,7 +15,8 @@ from nodegate.core.planner.diff import applied
 from nodegate.core.planner.lanes import websocket_port
 from nodegate.core.planner.plan import endpoint
 from nodegate.core.planner.quotas import terms_entries
-from nodegate.core.planner.upstream import host_header, upstream_of
+from nodegate.core.planner.upstream import host_header, key_forms, upstream_of
+from nodegate.haproxy.config import key_mask
 from nodegate.haproxy.config.pools import backend_name
 from nodegate.haproxy.config.providers import DEEPEST, NO_NAME, SECRETS, WHOLE, header_key, way
 from nodegate.haproxy.config.shape import Shape
@@ -76,6 +77,7 @@ def with_upstreams(plan: Plan, facts: PassFacts, shape: Shape) -> Plan:
                 entries[node.id] = {
                     node.id: _line(node, main, sent.path, facts.settings, traffic),
                     **{header_key(node.id, name): value for name, value in sent.headers.items()},
+                    **key_mask.map_entries(node.id, key_forms(node)),
                     **terms_entries(node, policy, facts.granted.limits),
                 }
     wanted = {
