@@ -64,7 +64,7 @@ class MemoryBudget:
                     waiter.granted.set()
         return True
 
-    async def _wait(self, reservation: Reservation, size: int) -> None:
+    async def _wait(self, reservation: Reservation, size: int, within: float) -> None:
         waiting = [each.reservation for each in self._waiters if not each.granted.is_set()]
         queued = sum(each.client == reservation.client for each in waiting)
         # Waiters release nothing. If they alone hold too much for this one, waiting would be a deadlock.
@@ -77,7 +77,7 @@ class MemoryBudget:
         self._waiters.append(waiter)
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(WAIT_TIMEOUT):
+                async with asyncio.timeout(within):
                     await waiter.granted.wait()
         except asyncio.CancelledError:
             if waiter.granted.is_set():  # perhaps after its owner had released the reservation
@@ -111,11 +111,11 @@ class Reservation:
         """Hold `size` more bytes, if they are available now."""
         return self.try_resize(self.size + size)
 
-    async def grow(self, size: int) -> None:
-        """Hold `size` more bytes as soon as they are available. Raises OverBudget after `WAIT_TIMEOUT`, and at once where waiting
-        cannot help."""
+    async def grow(self, size: int, within: float | None = None) -> None:
+        """Hold `size` more bytes as soon as they are available. Raises OverBudget unless that is `within` seconds (by default
+        `WAIT_TIMEOUT`), and at once where waiting cannot help."""
         if not self.try_grow(size):
-            await self.budget._wait(self, size)
+            await self.budget._wait(self, size, WAIT_TIMEOUT if within is None else within)
 
     def release(self, size: int | None = None) -> None:
         """Return `size` bytes to the budget, or all of them."""

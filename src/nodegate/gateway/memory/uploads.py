@@ -6,7 +6,7 @@ import asyncio
 
 from aiohttp import web
 
-from nodegate.gateway.memory.budget import Reservation
+from nodegate.gateway.memory.budget import WAIT_TIMEOUT, Reservation
 
 MAX_BODY_BYTES = 4_194_304
 """The most that a policy may allow for a body that is judged as a whole."""
@@ -22,15 +22,21 @@ async def read_body(request: web.BaseRequest, reservation: Reservation, max_byte
     """The body, or more than `max_bytes` of it. The reservation grows as the bytes arrive. Raises OverBudget, and TimeoutError for
     an upload that stalls."""
     clock = asyncio.get_running_loop().time
-    body, allowance = bytearray(), UPLOAD_TIMEOUT
-    while len(body) <= max_bytes:
-        start = clock()
-        async with asyncio.timeout(allowance):
-            chunk = await request.content.readany()
-        if not chunk:
-            break
-        # Capped, so that a fast start does not pay for a long stall. Waiting for memory is not the client's delay.
-        allowance = min(UPLOAD_TIMEOUT, allowance - (clock() - start) + len(chunk) / MIN_UPLOAD_RATE)
-        await reservation.grow(len(chunk))
-        body += chunk
-    return bytes(body)
+    body, allowance, waited = bytearray(), UPLOAD_TIMEOUT, 0.0
+    try:
+        while len(body) <= max_bytes:
+            start = clock()
+            async with asyncio.timeout(allowance):
+                chunk = await request.content.readany()
+            if not chunk:
+                break
+            # Capped, so that a fast start does not pay for a long stall. Waiting for memory is not the client's delay.
+            allowance = min(UPLOAD_TIMEOUT, allowance - (clock() - start) + len(chunk) / MIN_UPLOAD_RATE)
+            if not reservation.try_grow(len(chunk)):
+                start = clock()
+                await reservation.grow(len(chunk), within=WAIT_TIMEOUT - waited)
+                waited += clock() - start
+            body += chunk
+        return bytes(body)
+    finally:
+        body.clear()  # an exception's traceback keeps this frame until the next garbage collection
