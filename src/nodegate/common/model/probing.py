@@ -136,7 +136,8 @@ class Traffic:
     `counts_hops` says that nodes find the client by counting the addresses in X-Forwarded-For: they get one, whatever
     proxies are in front. `headers` are the names of those that some node of the pool gets of its own. `tells_server`:
     a header says which server was chosen, where requests are rewritten for some node and the Host header does not say
-    it. In a `metered` pool some node's provider bounds what it gets.
+    it. In a `metered` pool some node's provider bounds what it gets. With `beacon_errors`, clients expect errors as
+    `{"code", "message"}`.
     """
 
     method_key: str | None = None
@@ -153,3 +154,4 @@ class Traffic:
     headers: frozenset[str] = frozenset()
     tells_server: bool = False
     metered: bool = False
+    beacon_errors: bool = False

@@ -40,7 +40,7 @@ def enforce(policy: Policy, name: str | None = None) -> Enforcement:
     program = guard_entries(policy, name)
     return Enforcement(
         name=name,
-        style=Style.JSON_RPC if policy.form == "jsonrpc" else Style.PLAIN,
+        style=_style(policy),
         version=program[name].split(" ")[0],
         lanes=lanes(policy),
         refused_units=REFUSED_UNITS,
@@ -55,6 +55,12 @@ def enforce(policy: Policy, name: str | None = None) -> Enforcement:
         ),
         subscriptions=policy.has_subscriptions,
     )
+
+
+def _style(policy: Policy) -> Style:
+    if policy.kind == "beacon":
+        return Style.BEACON
+    return Style.JSON_RPC if policy.form == "jsonrpc" else Style.PLAIN
 
 
 def lanes(policy: Policy) -> dict[str, LaneShape]:

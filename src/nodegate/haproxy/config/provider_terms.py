@@ -14,7 +14,7 @@ from enum import IntEnum
 from nodegate.common.model import Answer
 from nodegate.haproxy.config.conditions import cond, if_found, if_text, set_text, set_var, unless_found
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.replies import Style, body, retry_after
+from nodegate.haproxy.config.replies import ESCAPE_DEL, Style, body, retry_after
 from nodegate.haproxy.config.sharing import table_words
 from nodegate.haproxy.config.syntax import Backend, Words, stick_table, words
 from nodegate.haproxy.config.variables import Var
@@ -196,7 +196,7 @@ def _term(field: Term) -> str:
 def _answers(when: str, refused: Words, *, programs: bool) -> tuple[Words, ...]:
     """The refusal, in the form that the pool's clients know."""
     text = (
-        "%[lua.nodegate_not_taken]"
+        f"%[lua.nodegate_not_taken,{ESCAPE_DEL}]"
         if programs
         else body(Style.PLAIN, REFUSED, "the node's provider refuses more")
     )

@@ -15,6 +15,7 @@ Long bodies, calls by WebSocket and parts of a batch come through the same backe
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from enum import Enum
 
 from nodegate.common.model import Traffic
@@ -25,6 +26,7 @@ class Style(Enum):
     """How errors look to the clients of a kind."""
 
     PLAIN = "plain"  # {"error": TEXT}, as IRI does
+    BEACON = "beacon"  # {"code": STATUS, "message": TEXT} of the beacon API, beside the plain field
     JSON_RPC = "json-rpc"  # {"jsonrpc": "2.0", "id": null, "error": {"code", "message"}}
     GRPC = "grpc"  # status 200 without a body, and headers: grpc-status, grpc-message
 
@@ -72,11 +74,15 @@ LONG_BODIES = {
 
 
 GRPC_CODES = {
-    400: 3, 401: 16, 403: 7, 404: 12, 405: 12, 408: 4, 413: 8, 415: 12, 425: 14, 429: 8, 431: 8, 500: 13, 501: 12, 502: 14,
-    503: 14, 504: 4,
+    400: 3, 401: 16, 403: 7, 404: 12, 405: 12, 408: 4, 411: 8, 413: 8, 414: 8, 415: 12, 425: 14, 429: 8, 431: 8, 500: 13,
+    501: 12, 502: 14, 503: 14, 504: 4,
 }  # fmt: skip
 """gRPC's codes by HTTP status. Its clients call again at once after UNAVAILABLE (14): right where no node took the call, wrong
 at a limit, which is RESOURCE_EXHAUSTED (8)."""
+
+
+ESCAPE_DEL = r'regsub("\\x7f","\\x5cu007f",g)'
+"""The converter for JSON that goes into a log-format, which would write the byte 0x7f of a string as `%7F`."""
 
 
 def retry_after(style: Style, seconds: str) -> str:
@@ -89,11 +95,15 @@ def style_of(traffic: Traffic) -> Style:
     """The form that clients of this traffic expect."""
     if traffic.grpc:
         return Style.GRPC
+    if traffic.beacon_errors:
+        return Style.BEACON
     return _STYLES.get(traffic.method_key or "", Style.PLAIN)
 
 
 def body(style: Style, status: int, text: str) -> str:
     """The body of an error with HTTP status `status`."""
+    if style is Style.BEACON:
+        return json.dumps({"code": status, "message": text, "error": text})
     if style is not Style.JSON_RPC:
         return json.dumps({"error": text})
     return f'{{"jsonrpc": "2.0", "id": null, "error": {_error(status, text)}}}'
@@ -112,9 +122,11 @@ def _error(status: int, text: str) -> str:
     return rpc_error(_CODES.get(status, SERVER_ERROR), json.dumps(text)[1:-1])
 
 
-def default_errors() -> tuple[Words, ...]:
-    """One `http-error` directive for each status that HAProxy may answer by itself."""
-    return tuple(_http_error(Style.PLAIN, status, text) for status, text in _TEXTS.items())
+def default_errors(traffic: Iterable[Traffic] = ()) -> tuple[Words, ...]:
+    """One directive for each status that HAProxy may answer by itself. The pool may be unknown by then, so the errors suit
+    the beacon API if that is among the gateway's `traffic`."""
+    style = Style.BEACON if any(each.beacon_errors for each in traffic) else Style.PLAIN
+    return tuple(_http_error(style, status, text) for status, text in _TEXTS.items())
 
 
 def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Words, ...]:
@@ -168,4 +180,4 @@ def _content(style: Style, status: int, text: str, *, of_pool: bool, by_call: bo
     if style is not Style.JSON_RPC or not by_call:
         return words(*json_type, "string", body(style, status, text))
     error = _error(status, text).encode().hex()
-    return words(*json_type, "lf-string", f"%[lua.nodegate_answers({error})]")
+    return words(*json_type, "lf-string", f"%[lua.nodegate_answers({error}),{ESCAPE_DEL}]")

@@ -39,7 +39,7 @@ _SOFTWARE = re.compile(r"([^/]+)/v?([0-9][^/ ]*)")
 class Beacon(KindAdapter):
     kind = "beacon"
     # A validator tells its node what it will need of it later.
-    traffic = Traffic(affinity=True)
+    traffic = Traffic(affinity=True, beacon_errors=True)
     criteria = Criteria(max_lag=2, min_peers=1, max_latency=Seconds(2.0))
 
     conventions = Conventions(

@@ -44,6 +44,15 @@ def test_what_passes_says_when_to_come_back() -> None:
     assert "Retry-After" not in lines["404"]
 
 
+def test_errors_without_a_pool_suit_the_beacon_api_only_where_the_gateway_serves_it() -> None:
+    for traffic, fields in (
+        ([Traffic()], set()),
+        ([Traffic(), Traffic(beacon_errors=True)], {"code", "message"}),
+    ):
+        for line in default_errors(traffic):
+            assert json.loads(line[line.index("string") + 1]).keys() == {"error", *fields}
+
+
 def test_json_rpc_errors_have_a_code() -> None:
     assert json.loads(body(Style.JSON_RPC, 429, "slow down")) == {
         "jsonrpc": "2.0", "id": None, "error": {"code": -32005, "message": "slow down"},

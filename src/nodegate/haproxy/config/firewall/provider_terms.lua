@@ -112,7 +112,10 @@ core.register_fetches("nodegate_not_taken", function(txn)
   local text = rule[2] .. (txn:get_var("txn.reason") or "")
   local terms = txn:get_var("txn.terms")
   local pool = terms and terms_of(terms).pool
-  if not pool or guard.form(pool) ~= "jsonrpc" then return '{"error":"' .. text .. '"}' end
+  local form = pool and guard.form(pool)
+  -- With the fields that the beacon API requires.
+  if form == "rest" then return '{"code":429,"message":"' .. text .. '","error":"' .. text .. '"}' end
+  if form ~= "jsonrpc" then return '{"error":"' .. text .. '"}' end
   local calls, several = calls_of(txn, pool)
   local answers = errors_for(calls, '{"code":' .. rule[1] .. ',"message":"' .. text .. '"}')
   return several and #calls <= MOST_ANSWERS and "[" .. concat(answers, ",") .. "]" or answers[1] or ""

@@ -28,7 +28,7 @@ from nodegate.haproxy.config.syntax import Backend, Words, words
 from nodegate.haproxy.config.variables import Var
 from nodegate.haproxy.guard.verdict import NO_ID, Outcome, RefusalField
 
-STATUSES = (400, 401, 403, 404, 405, 408, 413, 415, 429, 431)
+STATUSES = (400, 401, 403, 404, 405, 408, 411, 413, 414, 415, 429, 431)
 """Those that refusals have."""
 
 
@@ -86,17 +86,20 @@ def _refusal_lines(gateway: Gateway, policy: Enforcement) -> tuple[Words, ...]:
         set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *if_found(Var.PENALTY), *shorter),
         words("http-request", f"sc-set-gpt0({TRACK_BAN})", f"var({Var.UNTIL})", "if", *if_found(Var.UNTIL)),
         words("http-request", f"sc-inc-gpc0({TRACK_BAN})", "if", *if_found(Var.UNTIL)),
-        *(_grpc_answers() if speaks_grpc else _call_answers() if policy.style is replies.Style.JSON_RPC else _answers()),
+        *(_grpc_answers() if speaks_grpc else _call_answers() if policy.style is replies.Style.JSON_RPC else _answers(policy.style)),
     )  # fmt: skip
 
 
-def _answers() -> tuple[Words, ...]:
+def _answers(style: replies.Style) -> tuple[Words, ...]:
     """One answer for each status; 503 for what has none."""
-    style = replies.Style.PLAIN
-    text = replies.body(style, 403, _TEXT)
     return (
-        *(_answer(style, status, text, *cond(f"var({Var.STATUS})", "eq", status)) for status in STATUSES),
-        _answer(style, 503, text),
+        *(
+            _answer(
+                style, status, replies.body(style, status, _TEXT), *cond(f"var({Var.STATUS})", "eq", status)
+            )
+            for status in STATUSES
+        ),
+        _answer(style, 503, replies.body(style, 503, _TEXT)),
     )
 
 
@@ -115,7 +118,7 @@ def _call_answers() -> tuple[Words, ...]:
             *cond(f"var({Var.STATUS})", "eq", 429),
         ),
         set_var(Var.CODE, f"int({replies.SERVER_ERROR})", *unless_found(Var.CODE)),
-        set_var(Var.ID, of_line("id")),
+        set_var(Var.ID, f"{of_line('id')},{replies.ESCAPE_DEL}"),
         set_text(Var.ERROR, error),
         words("http-request", "use-service", "lua.nodegate_errors", "if", *several),
         words(
