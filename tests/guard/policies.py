@@ -27,6 +27,8 @@ unknown_args = "allow"
 """
 
 _REST = """
+[head]
+max_url_bytes = 512
 [head.headers.x-iota-api-version]
 pattern = "[0-9.]{1,8}"
 [methods.blocks]
@@ -38,6 +40,7 @@ cost = 7
 path = "/api/tips"
 query = true
 rate = "5/10s"
+restricted = true
 [methods.peers]
 path = "/api/peers"
 deny = true
@@ -60,6 +63,8 @@ max_batch = 3
 unknown_args = "allow"
 [methods.eth_getLogs.args.0]
 type = "any"
+[methods.eth_chainId]
+restricted = true
 [methods.eth_getBalance]
 cache = 1
 block = "1"

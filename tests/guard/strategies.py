@@ -203,7 +203,17 @@ _HEADER_VALUES = st.sampled_from(
 _HEADERS = st.lists(
     st.tuples(
         st.sampled_from(
-            ["X-IOTA-API-Version", "Content-Encoding", "Upgrade", "User-Agent", "Accept", "X-Bad", "X-Pad"]
+            [
+                "X-IOTA-API-Version",
+                "Content-Encoding",
+                "Upgrade",
+                "User-Agent",
+                "Accept",
+                "X-Bad",
+                "X-Pad",
+                "Origin",
+                "Via",
+            ]
         ),
         st.one_of(_HEADER_VALUES, st.sampled_from([b"z" * 400, b"1" * 20])),
     ),

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from fractions import Fraction
 
 from guard.reference.patterns import fits
 from guard.reference.refusal import Refusal
@@ -18,6 +21,10 @@ TAGS = frozenset({b"latest", b"pending", b"safe", b"finalized", b"earliest"})
 HASH_LENGTH = 66
 MAX_FACTOR = 1_000_000_000
 """A priced value counts at most this much, so that no product leaves 64 bits."""
+
+MAX_DURATION_BYTES = 20
+_NANOSECONDS = {"ns": 1, "us": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
+_TERM = r"([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|ms|s|m|h)"
 
 
 @contextmanager
@@ -125,6 +132,8 @@ def _check(name: str, path: str, rule: ArgRule, value: Value) -> None:
         isinstance(value, bytes) and value in {option.encode() for option in rule.one_of}
     ):
         raise Refusal("arg-value", about)
+    if rule.fields is not None and not (isinstance(value, dict) and set(value) <= set(rule.fields)):
+        raise Refusal("arg-value", about)
     if rule.single and not isinstance(value, list):
         value = [value]
     if not _value_fits(rule, value) or not _number_fits(rule, value) or not _list_fits(rule, value):
@@ -132,7 +141,7 @@ def _check(name: str, path: str, rule: ArgRule, value: Value) -> None:
 
 
 def _looks_into_text(rule: ArgRule) -> bool:
-    return rule.type in {"string", "quantity", "block"} or rule.one_of is not None or rule.single
+    return rule.type in {"string", "quantity", "block", "duration"} or rule.one_of is not None or rule.single
 
 
 def _value_fits(rule: ItemRule, value: Value) -> bool:
@@ -154,6 +163,8 @@ def _type_fits(wanted: str, value: Value) -> bool:
         return isinstance(value, bytes) and quantity(value) is not None
     if wanted == "block":
         return isinstance(value, bytes) and (value in TAGS or quantity(value) is not None)
+    if wanted == "duration":
+        return duration(value) is not None
     if wanted == "integer":
         return isinstance(value, int) and not isinstance(value, bool)
     plain = {"string": bytes, "boolean": bool, "array": list, "object": dict}
@@ -163,7 +174,7 @@ def _type_fits(wanted: str, value: Value) -> bool:
 def _number_fits(rule: ArgRule, value: Value) -> bool:
     if rule.min is None and rule.max is None:
         return True
-    number = _number(value)
+    number = duration(value) if rule.type == "duration" else _number(value)
     if number is None:
         return rule.type == "block" and isinstance(value, bytes) and value in TAGS
     return (rule.min is None or number >= rule.min) and (rule.max is None or number <= rule.max)
@@ -189,6 +200,15 @@ def quantity(text: bytes) -> int | None:
         return None
     number = int(digits, 16)
     return number if number <= MAX_INTEGER else None
+
+
+def duration(value: Value) -> int | None:
+    """`1m30s` → 90, in seconds that are rounded up; None for what is no duration."""
+    text = value.decode() if isinstance(value, bytes) and len(value) <= MAX_DURATION_BYTES else ""
+    if re.fullmatch(f"(?:{_TERM})+", text) is None:
+        return None
+    total = sum(int(Fraction(number) * _NANOSECONDS[unit]) for number, unit in re.findall(_TERM, text))
+    return min(MAX_INTEGER, math.ceil(Fraction(total, 10**9)))
 
 
 def _number(value: Value) -> int | None:

@@ -6,8 +6,7 @@ import re
 from collections.abc import Sequence
 
 from guard.reference.arguments import asked_for
-from guard.reference.refusal import Refusal
-from guard.reference.rpc import read_json
+from guard.reference.rpc import admit, read_json
 from nodegate.core.policy.values import Policy
 
 JSON = b"application/json"
@@ -28,8 +27,7 @@ def method_of_block(policy: Policy, name: str, kind: bytes | None, body: bytes) 
     other = policy.methods[name].without_pow
     if other is None or _is_proven(policy, name, kind, body):
         return name
-    if policy.methods[other].deny:
-        raise Refusal("method-denied", other, method=other)
+    admit(policy.methods[other], other)
     return other
 
 

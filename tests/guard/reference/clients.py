@@ -17,6 +17,12 @@ Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 MAX_HOPS = 4
 """Proxies believed at most in one X-Forwarded-For; HAProxy walks as far."""
 
+_BROWSER_HEADERS = frozenset({"origin", "sec-fetch-site"})
+_PROXY_HEADERS = frozenset({
+    "forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "cf-connecting-ip",
+    "true-client-ip", "x-client-ip", "cdn-loop",
+})  # fmt: skip
+
 _IPV4 = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20}){3})(?::([0-9]{1,20}))?")
 _IN_BRACKETS = re.compile(r"^\[(.*)\]$")
 
@@ -39,6 +45,28 @@ def identify(
         trusted=trusted,
         key=key,
     )
+
+
+def policy_for(
+    policy: Policy, client: Client, peer: str | None, headers: Sequence[tuple[str, bytes]]
+) -> Policy:
+    """The policy as it holds for this client: without restrictions, if it may call restricted methods."""
+    names = {name.lower() for name, _ in headers}
+    local = not names & _PROXY_HEADERS and (
+        peer is None
+        or (_within(peer, policy.client.local) and not _within(peer, policy.client.trusted_proxies))
+    )
+    if client.key is None and (names & _BROWSER_HEADERS or not (client.trusted or local)):
+        return policy
+    lifted = {"restricted": False}
+    methods = {name: method.model_copy(update=lifted) for name, method in policy.methods.items()}
+    return policy.model_copy(
+        update={"methods": methods, "unlisted": policy.unlisted.model_copy(update=lifted)}
+    )
+
+
+def _within(peer: str, networks: Sequence[str]) -> bool:
+    return any(_plain(ipaddress.ip_address(peer)) in ipaddress.ip_network(text) for text in networks)
 
 
 def standing(policy: Policy, address: Address) -> str:

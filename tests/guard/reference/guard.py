@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from guard.reference.arguments import asked_for, find, names_other_block, price
 from guard.reference.blocks import method_of_block, type_of
-from guard.reference.clients import identify
+from guard.reference.clients import identify, policy_for
 from guard.reference.head import check_head
 from guard.reference.patterns import glob_found
 from guard.reference.refusal import Refusal
@@ -18,7 +18,7 @@ from nodegate.core.policy import guard as product
 from nodegate.core.policy.compile import lists_with_gaps, milliseconds
 from nodegate.core.policy.guard import Client, GuardRequest, GuardVerdict
 from nodegate.core.policy.reasons import RULES, sentence, status_of
-from nodegate.core.policy.values import CLASS_ORDER, Policy
+from nodegate.core.policy.values import CLASS_ORDER, LONGEST_READ, Policy
 from nodegate.haproxy.config.firewall.policies import MOST_TRANSACTIONS, PAST
 from nodegate.haproxy.guard.verdict import Outcome
 
@@ -59,6 +59,7 @@ def guard(policy: Policy, request: GuardRequest) -> GuardVerdict:
     try:
         # No browser sends a key with the question whether it may send one.
         client = identify(policy, request.peer, request.headers, keyless=request.method == "OPTIONS")
+        policy = policy_for(policy, client, request.peer, request.headers)
         outcome, rest_method = check_head(policy, request.method, request.target, request.headers)
         if outcome is Outcome.UPGRADE:
             _check_key(policy, client, ())
@@ -66,8 +67,9 @@ def guard(policy: Policy, request: GuardRequest) -> GuardVerdict:
             return GuardVerdict(outcome=outcome, client=client)
         if rest_method is not None:
             _check_size(policy, request.body)
-            _refuse_patterns(policy, request.body)
             kind = type_of([value for name, value in request.headers if name.lower() == "content-type"])
+            _check_length(policy, request, kind)
+            _refuse_patterns(policy, request.body)
             counted = method_of_block(policy, rest_method, kind, request.body)
             return _verdict(policy, Calls((rest_call(policy, counted),)), client)
         return _verdict(policy, judge_body(policy, request.body, request.heights), client)
@@ -77,6 +79,7 @@ def guard(policy: Policy, request: GuardRequest) -> GuardVerdict:
 
 def body_line(policy: Policy, body: bytes, heights: Heights) -> str:
     """The line of a request of which the body alone is known."""
+    policy = policy_for(policy, Client(), None, ())
     try:
         return line_of(_verdict(policy, judge_body(policy, body, heights), Client()))
     except Refusal as refusal:
@@ -168,6 +171,13 @@ def _alone(policy: Policy, call: Call | Refusal, client: Client) -> GuardVerdict
 def _check_size(policy: Policy, body: bytes) -> None:
     if len(body) > policy.body.max_bytes:
         raise Refusal("body-size", str(policy.body.max_bytes))
+
+
+def _check_length(policy: Policy, request: GuardRequest, kind: bytes | None) -> None:
+    """Only REST policies allow bodies that are larger than the relay holds."""
+    sized = any(name.lower() == "content-length" for name, _ in request.headers)
+    if len(request.body) > LONGEST_READ and not sized and not (kind or b"").startswith(b"application/grpc"):
+        raise Refusal("length-required")
 
 
 def _refuse_patterns(policy: Policy, body: bytes) -> None:

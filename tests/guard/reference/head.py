@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from guard.reference.blocks import type_of
 from guard.reference.patterns import fits, glob_found, path_fits
 from guard.reference.refusal import Refusal
+from guard.reference.rpc import admit
 from nodegate.core.policy.patterns import parse_path, parse_pattern
 from nodegate.core.policy.values import HeaderRule, Policy
 from nodegate.haproxy.guard.verdict import Outcome
@@ -28,6 +29,8 @@ def check_head(policy: Policy, method: str, target: bytes, headers: Headers) -> 
         fields.setdefault(name.lower(), []).append(value)
     if sum(len(name) + len(value) + 4 for name, value in headers) > policy.head.max_bytes:
         raise Refusal("head-size", str(policy.head.max_bytes))
+    if policy.head.max_url_bytes is not None and len(target) > policy.head.max_url_bytes:
+        raise Refusal("url-size", str(policy.head.max_url_bytes))
     verb = method.lower()
     # HAProxy takes all other protocols out that a client offers.
     offers = (name for value in fields.get("upgrade", []) for name in value.split(b","))
@@ -118,8 +121,7 @@ def _path_method(
         return None
     name = match_rest(policy, verb, segments)
     method = policy.methods[name]
-    if method.deny:
-        raise Refusal("method-denied", name, method=name)
+    admit(method, name)
     if query and not method.query:
         raise Refusal("query", method=name)
     if method.token and not any(

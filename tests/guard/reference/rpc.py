@@ -121,9 +121,15 @@ def find_method(policy: Policy, value: Value) -> tuple[str, Method, str | None]:
         if policy.default == "deny" or any(_folded(name) == _folded(known) for known in policy.methods):
             raise Refusal("method-unknown", asked or "asked for", method=asked)
         name, method = UNLISTED, policy.unlisted
-    if method.deny:
-        raise Refusal("method-denied", asked or "asked for", method=asked)
+    admit(method, asked)
     return name, method, asked
+
+
+def admit(method: Method, asked: str | None) -> None:
+    """Raise Refusal for a closed method. Restricted ones count as closed: see `clients.policy_for`."""
+    if method.deny or method.restricted:
+        rule = "method-denied" if method.deny else "method-restricted"
+        raise Refusal(rule, asked or "asked for", method=asked)
 
 
 def _judged(policy: Policy, item: Value, heights: Heights) -> Call | Refusal:

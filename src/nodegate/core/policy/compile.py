@@ -15,7 +15,7 @@ from typing import Any
 
 from nodegate.core.policy.patterns import Atom, Segment, parse_path, parse_pattern
 from nodegate.core.policy.reasons import RULES, about_any, about_arg, about_range, place, status_of
-from nodegate.core.policy.values import CLASS_ORDER, UNLISTED, ArgRule, ItemRule, Method, Policy
+from nodegate.core.policy.values import CLASS_ORDER, LONGEST_READ, UNLISTED, ArgRule, ItemRule, Method, Policy
 from nodegate.haproxy.config.firewall.policies import (
     ARCHIVE_LANE,
     BLOCKS_LANE,
@@ -33,7 +33,8 @@ def room(policy: Policy) -> int:
     """Bytes of head and body that surely fit into a buffer. What a REST API gives from a node with a longer history has to, too."""
     reads = (method.history and "get" in method.http for method in policy.methods.values())
     longest = LONGEST_PAST if policy.form == "rest" and any(reads) else 0
-    return max(WHOLE_REQUEST, policy.head.max_bytes + SHORT_BODY, longest)
+    head = policy.head
+    return max(WHOLE_REQUEST, head.max_bytes + max(SHORT_BODY, head.max_url_bytes or 0), longest)
 
 
 def guard_entries(policy: Policy, name: str | None = None) -> dict[str, str]:
@@ -66,9 +67,11 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
         "paths": [_path(path) for path in head.paths],
         "query": head.query,
         "head_bytes": head.max_bytes,
+        "url_bytes": head.max_url_bytes,
         "websocket": head.websocket,
         "agents": [_glob(pattern) for pattern in head.user_agents_denied],
         "body_bytes": body.max_bytes,
+        "unsized_bytes": LONGEST_READ,
         "room": room(policy),
         "depth": body.max_depth,
         "values": body.max_values,
@@ -84,7 +87,7 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
         "answer_bytes": policy.cache.max_bytes,
     }
     rules = {"proxies": client.trusted_proxies, "key_required": client.key_required, **client.networks}
-    yield {"t": "client", **rules, "numbers": _numbers(policy, None)}
+    yield {"t": "client", **rules, "local": client.local, "numbers": _numbers(policy, None)}
     for name, key in policy.keys.items():
         if not key.disabled:
             known = {"name": name, "hash": key.hash, "methods": key.methods}
@@ -117,7 +120,7 @@ def _numbers(policy: Policy, key: str | None) -> dict[str, int]:
     }
 
 
-_SAME = {"deny", "final", "stale", "height", "nodes", "websocket", "token", "without_pow"}
+_SAME = {"deny", "restricted", "final", "stale", "height", "nodes", "websocket", "token", "without_pow"}
 """What the guard has of a method as the policy has it."""
 
 

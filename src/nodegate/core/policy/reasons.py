@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from nodegate.core.policy.values import ArgRule, Form, ItemRule, Policy
+from nodegate.core.policy.values import LONGEST_READ, ArgRule, Form, ItemRule, Policy
 from nodegate.haproxy.config.firewall.policies import GatewayAnswer
 from nodegate.haproxy.config.replies import (
     INVALID_PARAMS,
@@ -42,6 +42,7 @@ def _call(status: int, text: str, code: int, key: str = "") -> Rule:
 RULES: Mapping[str, Rule] = {
     "policy": Rule(503, "the gateway has no valid policy for this kind of node"),
     "head-size": Rule(431, "the headers are longer than {} bytes", key="head.max_bytes"),
+    "url-size": Rule(414, "the URL is longer than {} bytes", INVALID_REQUEST, key="head.max_url_bytes"),
     "http-method": Rule(405, "this HTTP method is not accepted here", INVALID_REQUEST, key="head.http"),
     "upgrade": Rule(403, "protocol upgrades are not accepted here", key="head.websocket"),
     "content-encoding": Rule(415, "send the body without Content-Encoding"),
@@ -52,6 +53,7 @@ RULES: Mapping[str, Rule] = {
     "header-malformed": Rule(
         400, "the header {} has a value that is not accepted", INVALID_REQUEST, key="head.headers"
     ),
+    "trailers": Rule(400, "request trailers are not accepted", INVALID_REQUEST),
     "user-agent": Rule(403, "this user agent is not accepted", key="head.user_agents_denied"),
     "path-form": Rule(400, "the path is malformed", INVALID_REQUEST),
     "path-encoding": Rule(400, "the path has an encoding that is not accepted", INVALID_REQUEST),
@@ -64,6 +66,9 @@ RULES: Mapping[str, Rule] = {
     "token": Rule(401, "a token of a node of this pool is required", key="methods.METHOD.token"),
     "key-method": _call(403, "the method {} does not exist for this API key", NO_SUCH_METHOD, "keys"),
     "body-size": Rule(413, "the body is longer than {} bytes", INVALID_REQUEST, key="body.max_bytes"),
+    "length-required": Rule(
+        411, f"a body of more than {LONGEST_READ} bytes needs Content-Length", INVALID_REQUEST
+    ),
     "body-empty": Rule(400, "the body is empty", INVALID_REQUEST),
     "body-utf8": Rule(400, "the body is not UTF-8", PARSE_ERROR),
     "body-pattern": Rule(403, "the body holds what is not accepted here", key="body.denied"),
@@ -94,6 +99,13 @@ RULES: Mapping[str, Rule] = {
     "method-unknown": _call(403, "the method {} does not exist/is not available", NO_SUCH_METHOD, "methods"),
     "method-denied": _call(
         403, "the method {} does not exist/is not available", NO_SUCH_METHOD, "methods.METHOD.deny"
+    ),
+    "method-restricted": _call(
+        403,
+        "{} is restricted: send an API key as X-Api-Key, or connect from a trusted or local network without a browser or "
+        "proxy. The gateway's operator can add your address to client.trusted",
+        SERVER_ERROR,
+        "methods.METHOD.restricted",
     ),
     "arg-unknown": _call(
         400, "{} was given an argument it does not have", INVALID_PARAMS, "methods.METHOD.args"
@@ -157,7 +169,10 @@ LIMITS: Mapping[str, GatewayAnswer] = {
 """Rules that only HAProxy can decide, because it counts."""
 
 
-GATEWAY_ANSWERS = {**LIMITS, "token": GatewayAnswer(RULES["token"].status, RULES["token"].text)}
+GATEWAY_ANSWERS = {
+    **LIMITS,
+    **{rule: GatewayAnswer(RULES[rule].status, RULES[rule].text) for rule in ("token", "trailers")},
+}
 """By rule what HAProxy answers where it refuses by itself. The guard's refusals bring status and sentence along."""
 
 
@@ -170,6 +185,7 @@ _TYPES = {
     "object": "an object",
     "quantity": "a number such as 0x1a",
     "block": "a block number such as 0x1a or a tag",
+    "duration": "a duration such as 10s",
 }
 
 
@@ -185,7 +201,10 @@ def about_arg(name: str, rule: ArgRule) -> str:
     parts = [_about_value(rule)]
     if rule.one_of is not None:
         parts = ["one of " + ", ".join(rule.one_of)]
-    parts += _bounds("from", rule.min, rule.max)
+    unit = " seconds" if rule.type == "duration" else ""
+    parts += [words + unit for words in _bounds("from", rule.min, rule.max)]
+    if rule.fields is not None:
+        parts.append("with no other fields than " + ", ".join(rule.fields))
     parts += [f"with {words} items" for words in _bounds("", rule.min_items, rule.max_items)]
     if rule.items is not None:
         parts.append(f"each {_about_value(rule.items)}")

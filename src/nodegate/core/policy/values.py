@@ -20,7 +20,7 @@ from nodegate.haproxy.config.firewall.policies import ISSUER_LANE, SUBSCRIPTIONS
 
 Form = Literal["command", "jsonrpc", "rest"]
 Class = Literal["read", "heavy", "write", "pow", "admin"]
-ArgType = Literal["any", "string", "integer", "boolean", "array", "object", "quantity", "block"]
+ArgType = Literal["any", "string", "integer", "boolean", "array", "object", "quantity", "block", "duration"]
 
 CLASS_ORDER: tuple[Class, ...] = ("read", "heavy", "write", "pow", "admin")
 """From harmless to dangerous: a batch has the class of its worst element."""
@@ -98,6 +98,7 @@ def _read_by(parse: Callable[[str], object]) -> AfterValidator:
 
 Rates = Annotated[Rate, BeforeValidator(_read_rate)]
 MethodName = Annotated[str, _matching(_METHOD, "a method's name (letters, digits and _ . : -)")]
+FieldName = Annotated[str, _matching(_MEMBER, "the name of a member")]
 Token = Annotated[str, _matching(_TOKEN, "a header's name"), AfterValidator(str.lower)]
 ArgPath = Annotated[str, _matching(_ARG, "an argument such as depth, 0 or 0.fromBlock")]
 Glob = Annotated[str, _matching(_PRINTABLE, "a pattern of printable ASCII, where * is anything")]
@@ -121,14 +122,16 @@ class ItemRule(Section):
 
 
 class ArgRule(ItemRule):
-    """What one argument must be. `min` and `max` bound an integer or a quantity, the lengths (bytes) a
-    string, the items a list; `single` lets one bare item stand for a list of one."""
+    """What one argument must be. `min` and `max` bound an integer, a quantity or a duration (seconds), the lengths
+    (bytes) a string, the items a list; `single` lets one bare item stand for a list of one. `fields` are the only
+    names that an object may have."""
 
     required: bool = False
     forbidden: bool = False
     min: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
     max: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
     one_of: tuple[Glob, ...] | None = None
+    fields: tuple[FieldName, ...] | None = None
     min_items: int | None = Field(None, ge=0)
     max_items: int | None = Field(None, ge=0)
     items: ItemRule | None = None
@@ -164,6 +167,8 @@ class Method(Section):
     """One method (command, JSON-RPC method, or REST path)."""
 
     deny: bool = False
+    restricted: bool = False
+    """Only for clients with an API key, and for trusted or local ones that are no browser (see `ClientRules.local`)."""
     class_: Class = Field("read", alias="class")
     cost: Annotated[Price, BeforeValidator(_read_price)] = Field(default_factory=Price)
     rate: Rates = Field(default_factory=Rate)  # per client
@@ -177,7 +182,7 @@ class Method(Section):
     final: bool = False  # answers cannot change any more: they outlast the pool's head
     stale: int = Field(0, ge=0, le=86_400)
     """Seconds an older answer may be served while a node is asked again."""
-    height: Annotated[str, _matching(_MEMBER, "the name of a member")] | None = None
+    height: FieldName | None = None
     """Member of an answer that tells the node's height."""
     block: ArgPath | None = None
     """Argument that names a block: only answers about the latest one are served again."""
@@ -239,6 +244,8 @@ class HeadRules(Section):
     """For command and jsonrpc; REST has paths per method."""
     query: bool = False
     max_bytes: int = Field(8192, ge=512, le=32_768)  # all header lines together
+    max_url_bytes: int | None = Field(None, ge=512, le=131_072)
+    """Path and query together; HAProxy's buffers grow to hold it. None: whatever fits into them."""
     websocket: bool = False
     """Take WebSockets; the gateway guards the calls in them where the policy has subscriptions."""
     headers: Mapping[Token, HeaderRule] = Field(default_factory=dict)
@@ -278,6 +285,9 @@ class Cors(Section):
     max_age: int = Field(86_400, ge=0, le=604_800)  # seconds a browser remembers the answer
 
 
+PRIVATE_NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1/128", "fc00::/7")
+
+
 class ClientRules(Section):
     """Who may come. The most specific network decides; `trusted` clients are exempt from rates, budgets
     and bans, never from the guard."""
@@ -286,6 +296,8 @@ class ClientRules(Section):
     denied: tuple[Network, ...] = ()
     trusted: tuple[Network, ...] = ()
     trusted_proxies: tuple[Network, ...] = ()  # whose X-Forwarded-For is believed
+    local: tuple[Network, ...] = PRIVATE_NETWORKS
+    """Networks that may call restricted methods, unless the request comes from a browser or through a proxy."""
     key_required: bool = False
     max_connections: int | None = Field(None, ge=1)
     """Connections per client at once; None: as many as there is room for."""

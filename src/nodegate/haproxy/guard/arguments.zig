@@ -16,7 +16,7 @@ fn checkArg(self: *Judge, method: *const Method, rule: *const policies.Arg, foun
     const value = found orelse return if (rule.required) self.refuse("arg-missing", rule.say) else {};
     if (rule.forbidden) return self.refuse("arg-forbidden", rule.say);
     const looks_into_text = switch (rule.item.type) {
-        .string, .quantity, .block => true,
+        .string, .quantity, .block, .duration => true,
         else => rule.one_of != null or rule.single,
     };
     if (value.kind == .escaped and looks_into_text) return self.why.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.place } });
@@ -25,7 +25,20 @@ fn checkArg(self: *Judge, method: *const Method, rule: *const policies.Arg, foun
             if (value.is(option)) break;
         } else return self.refuse("arg-value", rule.say);
     }
-    if (!argFits(self, rule, value)) return self.refuse("arg-value", rule.say);
+    if (!fieldsFit(self, rule, value) or !argFits(self, rule, value)) return self.refuse("arg-value", rule.say);
+}
+
+fn fieldsFit(self: *const Judge, rule: *const policies.Arg, value: *const Value) bool {
+    const names = rule.fields orelse return true;
+    if (value.kind != .object) return false;
+    var at = self.first(value);
+    for (0..value.count) |_| {
+        for (names) |name| {
+            if (eql(u8, name, self.values[at].name)) break;
+        } else return false;
+        at = self.values[at].next;
+    }
+    return true;
 }
 
 fn argFits(self: *const Judge, rule: *const policies.Arg, value: *const Value) bool {

@@ -86,6 +86,37 @@ pub fn quantity(value: *const Value) ?i64 {
     return if (number > json.max_integer) null else @intCast(number);
 }
 
+/// In nanoseconds; `ms` stands before `m`, with which it begins.
+const time_units = [_]struct { []const u8, u64 }{
+    .{ "ns", 1 },                .{ "us", std.time.ns_per_us }, .{ "ms", std.time.ns_per_ms },
+    .{ "s", std.time.ns_per_s }, .{ "m", std.time.ns_per_min }, .{ "h", std.time.ns_per_hour },
+};
+const max_duration_bytes = 20;
+
+/// The seconds in a duration as Go writes it, such as 1m30s or 1.5s, rounded up and at most 2**53.
+pub fn duration(value: *const Value) ?i64 {
+    if (value.kind != .string or value.text.len == 0 or value.text.len > max_duration_bytes) return null;
+    var rest = value.text;
+    var total: u128 = 0;
+    while (rest.len > 0) {
+        const number = rest[0 .. std.mem.indexOfNone(u8, rest, "0123456789.") orelse return null];
+        const points = std.mem.count(u8, number, ".");
+        if (points > 1 or points == number.len) return null;
+        var digits: u128 = 0;
+        var scale: u128 = 1;
+        for (number, 0..) |char, at| {
+            if (char == '.') scale = std.math.pow(u128, 10, number.len - at - 1) else digits = digits * 10 + (char - '0');
+        }
+        rest = rest[number.len..];
+        const name, const nanoseconds = for (time_units) |unit| {
+            if (std.mem.startsWith(u8, rest, unit[0])) break unit;
+        } else return null;
+        rest = rest[name.len..];
+        total += digits * nanoseconds / scale;
+    }
+    return @intCast(@min(json.max_integer, (total + std.time.ns_per_s - 1) / std.time.ns_per_s));
+}
+
 /// Whether it is the hash of a block or transaction.
 pub fn isHash(value: *const Value) bool {
     return value.kind == .string and value.text.len == 66 and value.text[0] == '0' and value.text[1] == 'x';
@@ -105,6 +136,7 @@ pub fn fits(rule: *const policies.Item, value: *const Value) bool {
         .object => value.kind == .object,
         .quantity => quantity(value) != null,
         .block => isTag(value) or quantity(value) != null,
+        .duration => duration(value) != null,
     };
     if (!right) return false;
     if (rule.shortest == null and rule.longest == null and rule.atoms == null) return true;
@@ -116,6 +148,7 @@ pub fn fits(rule: *const policies.Item, value: *const Value) bool {
 
 pub fn numberFits(rule: *const policies.Arg, value: *const Value) bool {
     if (rule.min == null and rule.max == null) return true;
-    const number = numberOf(value) orelse return rule.item.type == .block and isTag(value);
+    const found = if (rule.item.type == .duration) duration(value) else numberOf(value);
+    const number = found orelse return rule.item.type == .block and isTag(value);
     return number >= (rule.min orelse number) and number <= (rule.max orelse number);
 }

@@ -46,6 +46,11 @@ pub const Head = struct {
         return .{ .rest = self.block[start..end] };
     }
 
+    pub fn has(self: *const Head, name: []const u8) bool {
+        var found = self.values(name);
+        return found.next() != null;
+    }
+
     /// The values of one header.
     pub fn values(self: *const Head, name: []const u8) Values {
         return .{ .lines = self.lines(name[0]), .name = name };

@@ -19,6 +19,7 @@ pub fn judge(self: *Judge, asked: Request) Fault!Next {
     const verb = asked.verb;
     // The block ends with an empty line, which counts for nothing.
     if (asked.headers.len > policy.head_bytes + 2) return self.refuseBeyond("head-size", policy.head_bytes);
+    if (policy.url_bytes) |most| if (asked.target.len > most) return self.refuseBeyond("url-size", most);
     const upgrades = wantsWebsocket(self);
     var websocket = policy.websocket and json.folded(verb, "get");
     if (!compare.anyFolded(policy.http, verb) and !(upgrades and websocket)) return self.refuse("http-method", "");
@@ -132,7 +133,7 @@ fn matchRest(self: *Judge, verb: []const u8, target: Target) Fault!*const Method
         }
     } else return self.refuse(if (other_verb) "http-method" else "path-unknown", "");
     self.asked = method.name;
-    if (method.deny) return self.refuse("method-denied", method.name);
+    try self.admit(method, method.name);
     if (target.query and !method.rest.?.query) return self.refuse("query", "");
     if (method.token) {
         var bearers = self.head.values("authorization");
@@ -145,6 +146,10 @@ fn matchRest(self: *Judge, verb: []const u8, target: Target) Fault!*const Method
         if (!compare.anyFolded(types, kind)) return self.refuse("content-type", "");
     }
     return method;
+}
+
+pub fn isGrpc(head: *const Head) bool {
+    return std.ascii.startsWithIgnoreCase(typeOf(head) orelse "", "application/grpc");
 }
 
 /// What Content-Type says before its parameters; nothing where it is missing or there are several.

@@ -1,0 +1,36 @@
+"""Refuses request trailers: they would reach a node without passing the policy's rules for headers.
+
+Only a body without Content-Length can carry trailers to a node. The guard sends those that exceed HAProxy's buffer to the relay,
+which drops the trailers, and marks the others for these rules. Before 3.2, HAProxy can neither drop nor read trailers. They
+show as bytes in its buffer that belong to neither the request line, the headers nor the body.
+"""
+
+from __future__ import annotations
+
+from nodegate.haproxy.config.conditions import cond, decided, if_found, if_text, set_var
+from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.syntax import Words
+from nodegate.haproxy.config.variables import Var
+from nodegate.haproxy.guard.verdict import Outcome
+
+_HEADER_OVERHEAD = len(": \r\n")
+"""Bytes that `req.hdrs` has for each header and the buffer does not. Its final empty line equals the buffer's two end markers."""
+
+
+def refusal_lines(gateway: Gateway) -> tuple[Words, ...]:
+    """Set the rule `trailers` for a request that has some, or whose end did not fit into the buffer. gRPC calls and WebSockets
+    stay open, and are exempt."""
+    unsized = (
+        *decided(Outcome.FURTHER),
+        "!", *cond("req.hdr(content-length)", "-m", "found"),
+        "!", *cond("req.hdr(upgrade)", "-m", "found"),
+        *(("!", *if_text(Var.POOL, *gateway.grpc)) if gateway.grpc else ()),
+    )  # fmt: skip
+    parts = ("internal.htx_blk.size(first)", "req.hdrs,length", "req.body_len")
+    surplus = cond(f"internal.htx.data,sub({Var.SIZE})", "gt", 0)
+    return (
+        set_var(Var.SIZE, f"req.fhdr_cnt,mul(-{_HEADER_OVERHEAD})", *unsized),
+        *(set_var(Var.SIZE, f"{part},add({Var.SIZE})", *if_found(Var.SIZE)) for part in parts),
+        set_var(Var.RULE, "str(trailers)", *if_found(Var.SIZE), *surplus),
+        set_var(Var.RULE, "str(trailers)", *if_found(Var.SIZE), "!", *cond("internal.htx.has_eom")),
+    )
