@@ -20,4 +20,5 @@ def test_lanes_of_the_only_pool_are_looked_for_by_name_those_that_take_the_most_
     config = build(Gateway(Settings(), ("main",), traffic, Paths(directory=Path("/state/haproxy")), guarded))
     places = [line[1] for line in config.frontends[0].lines if line[0] == "use_backend"]
     named = [place for place in places if str(place).startswith("pool_main") and "%" not in str(place)]
-    assert named == ["pool_main", "pool_main:write", "pool_main:eth_getLogs", "pool_main:heavy", "pool_main"]
+    lanes = ("eth_sendRawTransactionSync", "write", "eth_getLogs", "heavy")
+    assert named == ["pool_main", *(f"pool_main:{lane}" for lane in lanes), "pool_main"]

@@ -1,0 +1,66 @@
+"""Who may call restricted methods, in the native guard and in the reference."""
+
+from __future__ import annotations
+
+import pytest
+
+from guard.reference.guard import guard as reference
+from nodegate.common.documents import parse
+from nodegate.core.policy.guard import GuardRequest, guard
+from nodegate.core.policy.values import key_hash
+from nodegate.nodes.kinds.policies import load_policy
+
+DOCUMENT = f"""
+[client]
+trusted = ["198.51.100.0/24"]
+trusted_proxies = ["10.9.0.0/16"]
+[keys.validator]
+hash = "{key_hash(b"secret")}"
+"""
+POLICY = load_policy("beacon", parse(DOCUMENT, file="x")).policy
+PATH = b"/eth/v1/validator/prepare_beacon_proposer"
+
+
+@pytest.mark.parametrize(
+    ("peer", "headers", "allowed"),
+    [
+        *((peer, {}, True) for peer in ("127.0.0.1", "::1", "172.31.0.1", "::ffff:192.168.0.1", "fd00::1")),
+        *((peer, {}, False) for peer in ("192.0.2.1", "172.32.0.1", "100.64.0.1", "2001:db8::1")),
+        ("10.0.0.1", {"Sec-Fetch-Mode": "cors"}, True),  # Node.js, and so Lodestar
+        *(
+            ("10.0.0.1", {name: ""}, False)
+            for name in (
+                "Origin", "Sec-Fetch-Site", "Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host",
+                "X-Forwarded-Proto", "X-Real-IP", "CF-Connecting-IP", "True-Client-IP", "X-Client-IP", "CDN-Loop",
+            )
+        ),
+        ("192.0.2.1", {"X-Forwarded-For": "198.51.100.1"}, False),
+        ("10.9.0.1", {}, False),
+        ("10.9.0.1", {"X-Forwarded-For": "10.0.0.1"}, False),
+        ("10.9.0.1", {"X-Forwarded-For": "198.51.100.1"}, True),
+        ("198.51.100.1", {}, True),
+        ("198.51.100.1", {"Origin": "null"}, False),
+        ("192.0.2.1", {"Origin": "null", "Via": "1.1 cdn", "X-Api-Key": "secret"}, True),
+    ],
+)  # fmt: skip
+def test_a_restricted_method_needs_a_key_or_a_trusted_or_local_client(
+    peer: str, headers: dict[str, str], allowed: bool
+) -> None:
+    sent = [(name, value.encode()) for name, value in headers.items()]
+    request = GuardRequest(target=PATH, headers=sent, body=b"[]", peer=peer)
+    expected = "" if allowed else "method-restricted"
+    assert (guard(POLICY, request).rule, reference(POLICY, request).rule) == (expected, expected)
+
+
+@pytest.mark.parametrize(
+    ("document", "peer", "allowed"),
+    [
+        ("[methods.validator_writes]\nrestricted = false", "192.0.2.1", True),
+        ("[client]\nlocal = []", "127.0.0.1", False),
+    ],
+)
+def test_an_operator_opens_a_route_or_distrusts_private_networks(
+    document: str, peer: str, allowed: bool
+) -> None:
+    policy = load_policy("beacon", parse(document, file="x")).policy
+    assert guard(policy, GuardRequest(target=PATH, body=b"[]", peer=peer)).allowed is allowed
