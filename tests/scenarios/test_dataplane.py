@@ -895,7 +895,7 @@ async def test_a_killed_nodegate_leaves_haproxy_serving_and_the_next_one_adopts_
     assert b"started" in await parent.stdout.readline()
     said = await rig.ensure()
     assert said is not None
-    assert said.startswith("adopted the running HAProxy, version 2.")
+    assert said.startswith(f"adopted the running HAProxy, version {find_haproxy().version}")
     async with rig:
         node = await rig.node("n")
         await rig.add(server(node))
