@@ -14,5 +14,6 @@ Requests that HAProxy cannot send to a node as they are come to `large_bodies`, 
 - `broadcasts`: a transaction, to several nodes at once
 - `iri_transactions`: lists of which one node may not have all
 
-`sender` asks in the client's name, and again when a node fails. `room` bounds the memory of it all.
+`sender` asks in the client's name, and again when a node fails. `responses` makes sure that each call gets exactly one response, with
+the help of `scanner`. `channel` is the flow control of a WebSocket. All that they hold counts against `nodegate.gateway.memory`.
 """

@@ -19,9 +19,11 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
+from nodegate.gateway.memory.budget import OverBudget
 from nodegate.gateway.subscriptions.jsonrpc import CallFailed, errors, member, problem, to_bytes
-from nodegate.gateway.subscriptions.sender import ANSWER_HEADERS, Answer, Sender, heights_of
-from nodegate.haproxy.config.replies import INTERNAL_ERROR
+from nodegate.gateway.subscriptions.responses import CHUNK_BYTES, Answer, BodyWriter, ids_in
+from nodegate.gateway.subscriptions.sender import ANSWER_HEADERS, Sender, heights_of
+from nodegate.haproxy.config.replies import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.haproxy.guard.verdict import read, without_cost
 
 MOST_PARTS = 200
@@ -31,53 +33,65 @@ AT_ONCE = 3
 """Parts of one range under way."""
 
 REMEMBERED = 600.0
-"""Seconds for which a pool's ranges are divided at once, after a node has told how many blocks it takes."""
+"""Seconds for which a pool's ranges are divided at once, after a node has stated a limit that holds for any filter."""
 
 _BROKE_OFF = problem(INTERNAL_ERROR, "no node answered for a part of the range, try again")
 
+TOO_LARGE = problem(
+    LIMIT_EXCEEDED,
+    "block range too large: the answer does not fit into the gateway's memory, ask for fewer blocks",
+)
 
-class _Bound(NamedTuple):
-    """How many blocks a node takes (0: it has not told), its error `refusal`, and until when that counts."""
+
+class _Limit(NamedTuple):
+    """How many blocks a node takes, and until when that counts."""
 
     blocks: int
-    refusal: object
     until: float
 
 
 class BlockRanges:
     def __init__(self) -> None:
-        self._bounds: dict[str, _Bound] = {}  # by pool
+        self._limits: dict[tuple[str, str], _Limit] = {}  # by pool and method
 
     async def answer(self, sender: Sender, text: str, body: bytes) -> web.StreamResponse:
-        """The answer to a call that the guard lets pass with the verdict `text`. Raises what aiohttp does."""
-        pool, call = sender.pool, json.loads(body)
-        if isinstance(call, list):  # a batch of one
-            call = call[0]
+        """The answer to a call that the guard lets pass with the verdict `text`. Raises OverBudget, and what aiohttp does."""
+        call, verdict = json.loads(body), read(text)
         try:
             asked = read_range(call, heights_of(sender.request).head)
         except Malformed:
             asked = None
-        bound = self._bounds.get(pool)
-        if asked is None or bound is None or bound.until < time.monotonic() or len(asked) <= bound.blocks:
+        key, refusal = (sender.pool, verdict.call.method), None
+        blocks, until = self._limits.get(key, (0, 0.0))
+        # A remembered limit only saves a request. It never refuses one: that is up to a node.
+        if asked is None or until < time.monotonic() or not blocks < len(asked) <= blocks * MOST_PARTS:
             async with sender.send(body, text, encoded=True) as answer:
-                refusal = _refusal(answer) if answer.rest is None else None
-                if asked is None or (blocks := refused(refusal)) is None:
-                    return await sender.relay(answer)
-            bound, text = _Bound(blocks, refusal, time.monotonic() + REMEMBERED), without_cost(text)
-            if blocks:
-                self._bounds[pool] = bound
-        own_id = read(text).id
+                refusal = _refusal(answer)
+                if asked is None or (taken := refused(refusal)) is None:
+                    return await sender.relay(answer, verdict.id)
+            blocks, text = taken, without_cost(text)
+            if blocks and holds_for_any_filter(refusal):
+                self._limits[key] = _Limit(blocks, time.monotonic() + REMEMBERED)
         try:
-            found = await _Parts(sender, call, text).of(asked, bound.blocks, bound.refusal)
+            found = await _Parts(sender, call, text).of(asked, blocks, refusal)
         except CallFailed as failure:
             headers = {**ANSWER_HEADERS, **failure.headers}
             return web.Response(
-                status=failure.status, headers=headers, body=errors([own_id], failure.problem)
+                status=failure.status, headers=headers, body=errors([verdict.id], failure.problem)
             )
-        whole = b'{"jsonrpc":"2.0","id":%s,"result":[%s]}' % (own_id.encode(), found)
-        response = web.Response(headers=ANSWER_HEADERS, body=whole)
-        response.enable_compression()
-        return response
+        return await _write_result(sender, verdict.id, found)
+
+
+async def _write_result(sender: Sender, call_id: str, parts: list[memoryview]) -> web.StreamResponse:
+    """Send the items of all parts as one result. Each part is released once it is sent."""
+    writer = BodyWriter(sender.request, ANSWER_HEADERS, compress=True)
+    await writer.write(b'{"jsonrpc":"2.0","id":%s,"result":[' % call_id.encode())
+    while parts:
+        await writer.write(parts[0])
+        sender.reservation.release(len(parts.pop(0)))
+        await writer.write(b"," if parts else b"")
+    await writer.write(b"]}")
+    return await writer.end()
 
 
 class _Parts:
@@ -88,44 +102,55 @@ class _Parts:
         self._count = 0
         self._places = asyncio.Semaphore(AT_ONCE)
 
-    async def of(self, asked: Range, blocks: int, refusal: object) -> bytes:
+    async def of(self, asked: Range, blocks: int, refusal: object) -> list[memoryview]:
         """What nodes have for a range that one has refused with the error `refusal`, asked for in parts of so many blocks, or in
         halves for a number that does not help. Raises CallFailed."""
-        parts = list(asked.parts(blocks if 0 < blocks < len(asked) else (len(asked) + 1) // 2))
-        self._count += len(parts)
+        size = blocks if 0 < blocks < len(asked) else (len(asked) + 1) // 2
+        self._count += -(-len(asked) // size)
         if self._count > MOST_PARTS:
             raise CallFailed(refusal)
-        tasks = [asyncio.create_task(self._of_part(part)) for part in parts]
+        tasks = [asyncio.create_task(self._of_part(part)) for part in asked.parts(size)]
         try:
-            return b",".join(filter(None, await asyncio.gather(*tasks)))
+            return [items for found in await asyncio.gather(*tasks) for items in found if items]
         finally:
             for task in tasks:
                 task.cancel()
+            tasks.clear()  # a failure's traceback refers to this frame, and would keep their results alive
 
-    async def _of_part(self, part: Range) -> bytes:
-        body = to_bytes({**with_range(self._call, part), "id": 1})
+    async def _of_part(self, part: Range) -> list[memoryview]:
         async with self._places:
             text, self._text = self._text, without_cost(self._text)
             try:
-                answer = await self._sender.ask(body, text)
+                answer = await self._sender.ask(to_bytes({**with_range(self._call, part), "id": 1}), text)
             except (aiohttp.ClientError, OSError) as fault:
                 raise CallFailed(_BROKE_OFF, HTTPStatus.BAD_GATEWAY) from fault
-        if (items := items_of(answer.text)) is not None:
-            return items
-        refusal = member(answer.text, "error") or _BROKE_OFF
+            except OverBudget:
+                raise CallFailed(TOO_LARGE) from None
+        if (items := await result_items(answer)) is not None:
+            return [items]
+        refusal = _refusal(answer) or _BROKE_OFF
         taken = refused(refusal)
         if taken is None or len(part) == 1:
             raise CallFailed(refusal, answer.status, answer.headers.get("retry-after", ""))
         return await self.of(part, taken, refusal)
 
 
+async def result_items(answer: Answer) -> memoryview | None:
+    """`items_of` the whole response to a call with the id 1; None also where it is truncated, or the response to another call."""
+    items = items_of(answer.text)
+    return items if items is not None and await ids_in(answer.text) == ["1"] else None
+
+
 def _refusal(answer: Answer) -> object:
-    """The error in an answer, None where there is none."""
+    """The error in a short answer, None where there is none."""
     text = answer.text
+    if answer.rest is not None or len(text) > CHUNK_BYTES:
+        return None
     if answer.headers.get("content-encoding", "") == "gzip":
         with suppress(zlib.error):
-            text = zlib.decompress(text, wbits=31)
-    return member(text, "error")
+            text = zlib.decompressobj(wbits=31).decompress(text, CHUNK_BYTES)
+    error = member(text, "error")
+    return error if isinstance(error, dict) else None
 
 
 # What nodes' errors say, and how a range is divided
@@ -160,6 +185,16 @@ def refused(problem: object) -> int | None:
         if found := pattern.search(message):
             return int(found[1].replace(",", "")) * (1000 if found[2] else 1)
     return 0
+
+
+_ABOUT_RESULTS = re.compile(r"\b(?:results?|logs|response)\b", re.IGNORECASE)
+
+
+def holds_for_any_filter(problem: Any) -> bool:
+    """Whether the number of blocks that `refused` has found in an error is a setting of the node. A suggested range, or a limit on
+    results, depends on how many logs this one filter matches."""
+    patterns = (_ABOUT_RESULTS, *(pattern for pattern, _ in _SUGGESTED))
+    return not any(pattern.search(problem["message"]) for pattern in patterns)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -204,14 +239,14 @@ def _number(text: object) -> int:
     return int(text, 16)
 
 
-_LIST = re.compile(rb'\s*\{(?:\s*"(?:jsonrpc|id)"\s*:\s*[^,{}\[\]]+,)*\s*"result"\s*:\s*\[')
+_LIST = re.compile(rb'\s*\{(?:\s*"(?:jsonrpc|id)"\s*:\s*[^,{}\[\]]+,)*\s*"result"\s*:\s*\[\s*')
 _AFTER = re.compile(rb'\s*(?:,\s*"(?:jsonrpc|id)"\s*:\s*[^,{}\[\]]+)*\}\s*')
 
 
-def items_of(answer: bytes) -> bytes | None:
+def items_of(answer: bytes | bytearray) -> memoryview | None:
     """What stands in the list that is the result of an answer, as text: to read and write thousands of logs would keep
     others waiting. None where the answer has no such result."""
     start, end = _LIST.match(answer), answer.rfind(b"]")
     if start is None or end < start.end() or _AFTER.fullmatch(answer, end + 1) is None:
         return None
-    return answer[start.end() : end].strip()
+    return memoryview(answer)[start.end() : end]

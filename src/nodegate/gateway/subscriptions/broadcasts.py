@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import json
+from http import HTTPStatus
 from pathlib import Path
 
+import aiohttp
 from aiohttp import web
 
-from nodegate.gateway.subscriptions.jsonrpc import member
+from nodegate.gateway.memory.budget import OverBudget
+from nodegate.gateway.subscriptions.jsonrpc import OVER_BUDGET, member
 from nodegate.gateway.subscriptions.reads import Reads
+from nodegate.gateway.subscriptions.responses import CHUNK_BYTES, NOT_ANSWERED, REQUEST_BYTES, Answer, failure
 from nodegate.gateway.subscriptions.sender import ANSWER_HEADERS, Sender
 from nodegate.haproxy.guard.verdict import NO_ID, Place, read
 
@@ -30,36 +35,53 @@ class Broadcasts:
         for reads in self._reads.values():
             await reads.session.close()
 
-    async def answer(self, sender: Sender, text: str, body: bytes) -> web.Response:
+    async def answer(self, sender: Sender, text: str, body: bytes) -> web.StreamResponse:
         """The first good answer to a call that the guard lets pass with the verdict `text`, which says how many nodes get it; that of the
-        client's own node when there is none. Raises what aiohttp does."""
+        client's own node when there is none."""
         if (reads := self._reads.get(sender.pool)) is None:
             reads = self._reads[sender.pool] = Reads(sender.pool, self._place)
         verdict, good = read(text), asyncio.get_running_loop().create_future()
-        copies = asyncio.create_task(_send(reads, body, verdict.fact(Place.NODES), good))
-        self._copies.add(copies)  # they go on when the client has its answer
-        copies.add_done_callback(self._copies.discard)
+        nodes = verdict.fact(Place.NODES)
+        # The copies go on when the client has its response, so they have a reservation of their own.
+        reservation = sender.reservation.budget.reserve(sender.reservation.client)
+        if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
+            copies = asyncio.create_task(_send(reads, body, verdict.id, nodes, good))
+            self._copies.add(copies)
+            copies.add_done_callback(self._copies.discard)
+            copies.add_done_callback(lambda _: reservation.release())
+        else:
+            good.set_result(b"")
         own = asyncio.create_task(_ask(sender, text, body))
         try:
             await asyncio.wait((own, good), return_when=asyncio.FIRST_COMPLETED)
-            is_first = own.done() and own.exception() is None and _is_good(own.result())
-            answer = own.result() if is_first else await good or await own
+            is_first = own.done() and _is_good(own.result(), verdict.id)
+            response = own.result() if is_first else await good or await own
         finally:
             own.cancel()
-        return web.Response(headers=ANSWER_HEADERS, body=b"" if verdict.id == NO_ID else answer)
+        if verdict.id == NO_ID:
+            return web.Response(headers=ANSWER_HEADERS)
+        return await sender.relay(
+            Answer(status=HTTPStatus.OK, headers=ANSWER_HEADERS, text=response), verdict.id
+        )
 
 
-async def _ask(sender: Sender, text: str, body: bytes) -> bytes:
-    async with sender.send(body, text) as answer:
-        return answer.text if answer.rest is None else answer.text + await answer.rest.read()
+async def _ask(sender: Sender, text: str, body: bytes) -> bytes | bytearray:
+    try:
+        return (await sender.ask(body, text)).text
+    except (aiohttp.ClientError, OSError):
+        return failure(NOT_ANSWERED).text
+    except OverBudget:
+        return failure(OVER_BUDGET).text
 
 
-def _is_good(answer: bytes) -> bool:
+def _is_good(answer: bytes | bytearray, call_id: str) -> bool:
     """Whether a node has taken the transaction. Others may know it already from that one, and say so as an error."""
-    return member(answer, "result") is not None
+    if len(answer) > CHUNK_BYTES or member(answer, "result") is None:
+        return False
+    return call_id == NO_ID or member(answer, "id") == json.loads(call_id)
 
 
-async def _send(reads: Reads, body: bytes, nodes: int, good: asyncio.Future[bytes]) -> None:
+async def _send(reads: Reads, body: bytes, call_id: str, nodes: int, good: asyncio.Future[bytes]) -> None:
     """Send a transaction to so many nodes, as far as there are. `good` gets the first good answer, or an empty
     one."""
     reached: set[str] = set()
@@ -67,7 +89,7 @@ async def _send(reads: Reads, body: bytes, nodes: int, good: asyncio.Future[byte
     async def to(number: int) -> None:
         node, answer = await reads.send(body, number)
         reached.add(node)
-        if _is_good(answer) and not good.done():
+        if _is_good(answer, call_id) and not good.done():
             good.set_result(answer)
 
     try:

@@ -23,6 +23,8 @@ _MADE_ANEW = {b"connection", b"content-length", b"expect", b"keep-alive", b"tran
 _OURS = re.compile(rb"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
 """Headers that say who the client is: HAProxy has found that out."""
 
+_ORIGIN = re.compile(rb"\A[a-z][a-z0-9+.-]*://[^/?#]*/?", re.IGNORECASE)
+
 _HEAD = re.compile(rb"HTTP/1\.1 (\d+)\b.*?\r\n(?:x-nodegate-rule: ([^\r]*))?\r\n", re.IGNORECASE | re.DOTALL)
 """The status of an answer, and the rule of HAProxy's that it comes from."""
 
@@ -57,8 +59,8 @@ def of_client(request: web.BaseRequest) -> Iterable[tuple[bytes, bytes]]:
 
 
 def target(request: web.BaseRequest) -> bytes:
-    """Path and query as they came."""
-    return request.raw_path.encode("utf-8", "surrogateescape")
+    """Path and query as they came, without the scheme and host of an absolute target."""
+    return _ORIGIN.sub(b"/", request.raw_path.encode("utf-8", "surrogateescape"))
 
 
 def _head(request: web.BaseRequest, verdict: str, length: int) -> bytes:

@@ -11,7 +11,9 @@ from contextlib import suppress
 import aiohttp
 from aiohttp import web
 
-from nodegate.gateway.subscriptions.jsonrpc import CallFailed, to_bytes
+from nodegate.gateway.memory.budget import OverBudget
+from nodegate.gateway.subscriptions.jsonrpc import to_bytes
+from nodegate.gateway.subscriptions.responses import BodyWriter
 from nodegate.gateway.subscriptions.sender import ANSWER_HEADERS, Sender
 from nodegate.haproxy.config.firewall.policies import HISTORY_LANE
 from nodegate.haproxy.guard.verdict import in_lane, without_cost
@@ -29,24 +31,24 @@ _NOTHING = b"9" * TRYTES
 
 
 async def answer_transactions(sender: Sender, text: str, body: bytes) -> web.StreamResponse:
-    """The answer to a call that the guard lets pass with the verdict `text`; as one node gives it where there is no room for more.
-    Raises what aiohttp does."""
+    """The answer to a call that the guard lets pass with the verdict `text`; as one node gives it where the memory budget allows no more.
+    Raises OverBudget, and what aiohttp does."""
     call = json.loads(body)
     hashes = call.get("hashes", [])
-    async with sender.send(body, text, whole=True) as answer:
-        theirs = _TRANSACTION.findall(answer.text) if answer.rest is None else []
-        if len(theirs) != len(hashes) or _NOTHING not in theirs:
-            return await sender.relay(answer)
+    answer = await sender.ask(body, text)
+    has_memory = sender.reservation.try_grow(2 * len(answer.text))  # for two copies
+    theirs = _TRANSACTION.findall(answer.text) if has_memory else []
+    if len(theirs) != len(hashes) or _NOTHING not in theirs:
+        return await sender.relay(answer)
     found = dict(zip(hashes, theirs, strict=True))
     with suppress(TimeoutError):
         async with asyncio.timeout(PATIENCE):
             await _fill(sender, in_lane(without_cost(text), HISTORY_LANE), call, found)
     places = iter(hashes)
     whole = _TRANSACTION.sub(lambda _: b'"%s"' % found[next(places)], answer.text)
-    response = web.Response(headers=ANSWER_HEADERS, body=whole)
-    await response.prepare(sender.request)
-    await response.write_eof()  # it takes room until then
-    return response
+    writer = BodyWriter(sender.request, ANSWER_HEADERS)
+    await writer.write(whole)
+    return await writer.end()
 
 
 async def _fill(sender: Sender, text: str, call: dict[str, object], found: dict[str, bytes]) -> None:
@@ -55,6 +57,6 @@ async def _fill(sender: Sender, text: str, call: dict[str, object], found: dict[
         missing = [name for name, each in found.items() if each == _NOTHING]
         if not missing:
             return
-        with suppress(CallFailed, aiohttp.ClientError, OSError):
+        with suppress(OverBudget, aiohttp.ClientError, OSError):
             theirs = await sender.ask(to_bytes({**call, "hashes": missing}), text)
             found.update(zip(missing, _TRANSACTION.findall(theirs.text), strict=False))

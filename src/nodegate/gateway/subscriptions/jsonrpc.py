@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
 from nodegate.common.errors import Malformed
 from nodegate.haproxy.config.replies import INTERNAL_ERROR, LIMIT_EXCEEDED
+
+Buffer = bytes | bytearray | memoryview
 
 
 class CallFailed(Exception):
@@ -40,7 +41,7 @@ OVER_BUDGET = problem(
 class RawJson:
     """A result that is encoded already, in `chunks`: parsing and encoding megabytes would block the event loop."""
 
-    chunks: list[bytes]
+    chunks: Sequence[Buffer]
 
 
 def to_bytes(document: object) -> bytes:
@@ -53,6 +54,13 @@ def result(call: dict[str, Any], value: object) -> dict[str, Any]:
 
 def error(call: dict[str, Any], problem: object) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": call.get("id"), "error": problem}
+
+
+def encode(response: dict[str, Any]) -> Sequence[Buffer]:
+    """A response in chunks. Its result may be `RawJson`."""
+    if not isinstance(raw := response.get("result"), RawJson):
+        return [to_bytes(response)]
+    return [b'{"jsonrpc":"2.0","id":%s,"result":' % to_bytes(response["id"]), *raw.chunks, b"}"]
 
 
 def errors(ids: Iterable[str], problem: object) -> bytes:
@@ -73,7 +81,7 @@ def read_calls(body: bytes) -> tuple[list[dict[str, Any]], bool]:
     return calls, isinstance(document, list)
 
 
-def member(answer: bytes, name: str) -> Any:
+def member(answer: bytes | bytearray, name: str) -> Any:
     """What an answer has under this name, None also where it is no object at all."""
     try:
         document = json.loads(answer)
@@ -82,32 +90,9 @@ def member(answer: bytes, name: str) -> Any:
     return document.get(name) if isinstance(document, dict) else None
 
 
-LONGEST_REFUSAL = 1000
-"""Bytes of an error that is about a request as a whole."""
-
-MOST_ANSWERED = 1000
-"""Calls of one request that are told of it."""
-
-_NO_ID = re.compile(rb'"id"\s*:\s*null')
-
-
-def lacks_ids(answer: bytes) -> bool:
-    """Whether an answer may be an error about a request as a whole."""
-    return len(answer) <= LONGEST_REFUSAL and _NO_ID.search(answer) is not None
-
-
-def with_ids(answer: bytes, body: bytes) -> bytes:
-    """The error about a request as a whole as one for each of its calls: who has sent them through a WebSocket waits for these.
-    Requests that are no JSON have no calls."""
-    try:
-        refusal, (calls, several) = json.loads(answer), read_calls(body)
-    except (ValueError, Malformed, RecursionError):
-        return answer
-    ids = [call["id"] for call in calls[:MOST_ANSWERED] if isinstance(call.get("id"), str | int | float)]
-    if not ids or not isinstance(refusal, dict):
-        return answer
-    answers = [{**refusal, "id": each} for each in ids]
-    return to_bytes(answers if several else answers[0])
+def parsed_size(body: bytes) -> int:
+    """An estimate of the bytes that a request takes once it is parsed, split and encoded again. The guard limits its values."""
+    return 3 * len(body) + 100 * min(body.count(b","), 100_000)
 
 
 def notification(subscription: str, value: bytes) -> bytes:
@@ -116,11 +101,11 @@ def notification(subscription: str, value: bytes) -> bytes:
     return text_frame(b"".join((head, subscription.encode(), b'","result":', value, b"}}")))
 
 
-def text_frame(text: bytes) -> bytes:
-    """A WebSocket frame of a server (RFC 6455, section 5.2)."""
-    size = len(text)
+def text_frame(text: bytes, *, is_first: bool = True, is_last: bool = True) -> bytes:
+    """A WebSocket frame of a server (RFC 6455, section 5.2): a message, or a fragment of one."""
+    start, size = 0x80 * is_last | is_first, len(text)
     if size < 126:
-        return bytes((0x81, size)) + text
+        return bytes((start, size)) + text
     if size < 65_536:
-        return b"\x81\x7e" + size.to_bytes(2, "big") + text
-    return b"\x81\x7f" + size.to_bytes(8, "big") + text
+        return bytes((start, 126)) + size.to_bytes(2, "big") + text
+    return bytes((start, 127)) + size.to_bytes(8, "big") + text

@@ -12,12 +12,15 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
+from nodegate.gateway.memory.budget import MemoryBudget, OverBudget, Reservation
+from nodegate.gateway.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.gateway.subscriptions.batches import answer_batch, by_answers
 from nodegate.gateway.subscriptions.block_ranges import BlockRanges
 from nodegate.gateway.subscriptions.broadcasts import Broadcasts
 from nodegate.gateway.subscriptions.forwarding import Answered, forward, of_client, target
 from nodegate.gateway.subscriptions.iri_transactions import answer_transactions
-from nodegate.gateway.subscriptions.room import Room
+from nodegate.gateway.subscriptions.jsonrpc import parsed_size
+from nodegate.gateway.subscriptions.responses import REQUEST_BYTES
 from nodegate.gateway.subscriptions.sender import ANSWER_HEADERS, Sender, heights_of
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.headers import CLIENT, DIVIDED, RATED, ROUTE, WHO
@@ -27,18 +30,6 @@ from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.guard.verdict import NO_ID, Outcome, Place, Verdict, admitted, read, read_calls
 
 log = logging.getLogger("nodegate.subscriptions")
-
-LONGEST = 4_194_304
-"""Bytes of a body: the most that a policy may allow."""
-
-ROOM, ROOM_OF_ONE = 64 * 2**20, 16 * 2**20
-"""Bytes of all bodies that are here, and of those of one client."""
-
-PATIENCE = 10.0
-"""Seconds to wait for room, and for a body beside the time that its length takes."""
-
-SLOWEST = 16_384
-"""Bytes in a second that a client has to send."""
 
 
 class Guards:
@@ -67,13 +58,12 @@ class Guards:
 
 
 class LargeBodies:
-    """Answers such requests. `gateway` connects to HAProxy anew for each call; answers that are kept whole take room in `answers`."""
+    """Answers such requests. `gateway` connects to HAProxy anew for each call."""
 
-    def __init__(self, paths: Paths, gateway: aiohttp.ClientSession, answers: Room) -> None:
+    def __init__(self, paths: Paths, gateway: aiohttp.ClientSession, budget: MemoryBudget) -> None:
         self._calls = str(paths.calls_socket)
         self._guards = Guards(paths.map_file(GUARD))
-        self._bodies = Room(total=ROOM, each=ROOM_OF_ONE)
-        self._answers = answers
+        self._budget = budget
         self._gateway = gateway
         self._ranges = BlockRanges()
         self._broadcasts = Broadcasts(paths.reads_socket)
@@ -86,41 +76,40 @@ class LargeBodies:
         says so in the words of the client's protocol."""
         try:
             return await self._answer(request)
+        except ConnectionError:  # the client has left, or a node has failed halfway
+            return Answered()
         except Exception:
             log.exception("a long request has no answer")
             return Answered()
 
     async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
-        who, size = request.headers[WHO], request.content_length or LONGEST
         try:
-            async with asyncio.timeout(PATIENCE):
-                await self._bodies.wait(who, size)
-        except TimeoutError:
+            with self._budget.reserve(request.headers[WHO]) as reservation:
+                await reservation.grow(REQUEST_BYTES)
+                try:
+                    body = await read_body(request, reservation, MAX_BODY_BYTES)
+                except TimeoutError:
+                    return await self._refuse(request, "body-late")
+                return await self._answer_whole(request, body, reservation)
+        except OverBudget:
             return await self._refuse(request, "body-room")
-        try:
-            try:
-                async with asyncio.timeout(PATIENCE + size / SLOWEST):
-                    body = await _read(request)
-            except TimeoutError:
-                return await self._refuse(request, "body-late")
-            self._bodies.give_back(who, size - len(body))
-            size = len(body)
-            return await self._answer_whole(request, body)
-        finally:
-            self._bodies.give_back(who, size)
 
-    async def _answer_whole(self, request: web.BaseRequest, body: bytes) -> web.StreamResponse:
+    async def _answer_whole(
+        self, request: web.BaseRequest, body: bytes, reservation: Reservation
+    ) -> web.StreamResponse:
         text = await self._judge(request, body)
         verdict, divided = read(text), request.headers.get(DIVIDED, "")
-        with Sender(self._gateway, request, self._answers) as sender:
-            if verdict.outcome in {Outcome.SPLIT, Outcome.SINGLE} or (verdict.passes and divided):
-                guard, known = self._asked(request)
-                calls = read_calls(await asyncio.to_thread(guard.calls, body=body, **known), body)
-                if verdict.passes:
-                    calls = by_answers(calls, divided)
-                return await answer_batch(sender, calls, partial(self._judge, request))
-            if verdict.outcome is Outcome.SEVERAL:
-                return await self._ask_several(sender, verdict, text, body)
+        sender = Sender(self._gateway, request, reservation)
+        if verdict.outcome in {Outcome.SPLIT, Outcome.SINGLE} or (verdict.passes and divided):
+            await reservation.grow(parsed_size(body))
+            guard, known = self._asked(request)
+            calls = read_calls(await asyncio.to_thread(guard.calls, body=body, **known), body)
+            if verdict.passes:
+                calls = by_answers(calls, divided)
+            return await answer_batch(sender, calls, partial(self._judge, request))
+        if verdict.outcome is Outcome.SEVERAL:
+            await reservation.grow(parsed_size(body))
+            return await self._ask_several(sender, verdict, text, body)
         if verdict.outcome is Outcome.REFUSED and verdict.id != "[":
             body = b""  # only batches have an answer for each call
         return await forward(request, self._calls, text, body)
@@ -156,13 +145,3 @@ class LargeBodies:
         limits = line[len(Outcome.REFUSED) : sum(Place.BUDGET_1M.value)]
         why = f"|{rule}|{status}|-|{code}|{sentence}"
         return await forward(request, self._calls, f"{Outcome.REFUSED}{limits}{why}\n{others}", b"")
-
-
-async def _read(request: web.BaseRequest) -> bytes:
-    chunks, size = [], 0
-    async for chunk in request.content.iter_any():
-        chunks.append(chunk)
-        size += len(chunk)
-        if size > LONGEST:  # which the guard refuses
-            break
-    return b"".join(chunks)

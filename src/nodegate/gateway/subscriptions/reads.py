@@ -26,6 +26,9 @@ TRIES = 5
 MOST_HASHES = 9_600
 """Digits that fit into a request's head: those of 800 hashes."""
 
+MAX_RESPONSE_BYTES = 32 * 2**20
+"""Of a block or its logs. A larger response counts as none."""
+
 TELL_TIMEOUT = aiohttp.ClientTimeout(total=1)
 """For telling HAProxy of a block. Subscribers wait for it."""
 
@@ -81,10 +84,12 @@ class Reads:
         """The id of node `number` and its answer to a call; both empty when it has none."""
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with self.session.post(URL, data=body, headers=self.headers(number)) as response:
-                answer = await response.read()
-            if response.status == HTTPStatus.OK:
+                answer = bytearray()
+                while len(answer) <= MAX_RESPONSE_BYTES and (chunk := await response.content.readany()):
+                    answer += chunk
+            if response.status == HTTPStatus.OK and len(answer) <= MAX_RESPONSE_BYTES:
                 self._servers[number] = response.headers.get(ANSWERED, "")
-                return response.headers.get(NODE, ""), answer
+                return response.headers.get(NODE, ""), bytes(answer)
         return "", b""
 
     async def _result(self, body: bytes, number: int) -> Any:

@@ -7,18 +7,15 @@ import base64
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Self
 
 import aiohttp
 from aiohttp import web
 
 from nodegate.common.model import Heights, Past
-from nodegate.gateway.subscriptions.jsonrpc import CallFailed, problem
-from nodegate.gateway.subscriptions.room import Room
-from nodegate.haproxy.config.headers import CLIENT, CONNECTION, HEIGHTS, ID, LOGGED, ROUTE, VERDICT, WHO
-from nodegate.haproxy.config.replies import LIMIT_EXCEEDED
+from nodegate.gateway.memory.budget import Reservation
+from nodegate.gateway.subscriptions.responses import CHUNK_BYTES, Answer, Responses, chunks_of, receive
+from nodegate.haproxy.config.headers import CLIENT, CONNECTION, HEIGHTS, ID, LOGGED, ROUTE, VERDICT
 from nodegate.haproxy.guard.verdict import Place, without_cost
 
 ANSWER_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
@@ -29,14 +26,6 @@ TRIES = 3
 
 BUFFERED = 8192
 """Bytes of a body that HAProxy's buffers take for sure."""
-
-START = 65_536
-"""Bytes of an answer that are read before any of it is passed on. A node that breaks off within them has not answered."""
-
-NO_ROOM = problem(
-    LIMIT_EXCEEDED,
-    "block range too large: the answer does not fit into the gateway's memory, ask for fewer blocks",
-)
 
 _OF_CONNECTION = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length"})
 _OF_REQUEST = re.compile(
@@ -79,46 +68,31 @@ def for_calls(headers: Mapping[str, str], verdict: str = "") -> dict[str, str]:
     return {**kept, **identity(headers, verdict), "content-type": "application/json"}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
-    """An answer to a part. `text` is all of it, or its beginning where there is a `rest`."""
-
-    status: int
-    headers: Mapping[str, str]
-    text: bytes
-    rest: aiohttp.StreamReader | None = None
-
-
 class Sender:
     """Sends what a client's `request` needs, as a context manager. `gateway` connects to HAProxy's listener for it anew for each part:
-    after a reload, an open connection leads to the worker that was replaced. Answers that are kept as a whole take `room` until the
-    end."""
+    after a reload, an open connection leads to the worker that was replaced. Responses count against the request's
+    `reservation`."""
 
-    def __init__(self, gateway: aiohttp.ClientSession, request: web.BaseRequest, room: Room) -> None:
+    def __init__(
+        self, gateway: aiohttp.ClientSession, request: web.BaseRequest, reservation: Reservation
+    ) -> None:
         self.request = request
+        self.reservation = reservation
         self.pool = request.headers[ROUTE].partition("/")[0]
         self._gateway = gateway
-        self._room = room
-        self._kept = 0
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._room.give_back(self.request.headers[WHO], self._kept)
 
     @asynccontextmanager
     async def send(
         self, body: bytes, verdict: str = "", *, whole: bool = False, encoded: bool = False
     ) -> AsyncIterator[Answer]:
-        """Send a part, with the guard's `verdict` where that is known. The answer has begun, or is there as a `whole` as far as there
-        is room; `encoded`: it comes as the client takes it. When a node fails before that, the part is sent again, if the verdict says
-        that this does no harm. Raises what aiohttp does."""
+        """Send a part, with the guard's `verdict` where that is known. The answer has begun, or is there as a `whole`;
+        `encoded`: it comes as the client takes it. When a node fails before that, the part is sent again, if the verdict says
+        that this does no harm. Raises OverBudget, and what aiohttp does."""
         for left in reversed(range(tries_for(verdict))):
             async with AsyncExitStack() as stack:
                 try:
                     response = await stack.enter_async_context(self._post(body, verdict, encoded=encoded))
-                    answer = await self._read(response, whole=whole)
+                    answer = await stack.enter_async_context(receive(response, self.reservation, whole=whole))
                 except (aiohttp.ClientError, OSError):
                     if not left:
                         raise
@@ -130,23 +104,29 @@ class Sender:
             verdict = without_cost(verdict)
 
     async def ask(self, body: bytes, verdict: str = "") -> Answer:
-        """All of the answer. Raises CallFailed when there is no room for it, and what aiohttp does."""
+        """All of the answer. It stays reserved. Raises OverBudget, and what aiohttp does."""
         async with self.send(body, verdict, whole=True) as answer:
-            if answer.rest is not None:
-                raise CallFailed(NO_ROOM)
             return answer
 
-    async def relay(self, answer: Answer) -> web.StreamResponse:
-        """Pass an answer on as it comes."""
+    async def response_to(self, call_id: str, answer: Answer) -> bytes:
+        """The response to a single call in a short answer, or an error in its place."""
+        return b"".join([chunk async for chunk in Responses(answer, [call_id], self.reservation).to(call_id)])
+
+    async def relay(self, answer: Answer, call_id: str = "") -> web.StreamResponse:
+        """Pass an answer on as it comes. A short one that lacks the response to the call with `call_id` becomes an error."""
         response = web.StreamResponse(status=answer.status)
         for name, text in answer.headers.items():
             if name.lower() not in _OF_CONNECTION:
                 response.headers.add(name, text)
         response.headers[LOGGED] = "1"
+        body = answer.text
+        if call_id and answer.rest is None and "content-encoding" not in answer.headers:
+            body, response.content_type = await self.response_to(call_id, answer), "application/json"
         await response.prepare(self.request)
         try:
-            await response.write(answer.text)
-            while answer.rest is not None and (chunk := await answer.rest.readany()):
+            async for chunk in chunks_of(body):
+                await response.write(chunk)
+            while answer.rest is not None and (chunk := await answer.rest.read(CHUNK_BYTES)):
                 await response.write(chunk)
         except (aiohttp.ClientError, OSError):
             if self.request.transport is not None:
@@ -163,24 +143,6 @@ class Sender:
             headers["accept-encoding"] = accepted
         url = f"http://calls{self.request.path_qs}"
         return self._gateway.post(url, data=body, headers=headers, auto_decompress=False)
-
-    async def _read(self, response: aiohttp.ClientResponse, *, whole: bool) -> Answer:
-        text, rest, fits = bytearray(), response.content, True
-        while fits and (whole or len(text) < START) and (chunk := await rest.readany()):
-            text += chunk
-            fits = not whole or self._keep(len(chunk))
-        return Answer(
-            status=response.status,
-            headers=response.headers,
-            text=bytes(text),
-            rest=None if fits and rest.at_eof() else rest,
-        )
-
-    def _keep(self, size: int) -> bool:
-        if not self._room.take(self.request.headers[WHO], size):
-            return False
-        self._kept += size
-        return True
 
 
 def tries_for(verdict: str) -> int:

@@ -18,28 +18,43 @@ from aiohttp import web
 from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.gateway.grpc.server import GrpcCalls
+from nodegate.gateway.memory.budget import MemoryBudget, OverBudget, Reservation
+from nodegate.gateway.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.gateway.subscriptions.admission import Admission
-from nodegate.gateway.subscriptions.budget import MemoryBudget
+from nodegate.gateway.subscriptions.block_ranges import TOO_LARGE, result_items
 from nodegate.gateway.subscriptions.calls import Caller, Calls, count_open
 from nodegate.gateway.subscriptions.connection import LAST_WORDS, Connection
 from nodegate.gateway.subscriptions.follower import Follower, keep_running
-from nodegate.gateway.subscriptions.jsonrpc import NO_ANSWER, CallFailed, error, problem, read_calls, to_bytes
+from nodegate.gateway.subscriptions.jsonrpc import (
+    NO_ANSWER,
+    OVER_BUDGET,
+    CallFailed,
+    RawJson,
+    encode,
+    error,
+    parsed_size,
+    problem,
+    read_calls,
+    to_bytes,
+)
 from nodegate.gateway.subscriptions.large_bodies import LargeBodies
 from nodegate.gateway.subscriptions.process import BACKLOG
-from nodegate.gateway.subscriptions.room import Room
+from nodegate.gateway.subscriptions.responses import (
+    CHUNK_BYTES,
+    REQUEST_BYTES,
+    SMALL_RESPONSE_BYTES,
+    BodyWriter,
+)
 from nodegate.gateway.subscriptions.sender import Sender, for_calls
 from nodegate.haproxy.config.headers import CONNECTION, GRPC, HEIGHTS, MOST, POOL, ROUTE, WHO, WORKER
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.replies import INVALID_PARAMS
 
-LONGEST_MESSAGE = 4_194_304
-"""Bytes of a WebSocket's message; the policy's `body.max_bytes` is the limit that clients meet first."""
-
 LONGEST_HEAD = 1_048_576
 """Bytes of a request's head; HAProxy has the limits that clients meet."""
 
-ROOM = 64 * 2**20
-"""Bytes of all answers that are kept until they are whole."""
+MAX_PARSED_BYTES = 2**20
+"""Of a response that the relay needs for a call of its own, and so has to parse."""
 
 PING_EVERY = 30.0
 """Seconds between two pings; a client that does not answer one is gone."""
@@ -79,12 +94,12 @@ class Server:
                 timeout=aiohttp.ClientTimeout(total=3600),
                 cookie_jar=aiohttp.DummyCookieJar(),  # else a node's cookie for one client would go along with all calls
                 skip_auto_headers=("Accept-Encoding",),  # answers go on as they come
+                read_bufsize=CHUNK_BYTES,
             )
             for close in (False, True)
         )
-        self._answers = Room(total=ROOM, each=ROOM)
-        self._large = LargeBodies(paths, self._anew, self._answers)
-        self._grpc = GrpcCalls(paths)
+        self._large = LargeBodies(paths, self._anew, self._budget)
+        self._grpc = GrpcCalls(paths, self._budget)
         self._admission = Admission(paths, self._connections.values, self._ask_again)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -150,12 +165,15 @@ class Server:
         return self._followers[pool]
 
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:
-        socket = web.WebSocketResponse(heartbeat=PING_EVERY, compress=False, max_msg_size=LONGEST_MESSAGE)
+        socket = web.WebSocketResponse(
+            heartbeat=PING_EVERY, autoping=False, compress=False, max_msg_size=MAX_BODY_BYTES
+        )
         await socket.prepare(request)
         assert request.transport is not None
         name = f"{os.getpid()}-{next(self._names)}"
         connection = Connection(
-            socket=socket, transport=request.transport, who=request.headers[WHO], pool=request.headers[POOL],
+            socket=socket, transport=request.transport, budget=self._budget,
+            who=request.headers[WHO], pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2], worker=request.headers[WORKER],
             url=f"http://calls{request.path_qs}", headers={**for_calls(request.headers), CONNECTION: name},
         )  # fmt: skip
@@ -173,35 +191,71 @@ class Server:
         async with self._anew.get(connection.url, headers=headers, timeout=AGAIN_TIMEOUT) as response:
             return response.status
 
-    async def _call(self, request: web.BaseRequest) -> web.Response:
-        try:
-            calls, several = read_calls(await request.read())
-        except Malformed as fault:
-            return _answer(error({}, problem(INVALID_PARAMS, str(fault))))
+    async def _call(self, request: web.BaseRequest) -> web.StreamResponse:
+        with self._budget.reserve(request.headers[WHO]) as reservation:
+            try:
+                await reservation.grow(REQUEST_BYTES)
+                body = await read_body(request, reservation, MAX_BODY_BYTES)
+                await reservation.grow(parsed_size(body))
+                calls, several = read_calls(body)
+            except Malformed as fault:
+                return web.json_response(error({}, problem(INVALID_PARAMS, str(fault))))
+            except OverBudget:
+                return web.json_response(error({}, OVER_BUDGET), status=HTTPStatus.SERVICE_UNAVAILABLE)
+            writer = BodyWriter(request, {"content-type": "application/json"})
+            with suppress(ConnectionError):  # the client has left
+                await writer.write(b"[" if several else b"")
+                for number, call in enumerate(calls):
+                    await writer.write(b"," if number else b"")
+                    await self._respond(request, call, writer)
+                await writer.write(b"]" if several else b"")
+                await writer.end()
+            return writer.response
+
+    async def _respond(self, request: web.BaseRequest, call: dict[str, Any], writer: BodyWriter) -> None:
+        """Write the response to one call about subscriptions or filters."""
         headers = request.headers
-        caller = Caller(
-            who=headers[WHO], pool=headers[POOL], most=int(headers[MOST]),
-            connection=self._connections.get(headers.get(CONNECTION, "")), websocket=bool(headers.get(CONNECTION)),
-            ask=lambda method, params: self._ask(request, method, params),
-        )  # fmt: skip
-        answers = [await self._calls.answer(call, caller) for call in calls]
-        return _answer(answers if several else answers[0])
+        with self._budget.reserve(headers[WHO]) as reservation:
+            caller = Caller(
+                who=headers[WHO], pool=headers[POOL], most=int(headers[MOST]),
+                connection=self._connections.get(headers.get(CONNECTION, "")), websocket=bool(headers.get(CONNECTION)),
+                ask=lambda method, params: self._ask(request, reservation, method, params),
+            )  # fmt: skip
+            chunks = encode(await self._calls.answer(call, caller))
+            size = sum(map(len, chunks))
+            try:
+                if size > SMALL_RESPONSE_BYTES:
+                    await reservation.grow(
+                        max(0, size - reservation.size)
+                    )  # `_ask` has reserved what it returns
+            except OverBudget:
+                chunks = encode(error(call, OVER_BUDGET))
+            for chunk in chunks:
+                await writer.write(chunk)
 
-    async def _ask(self, request: web.BaseRequest, method: str, params: list[Any]) -> Any:
-        """Another call in the client's name, with its limits. Raises CallFailed."""
+    async def _ask(
+        self, request: web.BaseRequest, reservation: Reservation, method: str, params: list[Any]
+    ) -> Any:
+        """The result of another call in the client's name, with its limits; logs as `RawJson`. Raises CallFailed."""
         body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        is_logs = method == "eth_getLogs"
         try:
-            with Sender(self._anew, request, self._answers) as sender:
-                document = json.loads((await sender.ask(body)).text)
-        except (aiohttp.ClientError, OSError, ValueError) as fault:
+            answer = await Sender(self._anew, request, reservation).ask(body)
+        except (aiohttp.ClientError, OSError) as fault:
             raise CallFailed(NO_ANSWER) from fault
-        if refusal := document.get("error"):
-            raise CallFailed(refusal)
-        return document["result"]
-
-
-def _answer(document: object) -> web.Response:
-    return web.Response(body=to_bytes(document), content_type="application/json")
+        except OverBudget:
+            raise CallFailed(TOO_LARGE if is_logs else OVER_BUDGET) from None
+        if is_logs and (items := await result_items(answer)) is not None:
+            return RawJson([b"[", items, b"]"])
+        if len(answer.text) > MAX_PARSED_BYTES:
+            raise CallFailed(OVER_BUDGET)
+        try:
+            document = json.loads(answer.text)
+            if refusal := document.get("error"):
+                raise CallFailed(refusal)
+            return document["result"]
+        except (ValueError, AttributeError, KeyError) as fault:
+            raise CallFailed(NO_ANSWER) from fault
 
 
 async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:
@@ -213,6 +267,7 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
         access_log=None,
         handler_cancellation=True,  # who has left needs no answer
         auto_decompress=False,
+        read_bufsize=16_384,  # what is buffered of an upload is outside the memory budget
         max_line_size=LONGEST_HEAD,
         max_field_size=LONGEST_HEAD,
     )

@@ -7,7 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.gateway.subscriptions.block_ranges import Range, items_of, read_range, refused, with_range
+from nodegate.gateway.subscriptions.block_ranges import (
+    Range,
+    holds_for_any_filter,
+    items_of,
+    read_range,
+    refused,
+    with_range,
+)
 
 
 @pytest.mark.parametrize(
@@ -34,6 +41,20 @@ from nodegate.gateway.subscriptions.block_ranges import Range, items_of, read_ra
 )
 def test_a_refused_range_is_told_from_other_errors(message: str | None, blocks: int | None) -> None:
     assert refused({"code": -32000, "message": message}) == blocks
+
+
+@pytest.mark.parametrize(
+    ("message", "holds"),
+    [
+        ("exceed maximum block range: 5000", True),
+        ("eth_getLogs is limited to a 10,000 range", True),
+        ("query exceeds max results 20000, retry with the range 100-200", False),
+        ("Range too large. Try with this block range [0x10, 0x1f].", False),
+        ("Log response size exceeded. You can make eth_getLogs requests with up to a 2K block range", False),
+    ],
+)
+def test_a_limit_that_depends_on_the_filter_is_recognised(message: str, holds: bool) -> None:
+    assert holds_for_any_filter({"message": message}) is holds
 
 
 @given(first=st.integers(0, 10_000), length=st.integers(1, 3000), blocks=st.integers(1, 3000))

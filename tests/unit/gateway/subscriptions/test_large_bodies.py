@@ -16,9 +16,9 @@ from aiohttp import web
 
 from nodegate.common.documents import parse
 from nodegate.core.policy.compile import guard_entries
-from nodegate.gateway.subscriptions import large_bodies as module
+from nodegate.gateway.memory import budget, uploads
+from nodegate.gateway.memory.budget import MemoryBudget
 from nodegate.gateway.subscriptions.large_bodies import LargeBodies
-from nodegate.gateway.subscriptions.room import Room
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.guard.verdict import Place, Verdict, read
@@ -38,6 +38,7 @@ class Gateway:
         self.verdicts: list[Verdict] = []
         self.bodies: list[bytes] = []
         self.left = 0
+        self.budget = MemoryBudget()
         self.obey("")
 
     def obey(self, toml: str) -> None:
@@ -67,7 +68,7 @@ async def running() -> AsyncIterator[Gateway]:
     folder = Path(tempfile.mkdtemp(prefix="ng-"))
     gateway = Gateway(folder)
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(gateway.paths.calls_socket)))
-    bodies = LargeBodies(gateway.paths, session, Room(total=0, each=0))
+    bodies = LargeBodies(gateway.paths, session, gateway.budget)
     service = web.Server(bodies.answer, handler_cancellation=True, lingering_time=0)
     loop = asyncio.get_running_loop()
     try:
@@ -93,20 +94,22 @@ def call(method: str, *params: str) -> bytes:
 READ, WRITE = call("eth_getBalance", "0x" + "ab" * 20, "latest"), call("eth_sendRawTransaction", "0x00")
 
 
-async def begin(gateway: Gateway, length: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def begin(
+    gateway: Gateway, length: int, target: bytes = b"/"
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Send the head of a request, as HAProxy does."""
     reader, writer = await asyncio.open_unix_connection(gateway.paths.subscriptions_socket)
     writer.write(
-        b"POST / HTTP/1.1\r\nhost: x\r\nx-nodegate-client: 192.0.2.1\r\nx-nodegate-who: 192.0.2.1\r\n"
+        b"POST %s HTTP/1.1\r\nhost: x\r\nx-nodegate-client: 192.0.2.1\r\nx-nodegate-who: 192.0.2.1\r\n"
         b"x-nodegate-route: main/0/evm\r\nx-nodegate-heights: -1|0|0|0|0\r\ncontent-length: %d\r\n\r\n"
-        % length
+        % (target, length)
     )
     return reader, writer
 
 
-async def ask(gateway: Gateway, body: bytes) -> bytes:
+async def ask(gateway: Gateway, body: bytes, target: bytes = b"/") -> bytes:
     """What a request gets, up to the end of the connection."""
-    reader, writer = await begin(gateway, len(body))
+    reader, writer = await begin(gateway, len(body), target)
     writer.write(body)
     answer = await reader.read()
     writer.close()
@@ -151,31 +154,55 @@ async def test_a_call_ends_when_its_client_leaves() -> None:
         await until(lambda: gateway.left == 1, what="it has ended")
 
 
-async def test_a_body_that_comes_too_slowly_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PATIENCE", 0.1)
+@pytest.mark.parametrize("target", [b"http://x/", b"HTTPS://x:80"])
+async def test_an_absolute_target_is_judged_by_its_path(target: bytes) -> None:
+    async with running() as gateway:
+        gateway.answers = [GOOD, GOOD]
+        await ask(gateway, READ, target)
+        await ask(gateway, READ, b"http://x/a/../")
+        assert [verdict.passes for verdict in gateway.verdicts] == [True, False]
+
+
+async def test_an_upload_that_drips_is_refused_however_fast_it_began(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(uploads, "UPLOAD_TIMEOUT", 0.2)
     async with running() as gateway:
         gateway.answers = [GOOD]
-        reader, writer = await begin(gateway, 1000)
-        await reader.read()
+        _, writer = await begin(gateway, 2_000_000)
+        writer.write(b" " * 1_900_000)  # two minutes' worth
+
+        def drip() -> list[Verdict]:
+            writer.write(b" ")
+            return gateway.verdicts
+
+        await until(drip, what="it is refused")
         writer.close()
         assert "|body-late|408|" in gateway.verdicts[0].line
 
 
-async def test_bodies_wait_for_room_and_are_refused_when_there_is_none(
+async def test_an_upload_reserves_what_has_arrived_not_what_is_announced() -> None:
+    async with running() as gateway:
+        _, writer = await begin(gateway, 2_000_000)
+        writer.write(b" " * 100_000)
+        await until(lambda: gateway.budget.used > 100_000)
+        assert gateway.budget.used < 200_000
+        writer.close()
+        await until(lambda: not gateway.budget.used)
+
+
+async def test_bodies_wait_for_memory_and_are_refused_when_there_is_none(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "ROOM", len(READ))
     async with running() as gateway:
-        _, first = await begin(gateway, len(READ))
-        first.write(READ)
-        await until(lambda: gateway.bodies, what="the first one takes all room")
-        second = asyncio.create_task(ask(gateway, READ))
-        monkeypatch.setattr(module, "PATIENCE", 0.1)
         gateway.answers = [GOOD, GOOD]
-        await ask(gateway, READ)
-        assert "|body-room|503|" in gateway.verdicts[1].line
-        first.close()
-        assert (await second).startswith(b"HTTP/1.1 200 ")
+        with gateway.budget.reserve("192.0.2.1") as share:
+            assert share.try_grow(64 * 2**20)
+            waiting = asyncio.create_task(ask(gateway, READ))
+            await until(lambda: gateway.budget._waiters)
+            monkeypatch.setattr(budget, "WAIT_TIMEOUT", 0.01)
+            await ask(gateway, READ)
+            assert "|body-room|503|" in gateway.verdicts[0].line
+        await waiting
+        assert gateway.bodies == [b"", READ]
 
 
 async def test_without_a_policy_the_connection_ends_so_that_haproxy_answers() -> None:

@@ -15,14 +15,13 @@ from aiohttp import web
 
 from nodegate.common.documents import parse
 from nodegate.core.policy.compile import guard_entries
+from nodegate.gateway.memory.budget import TOTAL_BYTES, MemoryBudget
 from nodegate.gateway.subscriptions.large_bodies import LargeBodies
-from nodegate.gateway.subscriptions.room import Room
-from nodegate.gateway.subscriptions.server import ROOM
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.headers import CLIENT, DIVIDED, HEIGHTS, ID, NODE, ROUTE, WHO
 from nodegate.haproxy.config.paths import Paths
 from nodegate.nodes.kinds.policies import load_policy
-from support import remove_folder
+from support import remove_folder, until
 
 HEAD = 9000
 Respond = Callable[[dict[str, Any]], Any]
@@ -31,7 +30,7 @@ Ask = Callable[[dict[str, Any]], Awaitable[Any]]
 
 @asynccontextmanager
 async def service(
-    respond: Respond, toml: str = "", kind: str = "evm", divided: str = "", room: int = ROOM
+    respond: Respond, toml: str = "", kind: str = "evm", divided: str = "", memory: int = TOTAL_BYTES
 ) -> AsyncIterator[Ask]:
     """The service in front of nodes that `respond` to a call with a result, or raise ValueError with the message of an error, or
     ConnectionError to break off. To a command of IRI they respond with all of the answer. HAProxy has kept answers to the calls that are `divided` from others by a 1."""
@@ -65,7 +64,8 @@ async def service(
     gateway = aiohttp.ClientSession(
         connector=aiohttp.UnixConnector(str(paths.calls_socket), force_close=True)
     )
-    bodies = LargeBodies(paths, gateway, Room(total=room, each=room))
+    budget = MemoryBudget(memory)
+    bodies = LargeBodies(paths, gateway, budget)
     loop = asyncio.get_running_loop()
     headers = {
         CLIENT: "192.0.2.1",
@@ -91,6 +91,7 @@ async def service(
                     return await response.json(content_type=None)
 
             yield ask
+            await until(lambda: not budget.used, what="all memory is released")
     finally:
         await bodies.close()
         await gateway.close()
@@ -124,6 +125,31 @@ async def test_a_range_that_nodes_refuse_is_asked_for_in_parts_and_put_together(
             assert await ask(logs(0)) == {"jsonrpc": "2.0", "id": "mine", "result": list(range(HEAD + 1))}
     told = "1000" in words
     assert sum(each > 1000 for each in asked) == (1 if told else 30), "what a node has told is remembered"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "query exceeds max results 20000, retry with the range 0-39",  # depends on the filter
+        "exceed maximum block range: 40",  # of one node, which may be gone
+    ],
+)
+async def test_the_error_for_one_clients_range_does_not_refuse_anothers(words: str) -> None:
+    asked = []
+
+    def respond(call: dict[str, Any]) -> list[int]:
+        asked.append(len(blocks(call)))
+        if blocks(call).start == 0 and asked[-1] > 40:
+            raise ValueError(words)
+        return []
+
+    async with service(respond) as ask:
+        assert (await ask(logs(0, 999)))["result"] == []
+        asked.clear()
+        assert (await ask(logs(1)))["result"] == []
+        assert asked == [HEAD]
+        await ask(logs(1, 1000))
+        assert max(asked[1:]) == (1000 if "results" in words else 40)
 
 
 async def test_when_a_part_cannot_be_had_the_client_gets_an_error_and_nothing_else() -> None:
@@ -173,9 +199,9 @@ async def test_answers_that_do_not_fit_into_memory_are_refused() -> None:
             raise ValueError("exceed maximum block range: 1000")
         return list(blocks(call))
 
-    async with service(respond, room=10_000) as ask:
+    async with service(respond, memory=130_000) as ask:
         assert "ask for fewer blocks" in (await ask(logs(0)))["error"]["message"]
-        assert len((await ask(logs(8000)))["result"]) == 1001, "all room is there again"
+        assert len((await ask(logs(8000)))["result"]) == 1001, "the memory was released"
 
 
 async def test_other_errors_and_whole_answers_pass_as_they_are() -> None:
@@ -230,7 +256,7 @@ async def test_a_list_of_which_a_node_has_all_is_passed_on_as_it_is() -> None:
 
 async def test_a_list_that_does_not_fit_into_memory_is_passed_on_as_one_node_has_it() -> None:
     partly = {"trytes": [letter * 2673 for letter in "A9CDEFG"]}
-    async with service(lambda call: partly, kind="iri", room=10_000) as ask:
+    async with service(lambda call: partly, kind="iri", memory=160_000) as ask:
         for _ in range(2):
             assert await ask({"command": "getTrytes", "hashes": [each * 81 for each in "ABCDEFG"]}) == partly
 

@@ -1,0 +1,85 @@
+"""Finds the JSON-RPC objects in a body and their ids, chunk by chunk, in linear time and without parsing their contents. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+MAX_ID_BYTES = 8192
+"""The guard allows ids of 1,024 bytes, and a node may escape each of them."""
+
+_IN_STRING = rb'[^"\\]*+(?:\\.[^"\\]*+)*'
+_STRING = rb'"%b"' % _IN_STRING
+_FLAT_OBJECT = rb'\{(?:[^"{}]++|%b)*\}' % _STRING
+
+# Each of these matches what can be skipped, which may be nothing.
+_TO_QUOTE = re.compile(_IN_STRING, re.DOTALL)
+_TO_OBJECT = re.compile(rb'(?:[^"{]++|%b)*' % _STRING, re.DOTALL)
+_TO_BRACE = re.compile(rb'(?:[^"{}]++|%b|%b)*' % (_STRING, _FLAT_OBJECT), re.DOTALL)
+_TO_BRACE_OR_ID = re.compile(rb'(?:[^"{}]++|(?!"id")%b|%b)*' % (_STRING, _FLAT_OBJECT), re.DOTALL)
+
+_ID = re.compile(rb'"id"\s*:\s*(%b|-?\d[\d.eE+-]*+|null)(?=\s*[,}])' % _STRING, re.DOTALL)
+
+
+class Piece(NamedTuple):
+    """The next bytes of an object. `id` is its id as JSON, once that has been seen."""
+
+    data: bytes
+    id: str | None
+    is_last: bool
+
+
+class Scanner:
+    """Scans one body: an object, or an array of objects. Anything between the objects is dropped."""
+
+    def __init__(self) -> None:
+        self._depth = 0  # of braces; brackets do not matter
+        self._in_string = False
+        self._id: str | None = None
+        self._undecided = b""  # the end of the previous chunk: half an escape, or what may become the id
+
+    @property
+    def is_between_objects(self) -> bool:
+        return not self._depth and not self._in_string
+
+    def feed(self, chunk: bytes) -> list[Piece]:
+        """The pieces in the next chunk. An empty chunk ends the body."""
+        text, pieces = self._undecided + chunk, []
+        start = at = 0
+        while (at := self._skip(text, at)) < len(text) and text[at] != ord("\\"):
+            if text[at] == ord("{"):
+                if not self._depth:
+                    start, self._id = at, None
+                self._depth += 1
+            elif text[at] == ord("}"):
+                self._depth -= 1
+                if not self._depth:
+                    pieces.append(Piece(text[start : at + 1], self._id, is_last=True))
+            elif self._in_string or not self._expects_id:
+                self._in_string = not self._in_string
+            elif found := _ID.match(text, at, at + MAX_ID_BYTES):
+                self._id, at = found[1].decode(errors="replace"), found.end() - 1
+            elif chunk and len(text) - at < MAX_ID_BYTES:
+                break
+            else:
+                self._in_string = True
+            at += 1
+        self._undecided = text[at:]
+        if self._depth and at > start:
+            pieces.append(Piece(text[start:at], self._id, is_last=False))
+        return pieces
+
+    @property
+    def _expects_id(self) -> bool:
+        return self._depth == 1 and self._id is None
+
+    def _skip(self, text: bytes, at: int) -> int:
+        if self._in_string:
+            pattern = _TO_QUOTE
+        elif not self._depth:
+            pattern = _TO_OBJECT
+        else:
+            pattern = _TO_BRACE_OR_ID if self._expects_id else _TO_BRACE
+        skipped = pattern.match(text, at)
+        assert skipped is not None
+        return skipped.end()
