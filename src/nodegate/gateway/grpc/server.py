@@ -200,9 +200,9 @@ _OWN = frozenset(
 
 
 class GrpcCalls:
-    def __init__(self, paths: Paths, budget: MemoryBudget | None = None) -> None:
+    def __init__(self, paths: Paths, budget: MemoryBudget) -> None:
         self._places = {STREAM: str(paths.grpc_streams_socket), CALL: str(paths.grpc_socket)}
-        self._budget = budget or MemoryBudget()
+        self._budget = budget
         self._open: set[Upstream] = set()
 
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
