@@ -12,7 +12,9 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, web
 
-from gateway import AFFINE, Gateway, quick_lab
+from anvil import SENDER, Anvil, needs_anvil
+from gateway import AFFINE, Gateway, declared, quick_lab
+from support import PATIENCE
 
 pytestmark = pytest.mark.scenario
 
@@ -39,7 +41,7 @@ class Front:
         calls = json.loads(body)
         self.calls.update(call["method"] for call in (calls if isinstance(calls, list) else [calls]))
         self.cookies.update(request.headers.getall("cookie", ()))
-        async with self._session.post(self._node, data=body) as answer:
+        async with self._session.post(self._node, json=calls) as answer:
             response = web.Response(body=await answer.read(), content_type="application/json")
         response.enable_compression()
         response.headers["Set-Cookie"] = "whose=somebody"
@@ -47,15 +49,15 @@ class Front:
 
 
 @asynccontextmanager
-async def fronted() -> AsyncIterator[tuple[Front, Gateway, ClientSession]]:
+async def fronted(url: str = "", keys: str = "") -> AsyncIterator[tuple[Front, Gateway, ClientSession]]:
+    """A gateway whose node, declared with further `keys`, is a proxy without WebSockets in front of `url` or a simulated node."""
     async with quick_lab() as lab, ClientSession() as session:
-        (node,) = await lab.start(1, "evm")
-        front = Front(session, node.url)
+        front = Front(session, url or (await lab.start(1, "evm"))[0].url)
         server = await asyncio.get_running_loop().create_server(
             web.Server(front.answer, access_log=None), "127.0.0.1", 0
         )
         front.url = "http://127.0.0.1:{1}".format(*server.sockets[0].getsockname())
-        async with server, Gateway([front], toml=AFFINE, strict=True) as gateway:
+        async with server, Gateway(toml=AFFINE + declared([front]) + keys, strict=True) as gateway:
             await gateway.until_serving(front.id)
             yield front, gateway, session
 
@@ -105,3 +107,29 @@ async def test_calls_are_judged_and_reach_a_node_once_however_long_they_are() ->
             answers = await response.json()
         assert ["error" in answer for answer in answers] == [False] * 999 + [True]
         assert front.calls["admin_peers"] == 0
+
+
+@needs_anvil
+@pytest.mark.parametrize(
+    "keys",
+    [
+        "",
+        "options.websocket_port = {}\n",
+        'options.websocket_port = {}\nheaders.Authorization = "Bearer x"\n',
+    ],
+    ids=["polled", "websocket_port", "rewritten"],
+)
+async def test_pending_transactions_come_from_a_node_whose_http_port_takes_no_websocket(keys: str) -> None:
+    async with (
+        Anvil("anvil") as anvil,
+        fronted(anvil.url, keys.format(anvil.port)) as (front, gateway, session),
+        session.ws_connect(gateway.url) as socket,
+    ):
+        name = (await ask(socket, call("eth_newPendingTransactionFilter")))["result"]
+        assert "result" in await ask(socket, call("eth_subscribe", "newPendingTransactions"))
+        transaction = call("eth_sendTransaction", {"from": SENDER, "to": SENDER})
+        async with session.post(anvil.url, json=transaction) as response:
+            sent = (await response.json())["result"]
+        assert (await socket.receive_json(timeout=PATIENCE))["params"]["result"] == sent
+        assert (await ask(socket, call("eth_getFilterChanges", name)))["result"] == [sent]
+        assert bool(front.calls["eth_newPendingTransactionFilter"]) == (not keys)

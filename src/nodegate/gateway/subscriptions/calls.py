@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -12,11 +13,28 @@ from secrets import token_hex
 from typing import Any
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.gateway.memory.budget import MemoryBudget
 from nodegate.gateway.subscriptions.connection import Connection
-from nodegate.gateway.subscriptions.feed import Filter, Subscription, Wish
+from nodegate.gateway.subscriptions.feed import Charge, Filter, Subscription, Wish
 from nodegate.gateway.subscriptions.follower import Follower
-from nodegate.gateway.subscriptions.jsonrpc import CallFailed, error, problem, result
-from nodegate.gateway.subscriptions.topics import HEADS, LOGS, PENDING, Topic, read_topic, subscription_id
+from nodegate.gateway.subscriptions.jsonrpc import (
+    OVER_BUDGET,
+    CallFailed,
+    RawJson,
+    error,
+    problem,
+    result,
+    to_bytes,
+)
+from nodegate.gateway.subscriptions.topics import (
+    HEADS,
+    LOGS,
+    PENDING,
+    Topic,
+    memory_of,
+    read_topic,
+    subscription_id,
+)
 from nodegate.haproxy.config.replies import (
     INTERNAL_ERROR,
     INVALID_PARAMS,
@@ -27,14 +45,20 @@ from nodegate.haproxy.config.replies import (
 
 log = logging.getLogger("nodegate.subscriptions")
 
-MOST_IN_ALL = 200_000
-"""Subscriptions and filters of all clients; one takes about a kilobyte."""
+BUDGET_FRACTION = 0.4
+"""Of the memory budget, for all subscriptions and filters. They live long, so they must leave memory for calls."""
 
 FILTER_LIFE = 300.0
 """Seconds after which a filter is forgotten that nobody asks for, as in geth."""
 
 CLOSED_WITHIN = 5.0
 """Seconds within which a service that was replaced has closed all its connections."""
+
+_FILTER_TOPICS = {
+    "eth_newFilter": LOGS,
+    "eth_newBlockFilter": HEADS,
+    "eth_newPendingTransactionFilter": PENDING,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,17 +77,16 @@ class Caller:
 class Calls:
     """All subscriptions and filters. `follower` gives the follower of a pool."""
 
-    def __init__(self, follower: Callable[[str], Follower]) -> None:
+    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget | None = None) -> None:
+        budget = budget or MemoryBudget()
         self._follower = follower
         self._filters: dict[str, Filter] = {}
         self._count: Counter[str] = Counter()  # subscriptions and filters by client
-        self._all = 0
+        self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
         self._methods = {
             "eth_subscribe": self._subscribe,
             "eth_unsubscribe": self._unsubscribe,
-            "eth_newFilter": self._new_filter,
-            "eth_newBlockFilter": self._new_filter,
-            "eth_newPendingTransactionFilter": self._new_filter,
+            **dict.fromkeys(_FILTER_TOPICS, self._new_filter),
             "eth_getFilterChanges": self._changes,
             "eth_getFilterLogs": self._logs,
             "eth_uninstallFilter": self._uninstall,
@@ -108,14 +131,14 @@ class Calls:
 
     async def _subscribe(self, call: Mapping[str, Any], caller: Caller) -> str:
         connection = await _connection(caller)
-        topic = read_topic(call.get("params"))
         follower = await self._ready(caller)
         if connection.dropped:
             raise CallFailed(problem(SERVER_ERROR, "the connection is closed"))
+        topic, charge = self._charged_topic(caller, call.get("params"))
         number = 0
         while (name := subscription_id(caller.pool, topic, number)) in connection.subscriptions:
             number += 1
-        new = Subscription(id=name, topic=topic, notify=connection.notify)
+        new = Subscription(id=name, topic=topic, notify=connection.notify, charge=charge)
         connection.held[name] = []
         connection.subscriptions[name] = new
         await self._add(caller, follower, new, lambda: self._remove(connection, name))
@@ -137,27 +160,26 @@ class Calls:
     # Filters
 
     async def _new_filter(self, call: Mapping[str, Any], caller: Caller) -> str:
-        topic, criteria = Topic(HEADS), None
-        if call["method"] == "eth_newPendingTransactionFilter":
-            topic = Topic(PENDING)
-        elif call["method"] == "eth_newFilter":
-            criteria = {} if (given := _first(call)) is None else given
-            topic = read_topic([LOGS, criteria])
         follower = await self._ready(caller)
+        kind = _FILTER_TOPICS[call["method"]]
+        criteria = to_bytes(_first(call) or {}) if kind == LOGS else b""
+        topic, charge = self._charged_topic(caller, [kind, _first(call)], len(criteria))
         name, now = f"0x{token_hex(16)}", asyncio.get_running_loop().time()
-        new = Filter(pool=caller.pool, who=caller.who, topic=topic, criteria=criteria, used=now)
+        new = Filter(
+            pool=caller.pool, who=caller.who, topic=topic, criteria=criteria, used=now, charge=charge
+        )
         self._filters[name] = new
         await self._add(caller, follower, new, lambda: self._drop(name))
         return name
 
-    async def _changes(self, call: Mapping[str, Any], caller: Caller) -> list[Any]:
-        return self._found(call, caller).take()
+    async def _changes(self, call: Mapping[str, Any], caller: Caller) -> RawJson:
+        return RawJson([b"[", b",".join(self._found(call, caller).take()), b"]"])
 
     async def _logs(self, call: Mapping[str, Any], caller: Caller) -> object:
         found = self._found(call, caller)
-        if found.criteria is None:
+        if not found.criteria:
             raise CallFailed(problem(SERVER_ERROR, "filter not found"))
-        return await caller.ask("eth_getLogs", [found.criteria])
+        return await caller.ask("eth_getLogs", [json.loads(found.criteria)])
 
     async def _uninstall(self, call: Mapping[str, Any], caller: Caller) -> bool:
         name = str(_first(call))
@@ -186,14 +208,21 @@ class Calls:
         if self._count[caller.who] >= caller.most:
             text = f"too many subscriptions and filters: one client may have {caller.most} (client.max_subscriptions)"
             raise CallFailed(problem(LIMIT_EXCEEDED, text))
-        if self._all >= MOST_IN_ALL:
-            text = "the gateway has too many subscriptions and filters, try again later"
-            raise CallFailed(problem(LIMIT_EXCEEDED, text))
         return follower
+
+    def _charged_topic(self, caller: Caller, params: object, extra: int = 0) -> tuple[Topic, Charge]:
+        """Read a topic, and reserve its memory and `extra` bytes until `_forget`. Raises CallFailed and Malformed."""
+        charge = Charge(*(budget.reserve(caller.who) for budget in self._budgets))
+        if not charge.try_resize(memory_of(params) + extra):
+            raise CallFailed(OVER_BUDGET)
+        try:
+            return read_topic(params), charge
+        except Malformed:
+            charge.try_resize(0)
+            raise
 
     async def _add(self, caller: Caller, follower: Follower, new: Wish, undo: Callable[[], object]) -> None:
         self._count[caller.who] += 1
-        self._all += 1
         follower.feed.add(new)
         if not await follower.offers(new.topic):
             undo()
@@ -201,7 +230,7 @@ class Calls:
 
     def _forget(self, owner: Connection | Filter, gone: Wish) -> None:
         self._follower(owner.pool).feed.remove(gone)
-        self._all -= 1
+        gone.charge.try_resize(0)
         self._count[owner.who] -= 1
         if not self._count[owner.who]:
             del self._count[owner.who]

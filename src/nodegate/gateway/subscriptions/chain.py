@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from nodegate.common.errors import Malformed
+from nodegate.gateway.subscriptions.jsonrpc import to_bytes
 
 KEPT = 256
 """Blocks that are remembered. A reorganisation or a gap that is longer begins a new chain."""
@@ -14,19 +13,25 @@ KEPT = 256
 DIGITS = 12
 """Those of a hash that tell it from others."""
 
+MAX_HASHES = 800
+"""Hashes that are kept of a block: HAProxy is given no more."""
+
+MAX_HEADER_BYTES = 65_536
+"""Of a header as JSON; Ethereum's have 2 kB. A field of more than half of this is left out."""
+
 _BODY = frozenset({"transactions", "uncles", "withdrawals", "size", "totalDifficulty"})
 """Members of a block that its header does not have."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Block:
-    """A block by its hash and its parent's; `header` is what subscribers of `newHeads` get. `hashes` has the first `DIGITS` of
+    """A block by its hash and its parent's; `header` is what subscribers of `newHeads` get, as JSON. `hashes` has the first `DIGITS` of
     the block's and its transactions' hashes, as far as these are known."""
 
     hash: str
     parent: str
     number: int
-    header: Mapping[str, Any]
+    header: bytes
     hashes: str = ""
 
 
@@ -46,13 +51,20 @@ def read_block(document: object) -> Block:
     if not isinstance(document, dict):
         raise Malformed("a block is not an object")
     transactions = document.get("transactions")
-    named = [document.get("hash"), *(transactions if isinstance(transactions, list) else ())]
+    named = [document.get("hash"), *(transactions if isinstance(transactions, list) else ())][:MAX_HASHES]
+    header = {name: value for name, value in document.items() if name not in _BODY}
+    if len(encoded := to_bytes(header)) > MAX_HEADER_BYTES:
+        header = {
+            name: value for name, value in header.items() if len(to_bytes(value)) <= MAX_HEADER_BYTES // 2
+        }
+        if len(encoded := to_bytes(header)) > MAX_HEADER_BYTES:
+            raise Malformed(f"a block's header is larger than {MAX_HEADER_BYTES} bytes")
     try:
         return Block(
-            hash=str(document["hash"]),
-            parent=str(document["parentHash"]),
-            number=int(document["number"], 16),
-            header={name: value for name, value in document.items() if name not in _BODY},
+            hash=str(header["hash"]),
+            parent=str(header["parentHash"]),
+            number=int(header["number"], 16),
+            header=encoded,
             hashes="".join(each[2 : 2 + DIGITS] for each in named if isinstance(each, str)),
         )
     except (KeyError, TypeError, ValueError) as error:

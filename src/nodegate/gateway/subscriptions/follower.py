@@ -4,7 +4,9 @@ which stands still is believed for long. A node that offers a WebSocket also tel
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
+import zlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
@@ -13,11 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.gateway.memory.budget import MemoryBudget
 from nodegate.gateway.subscriptions.chain import KEPT, Block, Chain, read_block
 from nodegate.gateway.subscriptions.feed import Feed
-from nodegate.gateway.subscriptions.nodesocket import NodeSocket
+from nodegate.gateway.subscriptions.jsonrpc import to_bytes
+from nodegate.gateway.subscriptions.nodesocket import NodeSocket, PendingPoller
 from nodegate.gateway.subscriptions.reads import Reads
-from nodegate.gateway.subscriptions.topics import is_log
+from nodegate.gateway.subscriptions.topics import Topic, is_log
 
 log = logging.getLogger("nodegate.subscriptions")
 
@@ -37,16 +41,20 @@ LOGS_PATIENCE = 2.0
 LOGS_AGAIN = (0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 10.0)
 """Seconds between tries to get the logs of a block: a node may not know it yet, or all are away for a moment."""
 
+MAX_RETAINED_BYTES = 8 * 2**20
+"""Of the compressed logs that a pool keeps for reorganisations."""
+
 
 class Follower:
     """The news of `pool`. `place` is the UNIX socket where HAProxy takes the service's own requests."""
 
-    def __init__(self, pool: str, place: Path) -> None:
+    def __init__(self, pool: str, place: Path, budget: MemoryBudget | None = None) -> None:
+        budget = budget or MemoryBudget()
         self.feed = Feed()
         self.chain = Chain()
         self.reads = Reads(pool, place)
         self._socket = NodeSocket(self.reads, self.feed, self._hear)
-        self.offers = self._socket.offers
+        self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._turn = 0  # the number of the node that was asked last
         self._leaps = 0  # answers in a row that no chain leads to
         self._offering = asyncio.Lock()
@@ -54,8 +62,9 @@ class Follower:
         # Blocks whose logs are to be told: added or removed.
         self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * KEPT)
         self._logs_due = asyncio.Event()
-        self._told: dict[str, list[dict[str, Any]]] = {}  # logs by block, as long as it may be removed
-        runs = (self._watch, self._socket.run, self._tell_logs)
+        self._told: dict[str, bytes] = {}  # compressed logs by block, as long as it may be removed
+        self._reservation = budget.reserve(f"pool {pool}")
+        runs = (self._watch, self._socket.run, self._poller.run, self._tell_logs)
         self._tasks = [asyncio.create_task(keep_running(run)) for run in runs]
 
     async def ready(self) -> None:
@@ -63,6 +72,14 @@ class Follower:
         async with self._first:  # one look is enough for all who come together
             if not self.feed.wanted:  # else it is looked at all the time
                 await self._look()
+
+    async def offers(self, topic: Topic) -> bool:
+        """Have nodes asked for a topic that was just added to the feed. Returns whether any node offers it."""
+        return (
+            self._poller.delivers(topic)
+            or await self._socket.offers(topic)
+            or await self._poller.offers(topic)
+        )
 
     async def close(self) -> None:
         for task in self._tasks:
@@ -135,13 +152,21 @@ class Follower:
             self._logs_due.clear()
             while self._due:
                 added, block = self._due.popleft()
-                if not added:
-                    await self._tell([{**each, "removed": True} for each in self._told.pop(block.hash, ())])
-                elif self.feed.wants_logs:
-                    self._told[block.hash] = logs = await self._logs_of(block)
-                    if len(self._told) > KEPT:
-                        del self._told[next(iter(self._told))]
-                    await self._tell(logs)
+                if added and self.feed.wants_logs:
+                    await self._tell(self._retain(block, await self._logs_of(block)))
+                elif not added and (retained := self._told.pop(block.hash, None)):
+                    await self._tell(
+                        {**each, "removed": True} for each in json.loads(zlib.decompress(retained))
+                    )
+
+    def _retain(self, block: Block, logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Keep a block's `logs` for a reorganisation, in place of the oldest ones, and return them."""
+        self._told[block.hash] = zlib.compress(to_bytes(logs), 1)
+        while (size := sum(map(len, self._told.values()))) > MAX_RETAINED_BYTES or len(self._told) > KEPT:
+            del self._told[next(iter(self._told))]
+        # Kept even if the budget is exhausted: clients must not be able to make others miss removed logs.
+        self._reservation.try_resize(size)
+        return logs
 
     async def _tell(self, logs: Iterable[Mapping[str, Any]]) -> None:
         """Tell the feed of logs, and let others have their turn after each: thousands may want it."""

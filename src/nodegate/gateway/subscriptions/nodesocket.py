@@ -1,4 +1,5 @@
-"""A WebSocket to a node that offers one: it tells of new blocks at once, and of what cannot be asked for afterwards."""
+"""What nodes report as it happens. A WebSocket to a node brings new blocks at once, and what cannot be asked for afterwards.
+Pending transactions are polled over HTTP while no WebSocket brings them."""
 
 from __future__ import annotations
 
@@ -7,16 +8,16 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.gateway.subscriptions.chain import Block, read_block
 from nodegate.gateway.subscriptions.feed import Feed
-from nodegate.gateway.subscriptions.jsonrpc import to_bytes
+from nodegate.gateway.subscriptions.jsonrpc import member, to_bytes
 from nodegate.gateway.subscriptions.reads import URL, Reads
-from nodegate.gateway.subscriptions.topics import FROM_NODES, HEADS, Topic
+from nodegate.gateway.subscriptions.topics import FROM_NODES, HEADS, PENDING, Topic
 
 log = logging.getLogger("nodegate.subscriptions")
 
@@ -35,6 +36,12 @@ LOOK_EVERY = 1.0
 LOST_AFTER = 3
 """New blocks in a row that the node did not tell of, after which it is given up."""
 
+POLL_INTERVAL = 1.0
+"""Seconds between two polls of a node's filter."""
+
+AGAIN_NO_FILTER = 5.0
+"""Seconds until nodes are asked again for a filter that none has installed."""
+
 
 class NodeSocket:
     """Tells `feed` what a node tells, and `offer` of its heads."""
@@ -46,6 +53,10 @@ class NodeSocket:
         self._topics: dict[str, Topic] = {}  # by the node's subscription id
         self._learned = asyncio.Event()
         self._unwanted = False  # the node tells what nobody wants any more
+        self._refused = False  # every node has refused the WebSocket
+
+    def delivers(self, topic: Topic) -> bool:
+        return topic in self._topics.values()
 
     async def offers(self, topic: Topic) -> bool:
         """Have nodes asked for a topic that the feed has a new wish for. Returns whether it can be had."""
@@ -54,10 +65,10 @@ class NodeSocket:
             return True
         with suppress(TimeoutError):
             async with asyncio.timeout(OFFERED_WITHIN):
-                while topic not in self._topics.values():
+                while not self.delivers(topic) and not self._refused:
                     self._learned.clear()
                     await self._learned.wait()
-        return topic in self._topics.values()
+        return self.delivers(topic)
 
     async def run(self) -> None:
         """Have a WebSocket whenever somebody wants something, for ever."""
@@ -72,10 +83,13 @@ class NodeSocket:
             except aiohttp.WSServerHandshakeError as refusal:
                 if refusal.status != HTTPStatus.SERVICE_UNAVAILABLE:
                     refused += 1
-                    pause = 0.0 if refused % TRIES else AGAIN_REFUSED
+                    self._refused = refused % TRIES == 0
+                    self._learned.set()
+                    pause = AGAIN_REFUSED if self._refused else 0.0
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 log.debug("pool %s: the WebSocket to a node is lost: %s", self._reads.pool, error)
             await asyncio.sleep(pause)
+            self._refused = False
 
     async def _converse(self, number: int) -> None:
         """Take what a node tells until it ends, or knows less than others."""
@@ -111,7 +125,9 @@ class NodeSocket:
 
     async def _read(self, document: Mapping[str, Any], asked: Mapping[int, Topic], number: int) -> None:
         if document.get("method") != "eth_subscription":
-            if isinstance(subscription := document.get("result"), str):
+            if isinstance(subscription := document.get("result"), str) and not self.delivers(
+                asked[document["id"]]
+            ):
                 self._topics[subscription] = asked[document["id"]]
                 self._learned.set()
             return
@@ -121,6 +137,79 @@ class NodeSocket:
             self.missed = 0
             await self._offer(read_block(news), number)
         elif topic in self._feed.from_nodes:
-            self._feed.tell(topic, news, remembered=news)
+            self._feed.tell(topic, to_bytes(news))
         else:
             self._unwanted = topic is not None  # a node may tell thousands a second
+
+
+class _NodeFilter(NamedTuple):
+    """A filter at `node`, which `number` leads to."""
+
+    id: str
+    node: str
+    number: int
+
+
+class PendingPoller:
+    """Feeds pending transactions from a filter at one node, for the topics that `socket` does not deliver."""
+
+    def __init__(self, reads: Reads, feed: Feed, socket: NodeSocket) -> None:
+        self._reads, self._feed, self._socket = reads, feed, socket
+        self._filters: dict[Topic, _NodeFilter] = {}
+        self._retry_at: dict[Topic, float] = {}  # after every node has refused, by the loop's clock
+        self._installing = asyncio.Lock()
+
+    def delivers(self, topic: Topic) -> bool:
+        return topic in self._filters
+
+    async def offers(self, topic: Topic) -> bool:
+        """Install a filter for the topic at a node, unless there is one. Returns whether there is one now."""
+        if topic.name != PENDING:
+            return False
+        clock = asyncio.get_running_loop().time
+        async with self._installing:
+            if topic not in self._filters and clock() >= self._retry_at.get(topic, 0):
+                if found := await self._install(topic):
+                    self._filters[topic] = found
+                else:
+                    self._retry_at[topic] = clock() + AGAIN_NO_FILTER
+        return self.delivers(topic)
+
+    async def run(self) -> None:
+        """Poll while somebody wants pending transactions, for ever."""
+        while True:
+            await asyncio.sleep(POLL_INTERVAL)
+            for topic in (Topic(PENDING), Topic(PENDING, full=True)):
+                if topic in self._feed.from_nodes and not self._socket.delivers(topic):
+                    if await self.offers(topic):
+                        await self._poll(topic)
+                elif unused := self._filters.pop(topic, None):
+                    await self._call("eth_uninstallFilter", [unused.id], unused.number)
+
+    async def _install(self, topic: Topic) -> _NodeFilter | None:
+        for number in range(self._reads.best, self._reads.best + TRIES):
+            node, found = await self._call("eth_newPendingTransactionFilter", topic.params[1:], number)
+            if isinstance(found, str):
+                return _NodeFilter(found, node, number)
+        return None
+
+    async def _poll(self, topic: Topic) -> None:
+        installed = self._filters[topic]
+        # Where a pool has no affinity, the same number leads to one node after the other.
+        for _ in range(TRIES):
+            node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.number)
+            if node in (installed.node, ""):
+                break
+        if node != installed.node or not isinstance(changes, list):  # the node is gone, or has restarted
+            del self._filters[topic]
+            await self.offers(topic)
+            return
+        for transaction in changes:
+            self._feed.tell(topic, to_bytes(transaction))
+            await asyncio.sleep(0)  # thousands of clients may want each one
+
+    async def _call(self, method: str, params: list[object], number: int) -> tuple[str, object]:
+        """The id of the node that responded, and its result; "" and None without a response."""
+        call = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+        node, response = await self._reads.send(to_bytes(call), number)
+        return node, member(response, "result")

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import tracemalloc
 from dataclasses import replace
 from typing import Any, cast
 
 import pytest
 
+from nodegate.gateway.memory.budget import MemoryBudget
 from nodegate.gateway.subscriptions import calls as module
-from nodegate.gateway.subscriptions.calls import Caller, Calls
+from nodegate.gateway.subscriptions.calls import BUDGET_FRACTION, Caller, Calls
 from nodegate.gateway.subscriptions.connection import Connection
 from nodegate.gateway.subscriptions.feed import Feed, Subscription
 from nodegate.gateway.subscriptions.follower import Follower
-from nodegate.gateway.subscriptions.topics import HEADS, Topic
-from nodegate.haproxy.config.replies import LIMIT_EXCEEDED, NO_SUCH_METHOD, SERVER_ERROR
+from nodegate.gateway.subscriptions.jsonrpc import RawJson
+from nodegate.gateway.subscriptions.topics import HEADS, MAX_MARKS, PENDING, Topic
+from nodegate.haproxy.config.replies import INVALID_PARAMS, LIMIT_EXCEEDED, NO_SUCH_METHOD, SERVER_ERROR
 from support import until
 
 
@@ -56,13 +60,20 @@ def pools() -> dict[str, Pool]:
 
 
 @pytest.fixture
-def calls(pools: dict[str, Pool]) -> Calls:
-    return Calls(lambda name: cast(Follower, pools[name]))
+def budget() -> MemoryBudget:
+    return MemoryBudget(8 * 2**20)
+
+
+@pytest.fixture
+def calls(pools: dict[str, Pool], budget: MemoryBudget) -> Calls:
+    return Calls(lambda name: cast(Follower, pools[name]), budget)
 
 
 async def answer(calls: Calls, method: str, *params: object, caller: Caller = CALLER) -> Any:
     """The result of a call, else the code of its error."""
     document = await calls.answer({"method": method, "params": [*params]}, caller)
+    if isinstance(raw := document.get("result"), RawJson):
+        return json.loads(b"".join(raw.chunks))
     return document["error"]["code"] if "error" in document else document["result"]
 
 
@@ -70,7 +81,7 @@ async def test_a_filter_tells_each_change_once_and_only_in_its_pool(
     calls: Calls, pools: dict[str, Pool]
 ) -> None:
     name = await answer(calls, "eth_newBlockFilter")
-    pools["main"].feed.tell(Topic(HEADS), {}, remembered="0xa")
+    pools["main"].feed.tell(Topic(HEADS), b"{}", for_filters=b'"0xa"')
     stranger = replace(CALLER, pool="other")
     assert await answer(calls, "eth_getFilterChanges", name, caller=stranger) == SERVER_ERROR
     assert await answer(calls, "eth_uninstallFilter", name, caller=stranger) is False
@@ -135,15 +146,58 @@ async def test_each_subscription_of_a_websocket_has_a_name_of_its_own_and_ends_w
     assert await answer(calls, "eth_subscribe", "newHeads", caller=caller) == SERVER_ERROR
 
 
-async def test_the_gateway_as_a_whole_has_only_so_many_too(
-    calls: Calls, monkeypatch: pytest.MonkeyPatch
+def addresses(count: int) -> dict[str, list[str]]:
+    return {"address": [f"0x{number:040x}" for number in range(count)]}
+
+
+async def test_filters_of_many_clients_take_only_a_part_of_the_memory_budget(
+    calls: Calls, budget: MemoryBudget
 ) -> None:
-    monkeypatch.setattr(module, "MOST_IN_ALL", 1)
-    name = await answer(calls, "eth_newBlockFilter")
-    other = replace(CALLER, who="y")
-    assert await answer(calls, "eth_newBlockFilter", caller=other) == LIMIT_EXCEEDED
-    assert await answer(calls, "eth_uninstallFilter", name) is True
-    assert isinstance(await answer(calls, "eth_newBlockFilter", caller=other), str)
+    callers = [replace(CALLER, who=str(number)) for number in range(1000)]
+    names = [await answer(calls, "eth_newFilter", addresses(10), caller=each) for each in callers]
+    assert names[-1] == LIMIT_EXCEEDED
+    assert budget.total * BUDGET_FRACTION * 0.9 < budget.used <= budget.total * BUDGET_FRACTION
+    for name in names:
+        await answer(calls, "eth_uninstallFilter", name)
+    assert budget.used == 0
+    assert isinstance(await answer(calls, "eth_newFilter", addresses(10), caller=callers[-1]), str)
+
+
+async def test_a_subscription_beyond_the_clients_share_is_refused(calls: Calls, budget: MemoryBudget) -> None:
+    socket = cast(Connection, Socket())
+    caller = replace(CALLER, websocket=True, connection=socket)
+    assert await answer(calls, "eth_subscribe", "logs", {"address": "odd"}, caller=caller) == INVALID_PARAMS
+    assert isinstance(await answer(calls, "eth_subscribe", "logs", addresses(4000), caller=caller), str)
+    assert await answer(calls, "eth_subscribe", "logs", addresses(4000), caller=caller) == LIMIT_EXCEEDED
+    calls.forget(socket)
+    assert budget.used == 0
+
+
+@pytest.mark.parametrize("count", [20, MAX_MARKS, MAX_MARKS + 300])
+async def test_a_filter_is_charged_what_it_takes(calls: Calls, budget: MemoryBudget, count: int) -> None:
+    criteria = addresses(count)
+    tracemalloc.start()
+    try:
+        await answer(calls, "eth_newFilter", criteria)
+        taken, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert taken <= budget.used
+
+
+async def test_changes_are_charged_until_they_are_polled_and_a_filter_with_too_many_is_gone(
+    calls: Calls, pools: dict[str, Pool], budget: MemoryBudget
+) -> None:
+    name = await answer(calls, "eth_newPendingTransactionFilter", True)
+    empty, transaction = budget.used, b'"%b"' % (b"0" * 100_000)
+    pools["main"].feed.tell(Topic(PENDING, full=True), transaction)
+    assert budget.used > empty + len(transaction)
+    assert await answer(calls, "eth_getFilterChanges", name) == [json.loads(transaction)]
+    assert budget.used == empty
+    for _ in range(100):
+        pools["main"].feed.tell(Topic(PENDING, full=True), transaction)
+    assert budget.used == empty
+    assert await answer(calls, "eth_getFilterChanges", name) == SERVER_ERROR
 
 
 async def test_only_a_websocket_can_subscribe_and_one_of_a_service_that_was_replaced_comes_back(

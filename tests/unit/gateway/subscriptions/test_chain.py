@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.gateway.subscriptions.chain import KEPT, Block, Chain, Change, read_block
+from nodegate.gateway.subscriptions.chain import KEPT, MAX_HEADER_BYTES, Block, Chain, Change, read_block
 
 
 def block(name: int, parent: int, number: int) -> Block:
-    return Block(hash=str(name), parent=str(parent), number=number, header={})
+    return Block(hash=str(name), parent=str(parent), number=number, header=b"{}")
 
 
 @st.composite
@@ -75,3 +77,10 @@ def test_a_chain_that_begins_anew_takes_all_back() -> None:
 def test_what_is_no_block_is_malformed(odd: object) -> None:
     with pytest.raises(Malformed):
         read_block(odd)
+
+
+def test_a_node_cannot_make_a_header_large() -> None:
+    header = {"hash": "0x2", "parentHash": "0x1", "number": "0x2"}
+    assert json.loads(read_block({**header, "extraData": "0" * MAX_HEADER_BYTES}).header) == header
+    with pytest.raises(Malformed, match="larger than"):
+        read_block({**header, **dict.fromkeys(map(str, range(MAX_HEADER_BYTES // 4)), 0)})

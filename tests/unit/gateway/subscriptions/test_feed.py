@@ -9,6 +9,7 @@ import pytest
 
 from nodegate.common.errors import Malformed
 from nodegate.gateway.subscriptions.feed import MOST_ITEMS, Feed, Filter, Subscription
+from nodegate.gateway.subscriptions.jsonrpc import to_bytes
 from nodegate.gateway.subscriptions.topics import LogFilter, Topic, read_topic, subscription_id
 
 ONE, TWO = "0x" + "aA" * 20, "0x" + "bb" * 20
@@ -71,25 +72,27 @@ def test_a_log_is_tried_on_few_of_the_filters_of_many_wallets(
 def test_nothing_is_left_of_who_has_gone() -> None:
     feed, client = Feed(), Client()
     topic = read_topic(["logs", {"address": ONE}])
-    filter_ = Filter(pool="main", who="x", topic=topic, criteria=None, used=0)
+    filter_ = Filter(pool="main", who="x", topic=topic, used=0)
     subscription = client.wish(topic)
     feed.add(subscription)
     feed.add(filter_)
     feed.remove(subscription)
     feed.tell_log(log(ONE))
-    assert (client.frames, filter_.take(), filter_.take()) == ([], [log(ONE)], [])
+    assert (client.frames, filter_.take(), filter_.take()) == ([], [to_bytes(log(ONE))], [])
     feed.remove(filter_)
     assert (feed.wanted, feed.wants_logs) == (False, False)
 
 
 def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
     feed = Feed()
-    filter_ = Filter(pool="main", who="x", topic=Topic("syncing"), criteria=None, used=0)
+    filter_ = Filter(pool="main", who="x", topic=Topic("syncing"), used=0)
     feed.add(filter_)
-    for _ in range(MOST_ITEMS + 10):
-        feed.tell(Topic("syncing"), False, remembered=False)
-    assert filter_.lost
-    assert len(filter_.items) == MOST_ITEMS + 1
+    for _ in range(MOST_ITEMS):
+        feed.tell(Topic("syncing"), b"false")
+    assert (filter_.lost, len(filter_.items)) == (False, MOST_ITEMS)
+    for _ in range(2):
+        feed.tell(Topic("syncing"), b"false")
+        assert (filter_.lost, filter_.items) == (True, [])
 
 
 @pytest.mark.parametrize(
@@ -128,7 +131,11 @@ def test_equal_subscriptions_have_one_id() -> None:
     ids = {
         subscription_id(pool, topic, number)
         for pool in "ab"
-        for topic in (first, Topic("newHeads"))
+        for topic in (
+            first,
+            Topic("newHeads"),
+            read_topic(["logs", {"address": [ONE, TWO], "fromBlock": "0x1"}]),
+        )
         for number in (0, 1)
     }
-    assert len(ids) == 8
+    assert len(ids) == 12

@@ -1,14 +1,17 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.gateway.memory.budget import MemoryBudget
 from nodegate.gateway.subscriptions import follower as module
 from nodegate.gateway.subscriptions.chain import Block, read_block
 from nodegate.gateway.subscriptions.feed import Filter
@@ -20,7 +23,7 @@ from support import until
 @pytest.fixture
 async def follower(tmp_path: Path) -> AsyncIterator[Follower]:
     """One that does nothing by itself."""
-    follower = Follower("main", tmp_path / "nobody")
+    follower = Follower("main", tmp_path / "nobody", MemoryBudget())
     for task in follower._tasks:
         task.cancel()
     yield follower
@@ -29,9 +32,33 @@ async def follower(tmp_path: Path) -> AsyncIterator[Follower]:
 
 def wish(follower: Follower, *topic: object) -> Filter:
     """A filter for what `eth_subscribe` calls so."""
-    filter_ = Filter(pool="main", who="x", topic=read_topic([*topic]), criteria=None, used=0)
+    filter_ = Filter(pool="main", who="x", topic=read_topic([*topic]), used=0)
     follower.feed.add(filter_)
     return filter_
+
+
+def changes(filter_: Filter) -> list[Any]:
+    return [json.loads(item) for item in filter_.take()]
+
+
+async def test_logs_are_retained_for_reorganisations_within_a_bound(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MAX_RETAINED_BYTES", 3000)
+    blocks = [Block(hash=str(number), parent="", number=number, header=b"{}") for number in range(3)]
+    logs = [
+        {"address": "0x1", "topics": [], "data": Random(number).randbytes(1000).hex()} for number in range(3)
+    ]
+    for block, log in zip(blocks, logs, strict=True):
+        follower._retain(block, [log])
+    assert 2000 < follower._reservation.size <= 3000
+    filter_ = wish(follower, "logs")
+    follower._due += [(False, block) for block in reversed(blocks)]
+    follower._logs_due.set()
+    telling = asyncio.create_task(follower._tell_logs())
+    await until(lambda: not follower._due)
+    telling.cancel()
+    assert changes(filter_) == [{**log, "removed": True} for log in (logs[2], logs[1])]
 
 
 async def test_others_have_their_turn_between_the_logs_of_a_block(follower: Follower) -> None:
@@ -83,9 +110,9 @@ async def test_a_node_that_makes_its_height_up_is_not_believed_but_a_pool_that_w
     await look(
         follower, monkeypatch, 100, 101, 1_000_102, 102, 1_000_102, 1_000_103, 1_000_104, 103, *away[:-1]
     )
-    assert heads.take() == [hex(101), hex(102), hex(103)]
+    assert changes(heads) == [hex(101), hex(102), hex(103)]
     await look(follower, monkeypatch, away[-1])
-    assert heads.take()[-1] == hex(away[-1])
+    assert changes(heads)[-1] == hex(away[-1])
 
 
 async def test_a_node_behind_a_chain_that_has_just_begun_is_not_believed_but_a_pool_that_begins_anew_is(
@@ -93,9 +120,9 @@ async def test_a_node_behind_a_chain_that_has_just_begun_is_not_believed_but_a_p
 ) -> None:
     heads = wish(follower, "newHeads")
     await look(follower, monkeypatch, 1000, 1001, 1002, 999, 999, 1003, *range(1, LEAPS_BELIEVED))
-    assert heads.take() == [hex(1001), hex(1002), hex(1003)]
+    assert changes(heads) == [hex(1001), hex(1002), hex(1003)]
     await look(follower, monkeypatch, LEAPS_BELIEVED, LEAPS_BELIEVED + 1)
-    assert heads.take() == [hex(LEAPS_BELIEVED), hex(LEAPS_BELIEVED + 1)]
+    assert changes(heads) == [hex(LEAPS_BELIEVED), hex(LEAPS_BELIEVED + 1)]
 
 
 async def test_the_logs_of_a_block_are_asked_for_until_a_node_tells_them_or_the_block_is_gone(
@@ -145,6 +172,6 @@ async def test_a_head_that_a_node_tells_of_early_counts_once_a_node_hands_it_out
     await follower._hear(early[0], 1)
     with pytest.raises(Unavailable, match="no node of pool main has block 103"):
         await follower._hear(early[1], 1)
-    assert heads.take() == [hex(101), hex(102)]
+    assert changes(heads) == [hex(101), hex(102)]
     with pytest.raises(Malformed, match="a node has told 0x68 when it was asked for 0x67"):
         await follower._offer(replace(early[1], hash="0x69", parent="0x67", number=104), 1)

@@ -9,10 +9,10 @@ from aiohttp import web
 
 from nodegate.gateway.subscriptions import nodesocket
 from nodegate.gateway.subscriptions.feed import Feed, Filter
-from nodegate.gateway.subscriptions.nodesocket import NodeSocket
+from nodegate.gateway.subscriptions.nodesocket import NodeSocket, PendingPoller
 from nodegate.gateway.subscriptions.reads import Reads
 from nodegate.gateway.subscriptions.topics import HEADS, PENDING, Topic
-from nodegate.haproxy.config.headers import CLIENT
+from nodegate.haproxy.config.headers import CLIENT, NODE
 from support import PATIENCE, until
 
 
@@ -38,7 +38,7 @@ async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_
     async def offer(*_: Any) -> None:
         """No head comes."""
 
-    wish = Filter(pool="main", who="x", topic=pending, criteria=None, used=0)
+    wish = Filter(pool="main", who="x", topic=pending, used=0)
     feed.add(wish)
     loop = asyncio.get_running_loop()
     async with await loop.create_unix_server(web.Server(nodes), tmp_path / "reads"), reads.session:
@@ -46,7 +46,7 @@ async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_
         running = asyncio.create_task(socket.run())
         assert await socket.offers(Topic(HEADS))  # at once: each node has blocks
         assert await socket.offers(pending)
-        await until(lambda: list(wish.items) == ["0xabc"])
+        await until(lambda: list(wish.items) == [b'"0xabc"'])
         running.cancel()
         await asyncio.wait([running])
 
@@ -63,3 +63,47 @@ async def test_a_node_that_tells_what_nobody_wants_any_more_is_left(tmp_path: Pa
         await socket._read({"method": "eth_subscription", "params": news}, {}, 1)
         assert socket._unwanted is unwanted
     await reads.session.close()
+
+
+@pytest.mark.parametrize("full", [False, True])
+async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_filter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
+) -> None:
+    monkeypatch.setattr(nodesocket, "POLL_INTERVAL", 0.01)
+    reads, feed, topic = Reads("main", tmp_path / "reads"), Feed(), Topic(PENDING, full=full)
+    installed: dict[str, list[object]] = {}
+
+    async def nodes(request: web.BaseRequest) -> web.StreamResponse:
+        """Only the second one has filters."""
+        call, result = await request.json(), None
+        if request.headers[CLIENT] == reads.headers(2)[CLIENT]:
+            if call["method"] == "eth_newPendingTransactionFilter" and call["params"] == [True] * full:
+                installed["0x1"] = []
+                result = "0x1"
+            elif call["method"] == "eth_uninstallFilter":
+                del installed[call["params"][0]]
+            elif call["method"] == "eth_getFilterChanges" and installed:
+                result, installed["0x1"] = installed[call["params"][0]], []
+        return web.json_response({"result": result}, headers={NODE: request.headers[CLIENT]})
+
+    async def offer(*_: Any) -> None:
+        """No head comes."""
+
+    wish = Filter(pool="main", who="x", topic=topic, used=0)
+    feed.add(wish)
+    loop = asyncio.get_running_loop()
+    async with await loop.create_unix_server(web.Server(nodes), tmp_path / "reads"), reads.session:
+        poller = PendingPoller(reads, feed, NodeSocket(reads, feed, offer))
+        running = asyncio.create_task(poller.run())
+        assert await poller.offers(topic)
+        assert not await poller.offers(Topic(PENDING, full=not full))
+        installed["0x1"] += [1, 2]
+        await until(lambda: wish.items == [b"1", b"2"])
+        installed.clear()  # the node restarts
+        await until(lambda: bool(installed))
+        installed["0x1"] += [3]
+        await until(lambda: wish.items == [b"1", b"2", b"3"])
+        feed.remove(wish)
+        await until(lambda: not installed)
+        running.cancel()
+        await asyncio.wait([running])

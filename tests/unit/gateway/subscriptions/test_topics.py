@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from nodegate.common.errors import Malformed
-from nodegate.gateway.subscriptions.topics import LogFilter, marks_of, read_filter
+from nodegate.gateway.subscriptions.topics import MAX_MARKS, LogFilter, marks_of, read_filter
 
 A, B = "0x" + "aa" * 20, "0x" + "bb" * 20
 ONE, TWO = "0x" + "01" * 32, "0x" + "02" * 32
-LOG = {"address": A, "topics": [ONE, TWO]}
+LOG = {"address": A, "topics": [ONE, TWO], "blockNumber": "0x10"}
 
 
 @pytest.mark.parametrize(
@@ -29,6 +29,16 @@ LOG = {"address": A, "topics": [ONE, TWO]}
         ({"topics": [[TWO, None]]}, True),
         ({"topics": [None, None, None]}, False),  # the log has only two
         ({"address": B, "topics": [ONE]}, False),
+        ({"address": [A, *(f"0x{number:040x}" for number in range(MAX_MARKS))]}, True),
+        ({"address": [f"0x{number:040x}" for number in range(MAX_MARKS + 1)]}, False),
+        ({"fromBlock": "0x10", "toBlock": "0x10"}, True),
+        ({"fromBlock": "0x11"}, False),
+        ({"fromBlock": "0xF", "toBlock": "latest"}, True),
+        ({"fromBlock": "0x1", "toBlock": "0xf"}, False),
+        ({"fromBlock": "earliest", "toBlock": "0x0"}, False),
+        ({"fromBlock": "earliest"}, True),
+        ({"fromBlock": "latest", "toBlock": None}, True),
+        ({"fromBlock": 17}, False),
     ],
 )
 def test_a_log_is_taken_if_each_place_has_what_is_wanted_there(wish: object, takes: bool) -> None:
@@ -47,6 +57,12 @@ def test_a_log_is_taken_if_each_place_has_what_is_wanted_there(wish: object, tak
         {"topics": ONE},
         {"topics": ["0x1"]},
         {"topics": [None] * 5},
+        {"fromBlock": "0x2", "toBlock": "0x1"},
+        {"toBlock": "0x1"},
+        {"fromBlock": "0x1", "toBlock": "finalized"},
+        {"fromBlock": "pending"},
+        {"fromBlock": "0x"},
+        {"fromBlock": []},
     ],
 )
 def test_a_filter_that_no_log_could_meet_is_malformed(wish: Any) -> None:
