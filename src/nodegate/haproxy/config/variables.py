@@ -40,6 +40,7 @@ class Var(StrEnum):
     LINE = "txn.line"  # the guard's verdict (`nodegate.haproxy.guard.verdict`)
     CORS = "txn.cors"  # what Access-Control-Allow-Origin is to say
     WHO = "txn.who"  # how the client is counted where proxies are trusted
+    SIZE = "txn.size"  # bytes of the buffered request without its trailers
     SPENT = "txn.spent"  # what is used of the limit that is looked at
     METHOD = "txn.method"  # the method's name
     RATED = "txn.rated"  # the key of the method's counters, where it has rates

@@ -21,7 +21,7 @@ from nodegate.haproxy.config.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.firewall import cache, tokens
+from nodegate.haproxy.config.firewall import cache, tokens, trailers
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
     CLIENTS,
@@ -98,13 +98,23 @@ def pass_lines(gateway: Gateway, *, returned: bool) -> Iterator[Words]:
     to_node = ("!", *if_lane(SUBSCRIPTIONS_LANE)) if served else ()
     further = decided(Outcome.FURTHER)
     yield words("http-request", "del-header", "X-Api-Key", "if", *further, *to_node)
+    yield _keep_proxied()
     yield from private_headers(forwarded=gateway.services is not None)
+    yield from trailers.refusal_lines(gateway)
     # The request counts as one of its method only when nothing else refuses it.
     yield from rate_lines(gateway.guarded.sharing)
     yield leave_if_ruled()
     yield words("http-request", f"track-sc{TRACK_METHOD}", of_line("key"), "table", METHODS, "if", *further)
     kept = ("!", *cond(place(Place.CACHED_FOR), "-m", "str", CachedFor.NOTHING, CachedFor.SOME))
     yield from cache.ask_lines(gateway, *further, *kept)
+
+
+def _keep_proxied() -> Words:
+    """The relay has the guard judge a request again, after a proxy's headers are removed. `Via` takes their place: restricted methods
+    depend on it."""
+    relayed = decided(Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.UPGRADE)
+    proxied = cond("req.hdr_names", "-m", "sub", "forwarded", "x-real-ip")
+    return words("http-request", "add-header", "Via", "1.1 nodegate", "if", *relayed, *proxied)
 
 
 def _shared_budgets(sharing: Sharing) -> tuple[Words, ...]:
