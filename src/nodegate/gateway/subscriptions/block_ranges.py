@@ -10,7 +10,7 @@ import re
 import time
 import zlib
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, NamedTuple, Self
@@ -21,7 +21,14 @@ from aiohttp import web
 from nodegate.common.errors import Malformed
 from nodegate.gateway.memory.budget import OverBudget
 from nodegate.gateway.subscriptions.jsonrpc import CallFailed, errors, member, problem, to_bytes
-from nodegate.gateway.subscriptions.responses import CHUNK_BYTES, Answer, BodyWriter, ids_in
+from nodegate.gateway.subscriptions.responses import (
+    CHUNK_BYTES,
+    NOT_ANSWERED,
+    Answer,
+    BodyWriter,
+    failure,
+    ids_in,
+)
 from nodegate.gateway.subscriptions.sender import ANSWER_HEADERS, Sender, heights_of
 from nodegate.haproxy.config.replies import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.haproxy.guard.verdict import read, without_cost
@@ -55,7 +62,7 @@ class BlockRanges:
         self._limits: dict[tuple[str, str], _Limit] = {}  # by pool and method
 
     async def answer(self, sender: Sender, text: str, body: bytes) -> web.StreamResponse:
-        """The answer to a call that the guard lets pass with the verdict `text`. Raises OverBudget, and what aiohttp does."""
+        """The answer to a call that the guard lets pass with the verdict `text`. Raises OverBudget, and what aiohttp does once the response has begun."""
         call, verdict = json.loads(body), read(text)
         try:
             asked = read_range(call, heights_of(sender.request).head)
@@ -65,7 +72,11 @@ class BlockRanges:
         blocks, until = self._limits.get(key, (0, 0.0))
         # A remembered limit only saves a request. It never refuses one: that is up to a node.
         if asked is None or until < time.monotonic() or not blocks < len(asked) <= blocks * MOST_PARTS:
-            async with sender.send(body, text, encoded=True) as answer:
+            async with AsyncExitStack() as stack:
+                try:
+                    answer = await stack.enter_async_context(sender.send(body, text, encoded=True))
+                except (aiohttp.ClientError, OSError):
+                    answer = failure(NOT_ANSWERED)
                 refusal = _refusal(answer)
                 if asked is None or (taken := refused(refusal)) is None:
                     return await sender.relay(answer, verdict.id)
@@ -74,10 +85,10 @@ class BlockRanges:
                 self._limits[key] = _Limit(blocks, time.monotonic() + REMEMBERED)
         try:
             found = await _Parts(sender, call, text).of(asked, blocks, refusal)
-        except CallFailed as failure:
-            headers = {**ANSWER_HEADERS, **failure.headers}
+        except CallFailed as failed:
+            headers = {**ANSWER_HEADERS, **failed.headers}
             return web.Response(
-                status=failure.status, headers=headers, body=errors([verdict.id], failure.problem)
+                status=failed.status, headers=headers, body=errors([verdict.id], failed.problem)
             )
         return await _write_result(sender, verdict.id, found)
 
