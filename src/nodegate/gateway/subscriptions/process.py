@@ -65,13 +65,13 @@ class SubscriptionService:
             if hang:
                 restarted(hang)
             if state is None or state["version"] != __version__:
-                await self._start()
+                await self._start(lazily=not hang)
             while True:
                 await asyncio.sleep(EVERY)
                 hang = await self._kill_if_hung(session)
                 if hang or not self._listens():
                     restarted(hang or "the relay has died, and is started again")
-                    await self._start()
+                    await self._start(lazily=False)
 
     async def stop(self) -> None:
         """End it; its clients are told, unless it hangs."""
@@ -120,9 +120,9 @@ class SubscriptionService:
         finally:
             probe.cancel()
 
-    async def _start(self) -> None:
-        """One that runs serves until the new one takes its place. Where none does, nodegate listens itself, and starts it
-        when a client comes. Raises Unavailable when it does not come up."""
+    async def _start(self, *, lazily: bool) -> None:
+        """One that runs serves until the new one takes its place. Where none does, nodegate listens itself, and `lazily` starts it
+        only when a client comes. Raises Unavailable when it does not come up."""
         if self._child is not None:
             alive(self._child)  # or one that was killed stays as a zombie
         new = self._paths.new_subscriptions_socket
@@ -133,6 +133,7 @@ class SubscriptionService:
             listener.listen(BACKLOG)
             if not replaces:
                 new.replace(self._place)
+            if lazily and not replaces:
                 self._waits = True
                 try:
                     # Whether it is needed or not: the first client may come right after the first node.
