@@ -115,7 +115,7 @@ async def test_calls_are_judged_and_reach_a_node_once_however_long_they_are() ->
     [
         "",
         "options.websocket_port = {}\n",
-        'options.websocket_port = {}\nheaders.Authorization = "Bearer x"\n',
+        'options.websocket_port = {}\nheaders.X-Chain = "test"\n',
     ],
     ids=["polled", "websocket_port", "rewritten"],
 )

@@ -75,6 +75,8 @@ def _backend(gateway: Gateway, policy: Enforcement) -> Backend:
         words("timeout", "tunnel", "10m"),  # the service speaks to each client every half minute
         # After an upgrade there are two services for a moment: a client's calls stay with the one that has it.
         words("http-reuse", "never"),
+        # Not even for the same client: if the relay dies on a reused connection, HAProxy closes the client's without a response.
+        words("option", "http-server-close"),
         *(
             words("http-request", f"sc-add-gpc(0,{tracked})", of_line("cost"), "if", *called)
             for tracked in (TRACK_SHORT, TRACK_LONG)
