@@ -58,7 +58,7 @@ def build(gateway: Gateway) -> Config:
     settings, services, guarded = gateway.settings, gateway.services, gateway.guarded
     return Config(
         process=_process(gateway),
-        defaults=_defaults(settings.gateway),
+        defaults=(*_defaults(settings.gateway), *replies.default_errors(gateway.traffic.values())),
         peers=sharing.sections(guarded.sharing, gateway.paths.peers_socket) if gateway.policies else (),
         users=access.userlists(services) if services is not None else (),
         frontends=(
@@ -151,5 +151,4 @@ def _defaults(gateway: GatewaySettings) -> tuple[Words, ...]:
         words("option", "abortonclose"),
         words("option", "redispatch", 1),
         words("http-reuse", "safe"),
-        *replies.default_errors(),
     )
