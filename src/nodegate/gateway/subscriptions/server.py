@@ -86,7 +86,7 @@ class Server:
         self._connections: dict[str, Connection] = {}
         self._names = count(1)
         self._budget = MemoryBudget()
-        self._calls = Calls(self._follower)
+        self._calls = Calls(self._follower, self._budget)
         # After a reload, open connections lead once more to the worker that was replaced; new ones never do.
         self._gateway, self._anew = (
             aiohttp.ClientSession(
@@ -161,7 +161,7 @@ class Server:
 
     def _follower(self, pool: str) -> Follower:
         if pool not in self._followers:
-            self._followers[pool] = Follower(pool, self._paths.reads_socket)
+            self._followers[pool] = Follower(pool, self._paths.reads_socket, self._budget)
         return self._followers[pool]
 
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:
