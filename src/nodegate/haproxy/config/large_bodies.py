@@ -44,6 +44,8 @@ def _backend(gateway: Gateway, policy: Enforcement) -> Backend:
     lines = (
         words("timeout", "server", _LONGEST),
         words("http-reuse", "never"),
+        # Not even for the same client: if the relay dies on a reused connection, HAProxy closes the client's without a response.
+        words("option", "http-server-close"),
         # Its line has what the guard found, and the node.
         words("http-response", "set-log-level", "silent", "if", *logged),
         words("http-response", "del-header", LOGGED),
