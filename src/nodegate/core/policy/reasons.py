@@ -53,7 +53,7 @@ RULES: Mapping[str, Rule] = {
     "header-malformed": Rule(
         400, "the header {} has a value that is not accepted", INVALID_REQUEST, key="head.headers"
     ),
-    "trailers": Rule(400, "request trailers are not accepted", INVALID_REQUEST),
+    "trailers": Rule(400, "request trailers are not accepted"),
     "user-agent": Rule(403, "this user agent is not accepted", key="head.user_agents_denied"),
     "path-form": Rule(400, "the path is malformed", INVALID_REQUEST),
     "path-encoding": Rule(400, "the path has an encoding that is not accepted", INVALID_REQUEST),
@@ -185,7 +185,7 @@ _TYPES = {
     "object": "an object",
     "quantity": "a number such as 0x1a",
     "block": "a block number such as 0x1a or a tag",
-    "duration": "a duration such as 10s",
+    "duration": "a duration (such as 10s)",
 }
 
 
@@ -201,8 +201,10 @@ def about_arg(name: str, rule: ArgRule) -> str:
     parts = [_about_value(rule)]
     if rule.one_of is not None:
         parts = ["one of " + ", ".join(rule.one_of)]
-    unit = " seconds" if rule.type == "duration" else ""
-    parts += [words + unit for words in _bounds("from", rule.min, rule.max)]
+    if rule.type == "duration":
+        parts += [f"of {words} seconds" for words in _bounds("", rule.min, rule.max)]
+    else:
+        parts += _bounds("from", rule.min, rule.max)
     if rule.fields is not None:
         parts.append("with no other fields than " + ", ".join(rule.fields))
     parts += [f"with {words} items" for words in _bounds("", rule.min_items, rule.max_items)]
