@@ -162,8 +162,11 @@ class Calls:
     async def _new_filter(self, call: Mapping[str, Any], caller: Caller) -> str:
         follower = await self._ready(caller)
         kind = _FILTER_TOPICS[call["method"]]
+        topic, charge = self._charged_topic(caller, [kind, _first(call)])
         criteria = to_bytes(_first(call) or {}) if kind == LOGS else b""
-        topic, charge = self._charged_topic(caller, [kind, _first(call)], len(criteria))
+        if not charge.try_resize(charge.size + len(criteria)):
+            charge.try_resize(0)
+            raise CallFailed(OVER_BUDGET)
         name, now = f"0x{token_hex(16)}", asyncio.get_running_loop().time()
         new = Filter(
             pool=caller.pool, who=caller.who, topic=topic, criteria=criteria, used=now, charge=charge
@@ -210,10 +213,10 @@ class Calls:
             raise CallFailed(problem(LIMIT_EXCEEDED, text))
         return follower
 
-    def _charged_topic(self, caller: Caller, params: object, extra: int = 0) -> tuple[Topic, Charge]:
-        """Read a topic, and reserve its memory and `extra` bytes until `_forget`. Raises CallFailed and Malformed."""
+    def _charged_topic(self, caller: Caller, params: object) -> tuple[Topic, Charge]:
+        """Read a topic, and reserve its memory until `_forget`. Raises CallFailed and Malformed."""
         charge = Charge(*(budget.reserve(caller.who) for budget in self._budgets))
-        if not charge.try_resize(memory_of(params) + extra):
+        if not charge.try_resize(memory_of(params)):
             raise CallFailed(OVER_BUDGET)
         try:
             return read_topic(params), charge

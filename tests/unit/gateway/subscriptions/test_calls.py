@@ -159,6 +159,7 @@ async def test_filters_of_many_clients_take_only_a_part_of_the_memory_budget(
     assert budget.total * BUDGET_FRACTION * 0.9 < budget.used <= budget.total * BUDGET_FRACTION
     for name in names:
         await answer(calls, "eth_uninstallFilter", name)
+    assert await answer(calls, "eth_newFilter", {"unknown": "0" * budget.total}) == LIMIT_EXCEEDED
     assert budget.used == 0
     assert isinstance(await answer(calls, "eth_newFilter", addresses(10), caller=callers[-1]), str)
 
