@@ -23,7 +23,7 @@ vanish_hold = 1.0
 
 [probe]
 interval = 0.5
-timeout = 2.0
+timeout = 5.0
 
 [pools.main]
 kind = "iri"

@@ -153,7 +153,7 @@ class CatalogWatch:
 
     def _start_reads(self) -> None:
         for path in (CHECKS, SERVICES):
-            if path not in self._waiting:
+            if path not in self._waiting or has_failed(self._waiting[path]):
                 asked = self._client.get(path, index=max(1, self._index[path]), wait=WAIT, stale=True)
                 self._waiting[path] = asyncio.ensure_future(asked)
 
@@ -269,3 +269,9 @@ class CatalogWatch:
                 return (await self._client.get(path, stale=True)).value
 
         return await gathered(*(one(path) for path in paths))
+
+
+def has_failed(query: asyncio.Future[Any]) -> bool:
+    """Whether a blocking query failed while nobody waited for it. It is then sent again: the outage may be over, and one that
+    lasts shows again."""
+    return query.done() and not query.cancelled() and query.exception() is not None

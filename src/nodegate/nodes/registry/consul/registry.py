@@ -18,7 +18,7 @@ from nodegate.nodes.catalog import Catalog, Place
 from nodegate.nodes.consul.budget import Budget
 from nodegate.nodes.consul.client import ConsulClient, gathered
 from nodegate.nodes.consul.damper import Damper
-from nodegate.nodes.consul.watch import CatalogWatch
+from nodegate.nodes.consul.watch import CatalogWatch, has_failed
 from nodegate.nodes.registry.consul.cache import CachedInventory, CacheWriter
 from nodegate.nodes.registry.consul.nodes import NODES, AssemblyCache, StoredNode, assemble, is_node
 from nodegate.nodes.registry.consul.records import FOREIGN, DataChange, RecordKeys
@@ -196,7 +196,7 @@ class ConsulRegistry:
     async def _wait_for_change(self) -> None:
         """Wait until keys or services change, and update the inventory."""
         await asyncio.sleep(self._budget.rest(self.clock.now()))
-        if self._waiting is None:
+        if self._waiting is None or has_failed(self._waiting):
             self._waiting = asyncio.create_task(self._records.listing(wait=True), name="Consul's keys")
         keys, services = self._waiting, asyncio.create_task(self._watch.changed(), name="Consul's services")
         try:

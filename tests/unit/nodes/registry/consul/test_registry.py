@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -33,7 +34,7 @@ from nodegate.nodes.registry.consul.nodes import MARKER, NODES
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.records import DataChange, RecordKeys
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from support import free_port
+from support import free_port, until
 
 Open = Callable[..., ConsulRegistry]
 
@@ -453,3 +454,27 @@ async def test_verdicts_are_told_told_again_after_a_loss_and_taken_back(
     assert {name: checks[name]["Status"] for name in names} == dict.fromkeys(names, "warning")
     await loop.leave()
     assert not names & agent.get("/v1/agent/checks").keys()
+
+
+async def test_blocking_queries_that_failed_in_an_outage_are_no_error_once_consul_is_back(
+    open_: Open,
+) -> None:
+    with ConsulAgent() as own:
+        registry = open_("", url=own.url)
+
+        async def notices(name: str) -> None:
+            index = (await registry.read()).index
+            change = asyncio.create_task(registry.changed(index))
+            await asyncio.to_thread(
+                own.register, "iri", name, Address="127.0.0.1", Port=14265, Meta={"nodegate-kind": "iri"}
+            )
+            await change
+
+        await notices("before")
+        kept = registry._waiting
+        assert kept is not None
+        own.kill()
+        await until(lambda: all(task.done() for task in (kept, *registry._watch._waiting.values())))
+        own.start()
+        await registry._read_now()
+        await notices("after")
