@@ -88,6 +88,8 @@ def _argument(key: Where, rule: ArgRule) -> Iterable[Found]:
     lists = rule.min_items is not None or rule.max_items is not None or rule.items is not None
     if lists and not rule.single and rule.type not in {"any", "array"}:
         yield _error((*key, "type"), f"rules on items need type array, not {rule.type}")
+    if rule.fields is not None and rule.type not in {"any", "object"}:
+        yield _error((*key, "type"), f"fields need type object or any, not {rule.type}")
     if rule.forbidden and rule != ArgRule(forbidden=True, required=rule.required):
         yield _warning(key, "is forbidden, so its other rules never count; forbidden = false allows it")
     if (rule.type == "array" or lists) and rule.max_items is None and not rule.forbidden:
@@ -178,12 +180,18 @@ def _doors(policy: Policy) -> Iterable[Found]:
             yield _error(("default",), "REST paths that are not listed cannot be let through; list /**")
     if policy.head.websocket and not policy.has_subscriptions:
         yield _warning(("head", "websocket"), "calls inside a WebSocket pass the guard unseen")
-    for network in policy.client.trusted_proxies:
-        if ipaddress.ip_network(network).prefixlen == 0:
-            yield _error(("client", "trusted_proxies"), f"{network} believes every client's X-Forwarded-For")
-    for network in policy.client.trusted:
-        if ipaddress.ip_network(network).prefixlen == 0:
-            yield _error(("client", "trusted"), f"{network} exempts everybody from the limits")
+    for key, effect in _FOR_EVERYBODY.items():
+        for network in getattr(policy.client, key):
+            if ipaddress.ip_network(network).prefixlen == 0:
+                yield _error(("client", key), f"{network} {effect}")
+
+
+_FOR_EVERYBODY = {
+    "trusted_proxies": "believes every client's X-Forwarded-For",
+    "trusted": "exempts everybody from the limits",
+    "local": "lets everybody call restricted methods",
+}
+"""Lists of networks, and what a /0 in them would do."""
 
 
 def _networks(policy: Policy) -> Iterable[Found]:

@@ -60,11 +60,13 @@ _METHODS = {"evm": _EVM, "iri": _IRI}
 
 
 class _Routes(NamedTuple):
-    """Path patterns, the HTTP methods with which they control a node, and how."""
+    """Path patterns, the HTTP methods with which they control a node, and how. `restricted = true` is protection enough for
+    those that are `routine`: ordinary clients of the node need them."""
 
     paths: str
     http: frozenset[str]
     effect: str
+    routine: bool = False
 
 
 _WRITES = frozenset({"post", "put", "patch", "delete"})
@@ -83,6 +85,11 @@ _ROUTES: Mapping[str, Sequence[_Routes]] = {
         ),
     ),
     "beacon": (
+        _Routes(
+            "/eth/v1/validator/prepare_beacon_proposer /eth/v1/validator/register_validator"
+            " /eth/v1/validator/beacon_committee_subscriptions /eth/v1/validator/sync_committee_subscriptions", _WRITES,
+            "sets validators' fee recipients or the node's subnets", routine=True,
+        ),
         _Routes(
             "/eth/v1/keystores /eth/v1/remotekeys /eth/v1/validator/{pubkey:0x[0-9a-fA-F]+}/**", _ALL,
             "manages validators' keys, fee recipients and exits",
@@ -176,7 +183,7 @@ def _controls_by_path(policy: Policy, name: str) -> Iterator[str]:
     for routes in _ROUTES.get(policy.kind, ()):
         for text in routes.paths.split():
             matched = intersection(_path(method), parse_path(text))
-            if matched is None:
+            if matched is None or (routes.routine and method.restricted):
                 continue
             taken = (each.http for each in earlier if intersection(_path(each), matched) == matched)
             if routes.http.intersection(method.http).difference(*taken):

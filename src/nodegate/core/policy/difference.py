@@ -249,5 +249,6 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("needs a token of the node", lambda method: _shown(method.token), None),
     ("looked for in the longest history", lambda method: _shown(method.history), None),
     ("only to nodes that offer", lambda method: method.feature or "anything", None),
+    ("restricted", lambda method: _shown(method.restricted), lambda method: (float(not method.restricted),)),
     ("query", lambda method: _shown(method.query), lambda method: (float(method.query),)),
 )

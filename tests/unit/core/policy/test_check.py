@@ -49,6 +49,13 @@ ERRORS = [
     ("iri", "[client]\ntrusted = ['::/0']", "client.trusted", "everybody"),
     (
         "iri",
+        "[methods.x.args]\na = { type = 'string', fields = ['b'] }",
+        "methods.x.args.a.type",
+        "type object",
+    ),
+    ("beacon", "[client]\nlocal = ['0.0.0.0/0']", "client.local", "everybody"),
+    (
+        "iri",
         "[client]\ndenied = ['10.0.0.0/8']\ntrusted = ['10.0.0.0/8']",
         "client.trusted",
         "in denied already",

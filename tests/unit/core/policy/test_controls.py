@@ -89,6 +89,16 @@ def test_a_path_is_warned_about_if_requests_reach_a_route_that_controls_a_node(
     assert warned(kind, text) == (["methods.own"] if controls else [])
 
 
+def test_fee_recipients_are_warned_about_unless_they_are_restricted() -> None:
+    assert warned("beacon", "[methods.validator_writes]\nrestricted = false\n") == [
+        "methods.validator_writes"
+    ]
+    own = '[methods.own]\npath = "/eth/v1/validator/prepare_beacon_proposer"\nhttp = ["post"]\n'
+    assert warned("beacon", own) == ["methods.own"]
+    assert warned("beacon", own + "restricted = true\n") == []
+    assert warned("evm", opening("debug_setHead") + "restricted = true\n") == ["methods.debug_setHead"]
+
+
 def test_a_token_of_the_node_does_not_end_the_warning() -> None:
     assert warned("hornet", "[methods.control]\ndeny = false\n") == ["methods.control"]
 
