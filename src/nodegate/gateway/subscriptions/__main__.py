@@ -4,6 +4,7 @@ nodegate, as HAProxy does."""
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import gc
 import logging
 import os
@@ -20,6 +21,12 @@ from nodegate.gateway.subscriptions.server import serve
 
 AGAIN = 3600.0
 """Seconds after which the same is said again."""
+
+M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 262_144
+"""A parameter of glibc's `mallopt`, and the size from which a buffer gets a mapping of its own."""
+
+TRIM_INTERVAL = 0.5
+"""Seconds."""
 
 
 class Seldom(logging.Filter):
@@ -38,11 +45,24 @@ class Seldom(logging.Filter):
         return True
 
 
+async def _return_freed_memory() -> None:
+    """Keep the process as small as its memory budget says. Left alone, glibc grows large buffers inside the heap and keeps the holes,
+    which doubles the size. Other C libraries return memory by themselves."""
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "malloc_trim"):
+        libc.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        while True:
+            await asyncio.sleep(TRIM_INTERVAL)
+            libc.malloc_trim(0)
+
+
 async def _main(directory: Path) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    trimming = asyncio.create_task(_return_freed_memory())
     await serve(directory, socket.socket(fileno=os.dup(0)), stop)
+    trimming.cancel()
 
 
 if __name__ == "__main__":

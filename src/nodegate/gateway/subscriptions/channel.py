@@ -62,6 +62,9 @@ class Channel(asyncio.Protocol):
     def close(self) -> None:
         """Send nothing more, and release the buffers."""
         self._closed = True
+        self._drop = lambda *_: (
+            None
+        )  # a reference cycle would keep aiohttp's buffers until the next garbage collection
         self._backlog.clear()
         self._writable.set()
         if self._throttle is not None:

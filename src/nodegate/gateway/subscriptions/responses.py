@@ -10,6 +10,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from http import HTTPStatus
 
 import aiohttp
@@ -97,11 +98,22 @@ def is_array(text: Buffer) -> bool:
     return _ARRAY.match(text) is not None
 
 
+@lru_cache(maxsize=1)
+def _turns(_: asyncio.AbstractEventLoop) -> asyncio.Lock:
+    return asyncio.Lock()
+
+
+async def _take_turn() -> None:
+    """Let other tasks run. However many large bodies there are, one chunk is handled in each iteration of the event loop."""
+    async with _turns(asyncio.get_running_loop()):
+        await asyncio.sleep(0)
+
+
 async def chunks_of(text: Buffer) -> AsyncIterator[bytes]:
     """The text in chunks, with a turn of the event loop between them."""
     for at in range(0, len(text), CHUNK_BYTES):
         if at:
-            await asyncio.sleep(0)
+            await _take_turn()
         yield bytes(text[at : at + CHUNK_BYTES])
 
 
@@ -225,7 +237,7 @@ class Responses:
         """None at the end, also where the body is cut off."""
         while not self._pieces and not self._ended:
             if self._scanned >= CHUNK_BYTES:
-                await asyncio.sleep(0)
+                await _take_turn()
             chunk = bytes(self._answer.text[self._scanned : self._scanned + CHUNK_BYTES])
             if not chunk and self._answer.rest is not None:
                 with suppress(aiohttp.ClientError, OSError):

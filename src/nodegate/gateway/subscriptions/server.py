@@ -183,6 +183,8 @@ class Server:
         finally:
             del self._connections[name]
             self._calls.forget(connection)
+            if connection.transport.is_closing():
+                await socket.close()  # or its ping timer keeps an unfinished message in memory
         return socket
 
     async def _ask_again(self, connection: Connection) -> int:
