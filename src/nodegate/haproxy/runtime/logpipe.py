@@ -172,9 +172,8 @@ class AccessLog:
         if self._reader < 0:
             return False
         self._kill_frozen_writer()
-        if is_held(self._lost) is not False or self._pipe_has(
-            select.POLLHUP
-        ):  # HAProxy has ended, and its writer with it
+        is_abandoned = self._pipe_has(select.POLLHUP)  # HAProxy has ended, and its writer with it
+        if is_held(self._lost) is not False or is_abandoned:
             return False
         if self._writer is not None:
             alive(self._writer)  # reaps it
