@@ -10,8 +10,8 @@ from typing import Self
 
 TOTAL_BYTES = 160 * 2**20
 
-TIERS = ((1 / 320, 1.0), (1 / 20, 0.9), (2 / 5, 0.7))
-"""Pairs of fractions of the total: a client that holds at most the first (512 KiB, 8 MiB, 64 MiB) may fill the budget up to the
+TIERS = ((1 / 2048, 1.0), (1 / 320, 0.85), (1 / 20, 0.75), (2 / 5, 0.6))
+"""Pairs of fractions of the total: a client that holds at most the first (80 KiB, 512 KiB, 8 MiB, 64 MiB) may fill the budget up to the
 second. So clients that hold much cannot starve those that need little. The last tier is a client's share."""
 
 WAIT_TIMEOUT = 10.0
