@@ -77,8 +77,7 @@ class Caller:
 class Calls:
     """All subscriptions and filters. `follower` gives the follower of a pool."""
 
-    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget | None = None) -> None:
-        budget = budget or MemoryBudget()
+    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget) -> None:
         self._follower = follower
         self._filters: dict[str, Filter] = {}
         self._count: Counter[str] = Counter()  # subscriptions and filters by client

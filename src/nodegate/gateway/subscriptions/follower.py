@@ -48,8 +48,7 @@ MAX_RETAINED_BYTES = 8 * 2**20
 class Follower:
     """The news of `pool`. `place` is the UNIX socket where HAProxy takes the service's own requests."""
 
-    def __init__(self, pool: str, place: Path, budget: MemoryBudget | None = None) -> None:
-        budget = budget or MemoryBudget()
+    def __init__(self, pool: str, place: Path, budget: MemoryBudget) -> None:
         self.feed = Feed()
         self.chain = Chain()
         self.reads = Reads(pool, place)
