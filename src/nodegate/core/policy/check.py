@@ -180,10 +180,10 @@ def _doors(policy: Policy) -> Iterable[Found]:
             yield _error(("default",), "REST paths that are not listed cannot be let through; list /**")
     if policy.head.websocket and not policy.has_subscriptions:
         yield _warning(("head", "websocket"), "calls inside a WebSocket pass the guard unseen")
-    for key, effect in _FOR_EVERYBODY.items():
-        for network in getattr(policy.client, key):
+    for field, effect in _FOR_EVERYBODY.items():
+        for network in getattr(policy.client, field):
             if ipaddress.ip_network(network).prefixlen == 0:
-                yield _error(("client", key), f"{network} {effect}")
+                yield _error(("client", field), f"{network} {effect}")
 
 
 _FOR_EVERYBODY = {
