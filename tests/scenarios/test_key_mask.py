@@ -22,6 +22,8 @@ pytestmark = pytest.mark.scenario
 KEY = "k3y/Zq+81&x=Lm"
 """Has no long run of letters and digits, and each encoding changes it."""
 MASK = b"*" * len(KEY)
+PREFIXES = b"k" * 40_000_000
+"""Each buffer of it ends with what may be the beginning of the key."""
 
 
 @asynccontextmanager
@@ -58,6 +60,8 @@ class Provider:
                 return web.Response(body=gzip.compress(KEY.encode()), headers={"Content-Encoding": "gzip"})
             case "large":
                 return web.Response(body=(KEY.encode() + b"k" * 997) * 5000)
+            case "prefixes":
+                return web.Response(body=PREFIXES)
             case "stream":
                 return await self.stream(request)
         return web.Response(text="ok")
@@ -107,6 +111,8 @@ async def test_a_key_is_masked_in_headers_and_bodies_that_still_stream() -> None
             assert (response.status, await response.read()) == (400, MASK)
         async with client.get("/large") as response:
             assert await response.read() == (MASK + b"k" * 997) * 5000
+        async with client.get("/prefixes") as response:
+            assert await response.read() == PREFIXES
         async with client.get("/stream") as response:
             lines = []
             for _ in range(1, len(KEY)):

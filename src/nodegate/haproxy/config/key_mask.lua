@@ -55,7 +55,7 @@ end
 local KeyMask = { id = "nodegate key mask", flags = filter.FLT_CFG_FL_HTX }
 KeyMask.__index = KeyMask
 
-function KeyMask:new() return setmetatable({}, KeyMask) end
+function KeyMask:new() return setmetatable({ removed = "", at = 0 }, KeyMask) end
 
 function KeyMask:http_headers(txn, message)
   if not message:is_resp() then return end
@@ -69,13 +69,46 @@ function KeyMask:http_headers(txn, message)
   if status ~= 101 and not is_grpc then filter.register_data_filter(self, message.channel) end
 end
 
--- Returns the number of bytes to forward. HAProxy offers the rest again, together with what arrives next.
+-- Returns the number of bytes to forward, nothing for all. HAProxy offers the rest again once it has sent those, but it may
+-- stop reading until its buffer is empty. So an undecided end that is left alone in the buffer moves to `self.removed`, and is put
+-- back at the offset `self.at` later. The buffer is changed only when all that was forwarded has left it: then a mask always fits.
+function KeyMask:forwardable(message)
+  local body = message:body() or ""
+  local text = self.removed == "" and body or sub(body, 1, self.at) .. self.removed .. sub(body, self.at + 1)
+  if text == "" then return end
+  local safe, is_sending = masked(text, self.forms), message:output() > 0
+  local held = message:eom() and 0 or undecided(safe, self.forms)
+  if held == #safe then
+    if is_sending then return 0 end
+    if message:may_recv() then
+      if body ~= "" then message:set("") end
+      self.removed, self.at = safe, 0
+      return
+    end
+    held = 0 -- the node ended the body by closing the connection
+  end
+  if safe ~= body then
+    if is_sending then return 0 end
+    self.removed = ""
+    if message:set(safe) ~= #safe then -- no space for what was removed: the last byte stays, so that there is another call
+      if message:set(sub(safe, 1, #body)) ~= #body then error("a response of a node with a key cannot be masked") end
+      local forwarded = math.min(#body - 1, #safe - held)
+      self.removed, self.at = sub(safe, #body + 1), #body - forwarded
+      return forwarded
+    end
+  end
+  if held > 0 then return #safe - held end
+end
+
+-- HAProxy can miss the moment at which its buffer has been sent, so a timer backs that up while bytes wait. A timer that has
+-- expired would fire for ever, and can only be replaced.
+local RETRY_MS, NEVER_MS = 20, 1700000000
+
 function KeyMask:http_payload(_, message)
-  local body = message:body()
-  if not body or body == "" then return end
-  local safe = masked(body, self.forms)
-  if safe ~= body and message:set(safe) ~= #safe then error("a response that repeats a key cannot be masked") end
-  if not message:eom() then return #safe - undecided(safe, self.forms) end
+  local count = self:forwardable(message)
+  if count or self.has_timer then filter.wake_time(count and RETRY_MS or NEVER_MS) end
+  self.has_timer = count ~= nil
+  if count then return count end
 end
 
 core.register_filter("nodegate_key_mask", KeyMask, function(class) return class end)

@@ -26,7 +26,8 @@ def text(lines: Iterable[Words]) -> str:
 def test_a_gateway_without_policies_has_none_of_their_rules() -> None:
     without = to_text(build(gateway(Guarded(policies={"iri": IRI}))))
     for word in (
-        "lua",
+        "guard-",
+        ",lua.",
         "txn.line",
         "txn.rule",
         "txn.cors",
