@@ -6,7 +6,8 @@ import asyncio
 import json
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from operator import attrgetter
 from secrets import token_hex
@@ -130,10 +131,10 @@ class Calls:
 
     async def _subscribe(self, call: Mapping[str, Any], caller: Caller) -> str:
         connection = await _connection(caller)
-        follower = await self._ready(caller)
-        if connection.dropped:
-            raise CallFailed(problem(SERVER_ERROR, "the connection is closed"))
-        topic, charge = self._charged_topic(caller, call.get("params"))
+        with self._charged_topic(caller, call.get("params")) as (topic, charge):
+            follower = await self._ready(caller)
+            if connection.dropped:
+                raise CallFailed(problem(SERVER_ERROR, "the connection is closed"))
         number = 0
         while (name := subscription_id(caller.pool, topic, number)) in connection.subscriptions:
             number += 1
@@ -159,13 +160,12 @@ class Calls:
     # Filters
 
     async def _new_filter(self, call: Mapping[str, Any], caller: Caller) -> str:
-        follower = await self._ready(caller)
         kind = _FILTER_TOPICS[call["method"]]
-        topic, charge = self._charged_topic(caller, [kind, _first(call)])
-        criteria = to_bytes(_first(call) or {}) if kind == LOGS else b""
-        if not charge.try_resize(charge.size + len(criteria)):
-            charge.try_resize(0)
-            raise CallFailed(OVER_BUDGET)
+        with self._charged_topic(caller, [kind, _first(call)]) as (topic, charge):
+            criteria = to_bytes(_first(call) or {}) if kind == LOGS else b""
+            if not charge.try_resize(charge.size + len(criteria)):
+                raise CallFailed(OVER_BUDGET)
+            follower = await self._ready(caller)
         name, now = f"0x{token_hex(16)}", asyncio.get_running_loop().time()
         new = Filter(
             pool=caller.pool, who=caller.who, topic=topic, criteria=criteria, used=now, charge=charge
@@ -212,14 +212,15 @@ class Calls:
             raise CallFailed(problem(LIMIT_EXCEEDED, text))
         return follower
 
-    def _charged_topic(self, caller: Caller, params: object) -> tuple[Topic, Charge]:
-        """Read a topic, and reserve its memory until `_forget`. Raises CallFailed and Malformed."""
+    @contextmanager
+    def _charged_topic(self, caller: Caller, params: object) -> Iterator[tuple[Topic, Charge]]:
+        """Read a topic, and reserve its memory until `_forget`, or until the block fails. Raises CallFailed and Malformed."""
         charge = Charge(*(budget.reserve(caller.who) for budget in self._budgets))
         if not charge.try_resize(memory_of(params)):
             raise CallFailed(OVER_BUDGET)
         try:
-            return read_topic(params), charge
-        except Malformed:
+            yield read_topic(params), charge
+        except BaseException:
             charge.try_resize(0)
             raise
 

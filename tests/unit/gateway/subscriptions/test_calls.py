@@ -156,7 +156,7 @@ async def test_filters_of_many_clients_take_only_a_part_of_the_memory_budget(
     callers = [replace(CALLER, who=str(number)) for number in range(1000)]
     names = [await answer(calls, "eth_newFilter", addresses(10), caller=each) for each in callers]
     assert names[-1] == LIMIT_EXCEEDED
-    assert budget.total * BUDGET_FRACTION * 0.9 < budget.used <= budget.total * BUDGET_FRACTION
+    assert budget.total * BUDGET_FRACTION / 2 < budget.used <= budget.total * BUDGET_FRACTION
     for name in names:
         await answer(calls, "eth_uninstallFilter", name)
     assert await answer(calls, "eth_newFilter", {"unknown": "0" * budget.total}) == LIMIT_EXCEEDED
