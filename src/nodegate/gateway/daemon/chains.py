@@ -46,7 +46,7 @@ class _Document(BaseModel):
 
 class ChainMemory:
     """The chains of all pools. `peers` returns the other gateways' documents, None until they have been asked for. `faults`
-    says why the file cannot be written; the chains stay in force in memory meanwhile. `conflicts` names the pools for which
+    says why the file cannot be written; the chains stay active in memory meanwhile. `conflicts` names the pools for which
     another gateway has another setting."""
 
     def __init__(self, file: Path) -> None:
