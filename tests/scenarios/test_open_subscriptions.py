@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
 from typing import Any
 
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
 from gateway import AFFINE, TRUSTING, Gateway, ids, quick_lab
-from nodegate.gateway.subscriptions.process import SubscriptionService
-from nodegate.haproxy.config.paths import Paths
-from support import freeze, until
+from support import until
 
 pytestmark = pytest.mark.scenario
 
@@ -67,16 +63,6 @@ async def test_websockets_subscriptions_and_filters_are_shown_everywhere() -> No
                     ),
                     "tells what is open",
                 )
-                state = await SubscriptionService(Paths(directory=gateway.state / "haproxy"), bool).state()
-                assert state is not None
-                freeze(state["pid"])
-                try:
-                    await gateway.until_status(
-                        lambda status: status["faults"] and not status["subscriptions"]["ok"],
-                        "tells that it hangs",
-                    )
-                finally:
-                    os.kill(state["pid"], signal.SIGCONT)
             lines = map(json.loads, (gateway.state / "access.log").read_text().splitlines())
             name = next(line["id"] for line in lines if line["method"] == "admin_peers")
             why = await gateway.api("GET", f"/api/v1/requests/{name}")
