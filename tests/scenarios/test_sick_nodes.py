@@ -94,20 +94,20 @@ async def test_a_node_that_hangs_is_out_before_its_probes_would_tell_and_its_req
 
 
 async def test_a_node_that_is_slow_under_load_is_degraded_and_gets_a_small_share() -> None:
-    toml = QUICK + "max_latency = 0.5\n"  # which the other nodes keep on a busy machine, too
+    toml = QUICK + "max_latency = 0.25\n"  # which the other nodes keep on a busy machine, too
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes, toml=toml) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             async with gateway.load() as stream:
                 await served_by(stream, "iri-2")
-                await lab.fault("iri-2", "slow", seconds=1.0)
+                await lab.fault("iri-2", "slow", seconds=0.5)  # from a second on it would count as hanging
 
                 def is_degraded(row: dict[str, Any]) -> bool:
                     said = re.match(r"answers in ([\d.]+) s ", "; ".join(row["reasons"]))
-                    return row["status"] == "degraded" and said is not None and float(said[1]) >= 1.0
+                    return row["status"] == "degraded" and said is not None and float(said[1]) >= 0.5
 
-                row = await gateway.until_node("iri-2", is_degraded, "is degraded by at least 1 s")
+                row = await gateway.until_node("iri-2", is_degraded, "is degraded by at least 0.5 s")
                 assert row["serving"]
                 await counted_anew(stream)
                 await flowing(stream, 100)
