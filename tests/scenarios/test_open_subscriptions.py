@@ -63,8 +63,15 @@ async def test_websockets_subscriptions_and_filters_are_shown_everywhere() -> No
                     ),
                     "tells what is open",
                 )
-            lines = map(json.loads, (gateway.state / "access.log").read_text().splitlines())
-            name = next(line["id"] for line in lines if line["method"] == "admin_peers")
+
+            def logged() -> str | None:
+                lines = list(map(json.loads, (gateway.state / "access.log").read_text().splitlines()))
+                has_both = sum(line["method"] == "eth_subscribe" for line in lines) == 2
+                return next(
+                    (line["id"] for line in lines if has_both and line["method"] == "admin_peers"), None
+                )
+
+            name = await until(logged, what="the access log has the WebSocket's calls")
             why = await gateway.api("GET", f"/api/v1/requests/{name}")
             assert f"in the WebSocket {why['websocket']} asked for admin_peers" in why["asked"]
             assert why["batch"] == ["eth_subscribe: answered with status 200 (2 times)"]
