@@ -159,7 +159,8 @@ def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
         secrets = [template.replace(KEY, key) for template in templates if KEY in template]
     if f"Basic {KEY}" in templates and ":" in key:
         user, _, password = key.partition(":")
-        secrets += [b64encode(key.encode()).decode().rstrip("="), password]
+        basic = b64encode(key.encode()).decode()
+        secrets += [basic, basic.rstrip("="), password]
         secrets += [user] if looks_secret(user) else []
     # No encoding changes letters and digits: long runs of them are found in any.
     runs = [run for secret in secrets for run in _LONG_RUN.findall(secret) if looks_secret(run)]

@@ -46,7 +46,7 @@ def test_a_key_that_may_occur_in_data_counts_only_in_its_context(key: str) -> No
 def test_basic_credentials_are_found_in_their_parts_but_an_ordinary_user_name_stays() -> None:
     node = keyed("ethereum:correct horse", "", Authorization="Basic {key}")
     text = f"ethereum {upstream_of(node).headers['Authorization']} correct+horse"
-    assert without_key(text, node) == "ethereum Basic {key}== {key}"
+    assert without_key(text, node) == "ethereum Basic {key} {key}"
 
 
 def test_a_hexadecimal_key_is_found_in_either_case() -> None:
