@@ -155,7 +155,7 @@ async def test_a_key_for_some_methods_opens_neither_in_a_batch_nor_on_a_websocke
     other = one | {"method": "eth_blockNumber"}
     key = ("X-Api-Key", b"secret")
     async with PolicyRig(toml, kind="evm") as rig:
-        node = await rig.serve()
+        node = await rig.serve(answer=lambda _: http(b'{"jsonrpc":"2.0","id":1,"result":"0x1"}'))
         policy = rig.policies.loaded("evm").policy
         for body, expected in ((one, ""), ([one], ""), (other, "key-method"), ([other], "key-method")):
             data = json.dumps(body).encode()

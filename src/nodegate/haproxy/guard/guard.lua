@@ -45,7 +45,8 @@ if not native then
   end)
   local parts = {
     "concurrent", "budget_10s", "budget_1m", "cost", "timeout", "count", "client_10s", "client_1m", "all_10s", "all_1m", "key", "reason",
-    "id", "call", "client", "api_key", "method", "class", "lane", "account", "plain", "main", "cached", "repeatable", "newest",
+    "id", "call", "client", "api_key", "method", "class", "lane", "account", "plain", "main", "cached", "divisible",
+    "repeatable", "newest",
   }
   for _, part in ipairs(parts) do
     core.register_converters("nodegate_" .. part, function(verdict) return guard.cut(verdict, part) end)
