@@ -797,6 +797,7 @@ async def test_the_first_page_is_light_and_so_are_all_others_together(stage: Sta
         await stage.log_in(window.page, OPERATOR, "/ui/nodes")
         assert 0 < sum(sizes) < 1_000_000
         await open_at(window.page, f"{stage.url}/ui/")
+        await expect(window.page.locator(".chart svg").first).to_be_attached()  # its library loads lazily
         sizes.clear()
         for path in ("/ui/", "/ui/policy", "/ui/events"):
             await open_at(window.page, stage.url + path)
