@@ -22,8 +22,8 @@ from bench.clients import Clients
 from bench.environment import scratch
 from bench.figures import Figure, Outcome
 from bench.rig import TRUSTING, Daemon, until
-from nodegate.haproxy.config.servers import read_traits
-from nodegate.haproxy.config.wire import accepted
+from nodegate.haproxy.config.backend.servers import read_traits
+from nodegate.haproxy.protocol.wire import accepted
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.remote import LabProcess
 

@@ -17,7 +17,7 @@ from nodegate.common.model import Plan, Routing, Server, ServerState
 from nodegate.common.settings import Settings
 from nodegate.core.planner.diff import diff
 from nodegate.core.planner.plan import divisor_of
-from nodegate.haproxy.config.shape import Shape
+from nodegate.haproxy.config.static_config import Shape
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds.iri import Iri
 from nodegate.tools.lab.remote import LabNode, LabProcess

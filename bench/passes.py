@@ -30,7 +30,7 @@ from nodegate.core.planner.diff import applied
 from nodegate.core.planner.steps import placed, plan_changes
 from nodegate.gateway.wiring import COLLECT
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.shape import make_shape
+from nodegate.haproxy.config.static_config import make_shape
 from nodegate.nodes.kinds.iri import Iri
 
 NODES = 10_000

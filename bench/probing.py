@@ -14,7 +14,7 @@ from bench.figures import Figure, Outcome
 from bench.fleet import declare
 from bench.rig import Daemon, Usage, until
 from nodegate.common.model import Node
-from nodegate.haproxy.config import wire
+from nodegate.haproxy.protocol import wire
 from nodegate.tools.lab.remote import LabProcess
 
 NODES = 10_000

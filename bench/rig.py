@@ -19,8 +19,8 @@ import psutil
 from bench.environment import clean_environment, free_port
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.gateway.wiring import shut_down
-from nodegate.haproxy.config import wire
-from nodegate.haproxy.config.reports import read_info
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.protocol.reports import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 TRUSTING = """\

@@ -20,9 +20,9 @@ from bench.rig import Daemon, Usage, until
 from bench.subscribers import Subscribers, log_filter
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Seconds
-from nodegate.gateway.subscriptions.process import SubscriptionService
-from nodegate.gateway.subscriptions.topics import read_filter
 from nodegate.haproxy.config.paths import Paths
+from nodegate.relay.process import SubscriptionService
+from nodegate.relay.subscriptions.topics import read_filter
 from nodegate.tools.lab.evm import logs_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 

@@ -18,7 +18,7 @@ sys.path.insert(0, str(CHECKOUT / "tests"))
 
 from guard.cases import cases  # noqa: E402
 from guard.policies import varied  # noqa: E402
-from nodegate.core.policy.compile import policy_texts  # noqa: E402
+from nodegate.enforcement.program import policy_texts  # noqa: E402
 
 PLACE = CHECKOUT / ".cache" / "fuzz"
 SOURCES = CHECKOUT / "src" / "nodegate" / "haproxy" / "guard"

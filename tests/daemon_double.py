@@ -35,15 +35,16 @@ from nodegate.common.model import (
     Verdict,
 )
 from nodegate.common.settings import Settings
+from nodegate.context import GatewayContext, Registrations
 from nodegate.core.access import Role, role_of
 from nodegate.core.policy.check import require_sound
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.policy.enforcement import enforce
 from nodegate.core.policy.inforce import InUse, PolicyApplied
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.events import AlertsDocument
 from nodegate.core.views.models import OpenCounts, SubscriptionsView
+from nodegate.enforcement.compiler import enforce
 from nodegate.haproxy.runtime.cache import StoredAnswer
 from nodegate.haproxy.runtime.tables import Ban, Tables, client_key
 from nodegate.monitoring.alerting.facts import Facts
@@ -54,7 +55,6 @@ from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.registry.consul.registry import put_one_by_one
 from nodegate.nodes.registry.embedded.losses import loss_of
 from nodegate.web.api.app import create_app
-from nodegate.web.api.context import GatewayContext, Registrations
 from support import free_port, until, until_sync
 
 T0 = Instant(1_700_000_000.0)

@@ -16,7 +16,7 @@ from typing import Any
 
 from nodegate.common.model import Change, ChangeKind, Plan, Routing, Server, ServerState, Traffic
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.shape import Shape
+from nodegate.haproxy.config.static_config import Shape
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from support import PATIENCE, free_port, remove_folder, until
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from nodegate.common.documents import parse
 from nodegate.common.settings import Settings
-from nodegate.core.policy.enforcement import enforce
+from nodegate.enforcement.compiler import enforce
 from nodegate.haproxy.config.firewall.policies import Enforcement, Guarded
 from nodegate.haproxy.config.gateway import Gateway
 from nodegate.haproxy.config.paths import Paths

@@ -12,7 +12,7 @@ from pathlib import Path
 from zlib import crc32
 
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.wire import OPENING
+from nodegate.haproxy.protocol.wire import OPENING
 
 NO_MAP = "[3]: Unknown map identifier.\n"
 SERVERS = (

@@ -12,7 +12,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.lanes import main_lane
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.shape import Shape, make_shape
+from nodegate.haproxy.config.static_config import Shape, make_shape
 
 NOW = Instant(1000.0)
 BARE = replace(make_shape(Settings(), (), {}, Paths(directory=Path("/state/haproxy"))), skeleton="s", maps={})

@@ -13,15 +13,14 @@ from typing import Any, Self
 from dataplane_support import Answer, Node, Response, Rig, call, server
 from nodegate.common.documents import parse
 from nodegate.common.model import Change, ChangeKind, Plan, Routing
-from nodegate.core.planner.lanes import lanes_of
+from nodegate.common.model.lanes import backend_name
 from nodegate.core.policy.inforce import PolicyApplied
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.gateway.subscriptions.server import serve
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.pools import backend_name
-from nodegate.haproxy.config.shape import Shape
+from nodegate.haproxy.config.static_config import Shape
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
+from nodegate.relay.server import serve
 from support import until
 
 BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
@@ -87,7 +86,7 @@ class PolicyRig(Rig):
         pools = {"main": self.kind}
         guarded = self.policies.guarded(pools)
         assert self.policies.faults == ()
-        self.lanes = lanes_of(guarded)["main"]
+        self.lanes = guarded.lanes_by_pool["main"]
         self.shape = self.driver.shape(pools, {"main": adapters()[self.kind].traffic}, guarded)
         return self.shape
 

@@ -16,8 +16,8 @@ from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant, Judgement, Snapshot, Status, Verdict
 from nodegate.common.settings import Settings
 from nodegate.common.settings.mail import MailSettings
+from nodegate.context import GatewayContext
 from nodegate.tools.lab.server import NodeServer
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.queries import save
 from nodegate.web.portal.records import Registration, State

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any, NamedTuple
 
-from nodegate.core.policy.compile import guard_entries
 from nodegate.core.policy.values import Policy
+from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.guard.library import FILE
 
 LONGEST = 40_000

@@ -15,16 +15,16 @@ from pathlib import Path
 from guard.reference.guard import body_line, guard
 from guard.reference.guard import line_of as line_of_reference
 from nodegate.common.model import Heights
-from nodegate.core.policy.compile import guard_entries
-from nodegate.core.policy.enforcement import enforce
-from nodegate.core.policy.guard import GuardRequest
 from nodegate.core.policy.values import Policy
-from nodegate.haproxy.config import wire
+from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.dry_run import GuardRequest
+from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.config.firewall.policies import GUARD, WHOLE_REQUEST
 from nodegate.haproxy.config.paths import map_reference
 from nodegate.haproxy.guard import library, verdict
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.guard.verdict import CachedFor, Place
+from nodegate.haproxy.protocol import wire
 from support import PATIENCE, free_port, until_sync
 
 Headers = Sequence[tuple[str, bytes]]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nodegate.common.documents import parse
-from nodegate.core.policy.compile import guard_entries
 from nodegate.core.policy.values import key_hash
+from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.guard.verdict import Outcome, Place, RefusalField, Verdict, read
 from nodegate.nodes.kinds.policies import load_policy

@@ -11,8 +11,8 @@ import pytest
 from guard.engines import HONEST, InHAProxy, in_haproxy, write_map
 from guard.policies import shipped
 from nodegate.common.documents import parse
-from nodegate.core.policy.compile import guard_entries
 from nodegate.core.policy.values import Policy
+from nodegate.enforcement.program import guard_entries
 from nodegate.nodes.kinds.policies import load_policy
 from support import until_sync
 

@@ -8,7 +8,7 @@ import pytest
 
 from guard.policies import shipped
 from nodegate.common.model import Heights
-from nodegate.core.policy.compile import guard_entries
+from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.guard.verdict import ANY_BLOCK, Place, read
 

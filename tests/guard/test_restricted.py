@@ -6,8 +6,8 @@ import pytest
 
 from guard.reference.guard import guard as reference
 from nodegate.common.documents import parse
-from nodegate.core.policy.guard import GuardRequest, guard
 from nodegate.core.policy.values import key_hash
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds.policies import load_policy
 
 DOCUMENT = f"""

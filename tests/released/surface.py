@@ -30,7 +30,7 @@ from nodegate.common.settings import Settings
 from nodegate.common.settings.alerts import OCCURRENCES, SIGNALS
 from nodegate.core.access_line import VERDICTS, AccessLine
 from nodegate.core.policy.values import Policy
-from nodegate.haproxy.config import log_format
+from nodegate.haproxy.config.frontend import log_format
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.app import create_app
 

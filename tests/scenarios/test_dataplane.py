@@ -38,11 +38,11 @@ from dataplane_support import (
 )
 from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.model import Change, ChangeKind, ServerState, Traffic
+from nodegate.common.model.runtime_maps import SECRETS, STANDBY
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.affinity import MOST_IN_10S
-from nodegate.haproxy.config.paths import STANDBY, Paths
-from nodegate.haproxy.config.providers import SECRETS
-from nodegate.haproxy.config.syntax import Config, Frontend, to_text, words
+from nodegate.haproxy.config.backend.affinity import MOST_IN_10S
+from nodegate.haproxy.config.language.syntax import Config, Frontend, to_text, words
+from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime import changes as server_changes
 from nodegate.haproxy.runtime import listeners
 from nodegate.haproxy.runtime.binary import find_haproxy

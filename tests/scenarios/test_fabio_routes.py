@@ -14,7 +14,7 @@ from dataplane_support import Node
 from fabio_lookup import lookup
 from fabio_rig import FabioRig, shared
 from nodegate.common.routes import PlacedRoute
-from nodegate.core.policy.enforcement import enforce
+from nodegate.enforcement.compiler import enforce
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.service_routes.maps import rules_of
 from nodegate.nodes.kinds.policies import load_policy

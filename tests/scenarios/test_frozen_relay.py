@@ -8,8 +8,8 @@ import aiohttp
 import pytest
 
 from gateway import Gateway, quick_lab
-from nodegate.gateway.subscriptions.process import SubscriptionService
 from nodegate.haproxy.config.paths import Paths
+from nodegate.relay.process import SubscriptionService
 from support import freeze, is_running, until
 
 pytestmark = pytest.mark.scenario

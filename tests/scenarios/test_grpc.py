@@ -19,8 +19,8 @@ from playwright.async_api import expect
 
 from browser import chromium, needs_chromium, tab
 from gateway import AFFINE, Gateway, ids, quick_lab
-from nodegate.gateway.grpc.server import missing
 from nodegate.nodes.kinds.protobuf import field, number, repeated
+from nodegate.relay.grpc.server import missing
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.loopback import LoopbackServer
 from programs import JS, needs_npm, told_by

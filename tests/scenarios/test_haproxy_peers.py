@@ -15,9 +15,9 @@ from certificates import Authority
 from haproxy_peers import show_peers, until_learned
 from nodegate.common.model import Change, ChangeKind, Plan
 from nodegate.common.settings import Settings
-from nodegate.core.policy.enforcement import enforce
+from nodegate.enforcement.compiler import enforce
 from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.sharing import OtherGateway, Sharing
+from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy

@@ -456,9 +456,9 @@ async def test_what_haproxy_does_not_take_is_rolled_back_as_a_whole(monkeypatch:
         maps = (await rig.driver.running()).routing.maps
         monkeypatch.setattr("nodegate.gateway.daemon.policies.PATIENCE", Seconds(0.6))
         # HAProxy obeys only what the guard can read: a program with a broken part is such a thing.
-        from nodegate.core.policy import enforcement
+        from nodegate.enforcement import compiler
 
-        whole = enforcement.guard_entries
+        whole = compiler.guard_entries
 
         def broken(policy: Any, name: str) -> Any:
             entries = whole(policy, name)
@@ -466,7 +466,7 @@ async def test_what_haproxy_does_not_take_is_rolled_back_as_a_whole(monkeypatch:
             return entries | {f"{policy.kind}/{version}/{int(count) - 1}": '{"t":"other"}'}
 
         with monkeypatch.context() as patch:
-            patch.setattr(enforcement, "guard_entries", broken)
+            patch.setattr(compiler, "guard_entries", broken)
             with pytest.raises(Refused):
                 await rig.put(BEHIND + "[methods.getNodeInfo]\ncost = 77\n")
         assert file.read_text() == text

@@ -8,9 +8,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from dataplane_support import Client, Node, Response, Rig, call, server
-from nodegate.core.planner.lanes import lanes_of
+from nodegate.common.model.lanes import backend_name
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.haproxy.config.pools import backend_name
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from policy_rig import VERSION, rule
@@ -31,7 +30,7 @@ class Mixed(Rig):
         self.driver = HaproxyDriver(self.settings, self.state)
         self.policies = Policies(self.settings, self.state / "policies", self.driver)
         guarded = self.policies.guarded(KINDS)
-        self.lanes = lanes_of(guarded)
+        self.lanes = guarded.lanes_by_pool
         traffic = {name: adapters()[kind].traffic for name, kind in KINDS.items()}
         self.shape = self.driver.shape(KINDS, traffic, guarded)
         return self.driver

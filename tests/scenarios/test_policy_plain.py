@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dataplane_support import Response, call, server
-from nodegate.haproxy.config.pools import backend_name
+from nodegate.common.model.lanes import backend_name
 from policy_rig import BEHIND, VERSION, PolicyRig, rule
 
 pytestmark = pytest.mark.scenario

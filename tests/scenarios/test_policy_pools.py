@@ -10,9 +10,8 @@ import pytest
 
 from dataplane_support import WEBSOCKET, Client, Node, Request, Response, Rig, call, http, server
 from nodegate.common.documents import parse
-from nodegate.core.planner.lanes import lanes_of
+from nodegate.common.model.lanes import backend_name
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.haproxy.config.pools import backend_name
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from policy_rig import VERSION, own_service, rule
@@ -62,7 +61,7 @@ class TwoOfEach(Rig):
         self.policies = Policies(self.settings, self.state / "policies", self.driver)
         guarded = self.policies.guarded(KINDS)
         assert self.policies.faults == ()
-        self.lanes = lanes_of(guarded)
+        self.lanes = guarded.lanes_by_pool
         traffic = {name: adapters()[kind].traffic for name, kind in KINDS.items()}
         self.shape = self.driver.shape(KINDS, traffic, guarded)
         return self.driver

@@ -15,8 +15,8 @@ from aiohttp import ClientSession, ClientWebSocketResponse, WSCloseCode, WSMsgTy
 
 from anvil import SharedChain, needs_anvil
 from gateway import AFFINE, Gateway
-from nodegate.gateway.subscriptions.process import SubscriptionService
 from nodegate.haproxy.config.paths import Paths
+from nodegate.relay.process import SubscriptionService
 from support import until
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]

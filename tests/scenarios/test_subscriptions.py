@@ -21,9 +21,9 @@ from websockets import ConnectionClosed
 
 from anvil import Anvil, SharedChain, needs_anvil
 from gateway import AFFINE, Gateway, ids
-from nodegate.gateway.subscriptions import process
-from nodegate.gateway.subscriptions.process import SubscriptionService
 from nodegate.haproxy.config.paths import Paths
+from nodegate.relay import process
+from nodegate.relay.process import SubscriptionService
 from programs import JS, NODE
 from support import until
 

@@ -13,9 +13,9 @@ ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "nodegate"
 MAP = (ROOT / "docs" / "architecture.md").read_text("utf-8")
 LAW = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["importlinter"]["contracts"]
-(LAYERS,) = (contract["layers"] for contract in LAW if contract["type"] == "layers")
-(PURE,) = (contract["source_modules"] for contract in LAW if contract["type"] == "forbidden")
-FOLDERS = [layer for layer in LAYERS if "|" not in layer and layer != "__main__"]
+(LAYERS,) = (contract["layers"] for contract in LAW if contract.get("containers") == ["nodegate"])
+(PURE,) = (contract["source_modules"] for contract in LAW if "asyncio" in contract.get("forbidden_modules", ()))
+FOLDERS = [name for layer in LAYERS[2:] for name in layer.split(" | ")]  # below `__main__` and the released aliases
 PACKAGES = sorted(
     file.parent.relative_to(SOURCE).as_posix()
     for file in SOURCE.rglob("__init__.py")
@@ -42,9 +42,9 @@ def test_the_map_has_each_package_of_a_folder_and_no_other() -> None:
     there = {
         f"{folder}/{path.stem}"
         for folder in FOLDERS
-        if folder != "cli"
+        if folder not in {"cli", "context"}
         for path in (SOURCE / folder).iterdir()
-        if path.stem != "__init__" and (path.suffix == ".py" or (path / "__init__.py").exists())
+        if not path.stem.startswith("__") and (path.suffix == ".py" or (path / "__init__.py").exists())
     }
     assert {name for name in rows() if "/" in name} == there
 

@@ -8,8 +8,9 @@ from importlib import resources
 from pathlib import Path
 
 from nodegate.core.policy.reasons import GATEWAY_ANSWERS, RULES, status_of
-from nodegate.haproxy.config import firewall, replies
-from nodegate.haproxy.config.provider_terms import FOR_EVER
+from nodegate.haproxy.config import firewall
+from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.providers.quotas import FOR_EVER
 
 PAGE = Path(__file__).parents[2] / "docs" / "refusals.md"
 ROW = re.compile(r"^\| `([a-z0-9-]+)` \| .+ \| (\d+) \| (\d+), (-\d+) \|$", re.MULTILINE)
@@ -20,7 +21,7 @@ Sent = tuple[int, int, int]
 
 def code_of(status: int) -> int:
     """The code that HAProxy gives an error of its own."""
-    code: int = json.loads(replies.body(replies.Style.JSON_RPC, status, ""))["error"]["code"]
+    code: int = json.loads(error_responses.body(error_responses.Style.JSON_RPC, status, ""))["error"]["code"]
     return code
 
 
@@ -28,7 +29,7 @@ def sent() -> dict[str, Sent]:
     """What is sent for each rule."""
     by_nodes = {
         name: (status, status, code_of(status))
-        for status, text in replies.RULES_OF_NODES.items()
+        for status, text in error_responses.RULES_OF_NODES.items()
         for name in re.findall(r"[a-z][a-z-]+", text.replace("nbsrv", "").replace("iif", ""))
     }
     by_gateway = {
@@ -39,7 +40,9 @@ def sent() -> dict[str, Sent]:
         name: (status_of(name, "command"), status_of(name, "jsonrpc"), rule.code)
         for name, rule in RULES.items()
     }
-    by_service = {rule: (status, status, code) for rule, (status, code, _) in replies.LONG_BODIES.items()}
+    by_service = {
+        rule: (status, status, code) for rule, (status, code, _) in error_responses.LONG_BODIES.items()
+    }
     return by_nodes | by_gateway | by_guard | by_service
 
 

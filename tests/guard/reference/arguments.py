@@ -12,10 +12,10 @@ from guard.reference.patterns import fits
 from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, Value
 from nodegate.common.model import Heights
+from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.patterns import parse_pattern
 from nodegate.core.policy.reasons import about_any, about_arg, about_range, place
 from nodegate.core.policy.values import MAX_INTEGER, ArgRule, ItemRule, Method
-from nodegate.haproxy.config.firewall.policies import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 
 TAGS = frozenset({b"latest", b"pending", b"safe", b"finalized", b"earliest"})
 HASH_LENGTH = 66

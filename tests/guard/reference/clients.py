@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from guard.reference.refusal import Refusal
 from nodegate.common.addresses import counted_as
-from nodegate.core.policy.guard import Client
 from nodegate.core.policy.values import KEY_HEADER, Policy, key_hash
+from nodegate.enforcement.dry_run import Client
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 

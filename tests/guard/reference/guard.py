@@ -14,12 +14,13 @@ from guard.reference.refusal import Refusal
 from guard.reference.rpc import Call, Calls, batch_of, call_of, find_method, read_json, refuse_large
 from guard.reference.strictjson import Value
 from nodegate.common.model import Heights
-from nodegate.core.policy import guard as product
-from nodegate.core.policy.compile import lists_with_gaps, milliseconds
-from nodegate.core.policy.guard import Client, GuardRequest, GuardVerdict
+from nodegate.common.model.lanes import PAST
 from nodegate.core.policy.reasons import RULES, sentence, status_of
 from nodegate.core.policy.values import CLASS_ORDER, LONGEST_READ, Policy
-from nodegate.haproxy.config.firewall.policies import MOST_TRANSACTIONS, PAST
+from nodegate.enforcement import dry_run as product
+from nodegate.enforcement.dry_run import Client, GuardRequest, GuardVerdict
+from nodegate.enforcement.program import lists_with_gaps, milliseconds
+from nodegate.haproxy.config.firewall.policies import MOST_TRANSACTIONS
 from nodegate.haproxy.guard.verdict import Outcome
 
 

@@ -13,13 +13,13 @@ import pytest
 from daemon_double import T0, Command, DaemonDouble
 from nodegate.common.model import Seconds
 from nodegate.common.settings import Settings
+from nodegate.context import GatewayContext
 from nodegate.monitoring.alerting.channels import channels_of
 from nodegate.monitoring.alerting.evaluation import Memory
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
-from nodegate.web.api.context import GatewayContext
 
 SETTINGS = Settings.model_validate(
     {

@@ -36,12 +36,12 @@ from nodegate.common.model import (
     Withheld,
 )
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
-from nodegate.gateway.subscriptions.monitor import read_state
 from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
 from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_pass, record
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.monitoring.telemetry.state import Figures, Names
+from nodegate.relay.monitor import read_state
 
 DOCS = Path(__file__).parents[3] / "docs" / "metrics.md"
 HELD = Withheld(

@@ -19,11 +19,11 @@ from nodegate.cli.policy.sources import SHIPPED, in_force, load_file
 from nodegate.common.errors import BadDocument, Malformed, Unavailable
 from nodegate.common.model import Heights
 from nodegate.core.access_line import parse_line
-from nodegate.core.policy.guard import GuardRequest, guard
-from nodegate.core.policy.replay import Replay
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.formats import plural
 from nodegate.core.views.models import StatusDocument
+from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.replay import Replay
 from nodegate.monitoring.telemetry.access_log import raw_lines
 from nodegate.nodes.kinds import conventions_of
 

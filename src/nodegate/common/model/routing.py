@@ -23,7 +23,7 @@ class Server:
     was proven healthy is the one that serves. `host` is the Host header that the node gets, which no other server of
     the backend has; None: the client's own. A `backup` gets requests only when no other server can. `verify` and
     `sni` count only with `tls`. Requests of a `rewritten` one pass the frontend for that on their way, which knows all but
-    its address and port (`nodegate.haproxy.config.providers`). In a running routing
+    its address and port (`nodegate.haproxy.config.providers.rewriting`). In a running routing
     `marked_down` says that HAProxy itself took the server out after a refused connection, and `sessions`
     how many requests it carries now.
     """
@@ -127,7 +127,7 @@ class ServerTraffic:
 class Running:
     """The routing that runs, with HAProxy's process id, uptime in seconds and per-server counters. `connections` are those
     that clients hold now, of at most `max_connections` (0: not known). `alias_key` leads from nodes' ids to what clients are told they are called
-    (`nodegate.haproxy.config.names`); None: their ids."""
+    (`nodegate.haproxy.config.backend.server_names`); None: their ids."""
 
     routing: Routing
     pid: int

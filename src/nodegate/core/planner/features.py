@@ -11,9 +11,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from nodegate.common.model import Heights, Intent, Node, Observation, Past, Reading, Routing, by_pool
-from nodegate.core.facts import PassFacts
-from nodegate.core.planner.lanes import Lanes
-from nodegate.haproxy.config.firewall.policies import (
+from nodegate.common.model.lanes import (
     ARCHIVE_LANE,
     BLOCKS_LANE,
     LONGEST_HISTORY,
@@ -21,9 +19,11 @@ from nodegate.haproxy.config.firewall.policies import (
     OLD_STATE,
     PAST,
     RECEIPTS_LANE,
+    Lanes,
+    backend_name,
 )
-from nodegate.haproxy.config.firewall.tokens import ISSUERS, issuer_key
-from nodegate.haproxy.config.pools import backend_name
+from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
+from nodegate.core.facts import PassFacts
 
 PRUNED_AT_ONCE = 20
 """Heights by which histories may differ and count as the same: nodes with the same settings forget a height at different

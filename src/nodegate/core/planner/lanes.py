@@ -7,18 +7,17 @@ from collections.abc import Mapping, Set
 from dataclasses import replace
 
 from nodegate.common.model import ChangeKind, Node, Plan, Routing, Server, ServerState
+from nodegate.common.model.lanes import (
+    BACKEND_PREFIX,
+    ISSUER_LANE,
+    MAIN_LANE,
+    UPGRADE_LANE,
+    Lanes,
+    backend_name,
+)
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.diff import applied, diff
 from nodegate.core.planner.plan import Key, what_it_is
-from nodegate.haproxy.config.firewall.policies import ISSUER_LANE, MAIN_LANE, UPGRADE_LANE, Guarded, LaneShape
-from nodegate.haproxy.config.pools import BACKEND_PREFIX, backend_name
-
-Lanes = Mapping[str, Mapping[str, LaneShape]]
-"""By pool and lane."""
-
-
-def lanes_of(guarded: Guarded) -> Lanes:
-    return {pool: guarded.lanes(pool) for pool in (*guarded.names, *guarded.plain)}
 
 
 def main_lane(running: Routing) -> Routing:

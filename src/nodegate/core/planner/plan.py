@@ -21,12 +21,10 @@ from nodegate.common.model import (
     Status,
     Verdict,
 )
+from nodegate.common.model.lanes import BACKEND_PREFIX, MAIN_LANE, Topology, backend_name
 from nodegate.common.settings import PoolSettings
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.upstream import Hosts
-from nodegate.haproxy.config.firewall.policies import MAIN_LANE
-from nodegate.haproxy.config.pools import BACKEND_PREFIX, backend_name
-from nodegate.haproxy.config.shape import Shape
 
 RESERVE_WEIGHT = 1
 """The weight of a node that is held in reserve."""
@@ -88,7 +86,7 @@ class _Pool:
     hosts: Hosts
 
 
-def desired(facts: PassFacts, shape: Shape, rewritten: Set[str] = frozenset()) -> Routing:
+def desired(facts: PassFacts, topology: Topology, rewritten: Set[str] = frozenset()) -> Routing:
     """What HAProxy should do in the main lanes, as if nothing could go wrong; safety comes after. Of a policy's bound on
     requests at once and the node's own the lesser counts. `rewritten` are the ids of the nodes whose requests are rewritten.
 
@@ -117,12 +115,12 @@ def desired(facts: PassFacts, shape: Shape, rewritten: Set[str] = frozenset()) -
     nodes = by_server(facts.inventory)
     former = _of_renamed_pools(present, nodes)
     sizes = Counter(node.pool for node in nodes.values() if node.pool in facts.affine)
-    hosts = Hosts(shape.named, facts.running.servers, rewritten)
+    hosts = Hosts(topology.named, facts.running.servers, rewritten)
     for key, node in nodes.items():
         pool = pools.get(node.pool)
         if pool is None:
             pool = pools[node.pool] = _Pool(
-                key[0], settings.pool(node.pool), settings.health.fall, _bound(shape, node.pool),
+                key[0], settings.pool(node.pool), settings.health.fall, _bound(topology, node.pool),
                 divisor=divisor_of(sizes[node.pool]), hosts=hosts,
             )  # fmt: skip
         runs = present.get(key)
@@ -137,12 +135,12 @@ def desired(facts: PassFacts, shape: Shape, rewritten: Set[str] = frozenset()) -
         kept = _leaving(runs) if key[0].startswith(BACKEND_PREFIX) else runs
         if kept is not None:
             wanted[key] = kept
-    return Routing(skeleton=shape.skeleton, servers=wanted, maps=shape.maps)
+    return Routing(skeleton=topology.skeleton, servers=wanted, maps=topology.maps)
 
 
-def _bound(shape: Shape, pool: str) -> int | None:
+def _bound(topology: Topology, pool: str) -> int | None:
     """The policy's bound on a node's requests at once, if there is one."""
-    lane = shape.guarded.lanes(pool).get(MAIN_LANE)
+    lane = topology.lanes.get(pool, {}).get(MAIN_LANE)
     return lane.concurrency if lane is not None else None
 
 

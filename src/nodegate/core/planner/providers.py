@@ -1,4 +1,4 @@
-"""Which nodes get requests of their own form, and what HAProxy has to know of them (`nodegate.haproxy.config.providers`)."""
+"""Which nodes get requests of their own form, and what HAProxy has to know of them (`nodegate.haproxy.config.providers.rewriting`)."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from dataclasses import replace
 from nodegate.common.addresses import url_path
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Change, ChangeKind, Node, Plan, Server, Traffic
+from nodegate.common.model.lanes import Topology, backend_name
+from nodegate.common.model.runtime_maps import DEEPEST, NO_NAME, SECRETS, WHOLE, header_key, mask_entries, way
 from nodegate.common.settings import Settings
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.diff import applied
@@ -16,23 +18,18 @@ from nodegate.core.planner.lanes import websocket_port
 from nodegate.core.planner.plan import endpoint
 from nodegate.core.planner.quotas import terms_entries
 from nodegate.core.planner.upstream import host_header, key_forms, upstream_of
-from nodegate.haproxy.config import key_mask
-from nodegate.haproxy.config.pools import backend_name
-from nodegate.haproxy.config.providers import DEEPEST, NO_NAME, SECRETS, WHOLE, header_key, way
-from nodegate.haproxy.config.shape import Shape
 
 
-def rewritten_nodes(facts: PassFacts, shape: Shape) -> frozenset[str]:
+def rewritten_nodes(facts: PassFacts, topology: Topology) -> frozenset[str]:
     """The ids of the nodes whose requests are not those of the other nodes of their pool, or are counted. The paths of what
     services get are for their routes to say. A node whose certificate cannot be verified is none of them: HAProxy refuses
     its server, and says why."""
     settings = facts.settings
-    services = shape.services.pools if shape.services is not None else frozenset()
-    usual = {pool: _usual_path(pool, settings, each) for pool, each in shape.traffic.items()}
+    usual = {pool: _usual_path(pool, settings, each) for pool, each in topology.traffic.items()}
     return frozenset(
         node.id
         for node in facts.inventory.nodes
-        if _is_rewritten(node, None if node.pool in services else usual.get(node.pool, ""))
+        if _is_rewritten(node, None if node.pool in topology.service_pools else usual.get(node.pool, ""))
         and _is_verifiable(node, settings)
     )
 
@@ -60,7 +57,7 @@ def _is_verifiable(node: Node, settings: Settings) -> bool:
     return not place.tls or not node.tls_verify or bool(place.sni or settings.pool(node.pool).tls_ca)
 
 
-def with_upstreams(plan: Plan, facts: PassFacts, shape: Shape) -> Plan:
+def with_upstreams(plan: Plan, facts: PassFacts, topology: Topology) -> Plan:
     """`plan` with the map of the nodes whose requests are rewritten. It comes before the servers that need it, and a node
     stays in it for as long as it has one."""
     outcome = applied(facts.running, plan.changes)
@@ -71,13 +68,13 @@ def with_upstreams(plan: Plan, facts: PassFacts, shape: Shape) -> Plan:
         main = outcome.servers.get((backend_name(node.pool), node.id))
         if main is not None and main.rewritten:
             with suppress(Malformed):  # what is known of it stays; its probes fail, and say why
-                sent, traffic = upstream_of(node), shape.traffic.get(node.pool, Traffic())
+                sent, traffic = upstream_of(node), topology.traffic.get(node.pool, Traffic())
                 # Where the method is in the path, a page may be what was asked for.
-                policy = shape.guarded.names.get(node.pool) if traffic.method_key is not None else None
+                policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
                 entries[node.id] = {
                     node.id: _line(node, main, sent.path, facts.settings, traffic),
                     **{header_key(node.id, name): value for name, value in sent.headers.items()},
-                    **key_mask.map_entries(node.id, key_forms(node)),
+                    **mask_entries(node.id, key_forms(node)),
                     **terms_entries(node, policy, facts.granted.limits),
                 }
     wanted = {

@@ -18,8 +18,8 @@ from nodegate.common.model import (
     quotas_of,
     total_usage,
 )
+from nodegate.common.model.runtime_maps import NO_POLICY, QUOTA, TERMS
 from nodegate.core.facts import PassFacts
-from nodegate.haproxy.config.provider_terms import NO_POLICY, QUOTA, TERMS
 
 SHORT = 5.0
 """Seconds of a rest that HAProxy sees to alone: to take the node out and bring it back would take as long. Where a worse

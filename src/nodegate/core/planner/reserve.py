@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from nodegate.common.model import Intent, PoolView, Seconds, Server, Verdict
+from nodegate.common.model.lanes import backend_name
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.plan import RESERVE_WEIGHT
-from nodegate.haproxy.config.pools import backend_name
 
 LATE = Seconds(3.0)
 """How long a node may know of a block later than the pool, or one block's usual time if that is longer: blocks take their

@@ -29,10 +29,10 @@ from nodegate.common.model import (
     Verdict,
     Withheld,
 )
+from nodegate.common.model.lanes import backend_name
 from nodegate.common.settings import SafetySettings
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.plan import Key, by_server, pool_of
-from nodegate.haproxy.config.pools import backend_name
 
 PANIC = "panic threshold"
 LAST_READY = "last ready server"

@@ -29,11 +29,11 @@ from nodegate.common.model import (
     Verdict,
     by_pool,
 )
+from nodegate.common.model.lanes import backend_name, pool_and_lane
+from nodegate.common.model.runtime_maps import STANDBY
 from nodegate.common.settings import PoolSettings
 from nodegate.core.facts import PassFacts
 from nodegate.core.planner.plan import pool_of
-from nodegate.haproxy.config.paths import STANDBY
-from nodegate.haproxy.config.pools import backend_name, pool_and_lane
 
 SPARE = 0.7
 """Share of the better nodes' places that all requests may take for a worse tier to be no longer needed."""

@@ -20,10 +20,10 @@ from urllib.parse import quote, quote_plus, unquote, urlsplit
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Node, Server
+from nodegate.common.model.lanes import pool_and_lane
+from nodegate.common.model.runtime_maps import CALLED
 from nodegate.common.redaction import SHORTEST_KEY, looks_secret
 from nodegate.common.settings.nodes import KEY
-from nodegate.haproxy.config.pools import pool_and_lane
-from nodegate.haproxy.config.providers import CALLED
 
 _USUAL_PORTS = {"http": "80", "https": "443"}
 

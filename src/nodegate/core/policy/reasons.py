@@ -1,7 +1,7 @@
 """What a refused client is told, what a refusal costs, and which ones lead to a ban. Pure.
 
 `RULES` has the sentence, the HTTP status and JSON-RPC's code of each rule of the guard, for a request as for one call of a
-batch, and `rpc_error` in `nodegate.haproxy.config.replies` makes the error of them, which each refused call gets. No sentence holds
+batch, and `rpc_error` in `nodegate.haproxy.config.backend.error_responses` makes the error of them, which each refused call gets. No sentence holds
 what a client sent but the plain name of a method: `{}` is filled with names and bounds from the policy.
 """
 
@@ -11,15 +11,15 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from nodegate.core.policy.values import LONGEST_READ, ArgRule, Form, ItemRule, Policy
-from nodegate.haproxy.config.firewall.policies import GatewayAnswer
-from nodegate.haproxy.config.replies import (
+from nodegate.common.model.refusals import (
     INVALID_PARAMS,
     INVALID_REQUEST,
     NO_SUCH_METHOD,
     PARSE_ERROR,
     SERVER_ERROR,
+    GatewayAnswer,
 )
+from nodegate.core.policy.values import LONGEST_READ, ArgRule, Form, ItemRule, Policy
 
 
 class Rule(NamedTuple):

@@ -14,9 +14,9 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
+from nodegate.common.model.lanes import ISSUER_LANE, SUBSCRIPTIONS_LANE
 from nodegate.common.settings import Section
 from nodegate.core.policy.patterns import parse_path, parse_pattern
-from nodegate.haproxy.config.firewall.policies import ISSUER_LANE, SUBSCRIPTIONS_LANE
 
 Form = Literal["command", "jsonrpc", "rest"]
 Class = Literal["read", "heavy", "write", "pow", "admin"]

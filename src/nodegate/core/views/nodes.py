@@ -25,6 +25,7 @@ from nodegate.common.model import (
     Verdict,
     provider_of,
 )
+from nodegate.common.node_alias import alias
 from nodegate.common.settings import ProviderSettings
 from nodegate.core.views.costs import usage_fields
 from nodegate.core.views.formats import iso, milliseconds, readable
@@ -38,7 +39,6 @@ from nodegate.core.views.models import (
     View,
     WithheldRow,
 )
-from nodegate.haproxy.config.names import alias
 
 NOT_JUDGED = "not probed yet"
 

@@ -11,11 +11,11 @@ from dataclasses import asdict
 
 from pydantic import Field
 
+from nodegate.common.model.lanes import PAST
 from nodegate.core.access_line import AccessLine, document
 from nodegate.core.views.formats import plural
 from nodegate.core.views.models import View
 from nodegate.core.views.requests import asked_for
-from nodegate.haproxy.config.firewall.policies import PAST
 
 ENDED_BY: Mapping[str, str] = {
     "-": "nobody cut it short",

@@ -14,10 +14,10 @@ from urllib.parse import quote, unquote
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.context import Firewall
 from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
 from nodegate.gateway.cluster.shared_probes import owner
 from nodegate.haproxy.runtime.tables import Ban, Tables
-from nodegate.web.api.context import Firewall
 
 log = logging.getLogger("nodegate.cluster")
 

@@ -10,6 +10,7 @@ from nodegate import __version__
 from nodegate.common.addresses import split_host_port
 from nodegate.common.model import Instant, Observation, Seconds, SharedUsage, Usage
 from nodegate.common.ports import KeyValues
+from nodegate.context import GatewayContext
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.formats import iso
 from nodegate.gateway.cluster.bans import SharedBans
@@ -31,11 +32,10 @@ from nodegate.gateway.cluster.records import ALERTS, CHAINS, USAGE, GatewayRecor
 from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, owner, turn
 from nodegate.gateway.daemon.chains import ChainMemory
-from nodegate.haproxy.config.sharing import OtherGateway, Sharing
+from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
-from nodegate.web.api.context import GatewayContext
 
 UNHEARD = 15
 """The turn of a gateway that cannot hear the one that holds the lease: it leaves a task to that one for long, not for ever."""

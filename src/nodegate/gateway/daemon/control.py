@@ -24,12 +24,13 @@ from nodegate.common.model import (
     Source,
     Status,
 )
+from nodegate.context import GatewayContext
 from nodegate.core.facts import PassFacts
 from nodegate.core.health import judge, resumed
 from nodegate.core.health.memory import with_memory_rules
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.features import heights_of_pools
-from nodegate.core.planner.lanes import lanes_of, main_lane
+from nodegate.core.planner.lanes import main_lane
 from nodegate.core.planner.sharing import share_out
 from nodegate.core.planner.steps import placed, plan_changes
 from nodegate.core.planner.tiers import Crowding, crowding
@@ -45,8 +46,8 @@ from nodegate.gateway.daemon.pools import (
 )
 from nodegate.gateway.daemon.quotas import Quotas
 from nodegate.gateway.daemon.shapes import Shapes
-from nodegate.haproxy.config.shape import Shape
-from nodegate.haproxy.config.sharing import Sharing
+from nodegate.haproxy.config.firewall.sharing import Sharing
+from nodegate.haproxy.config.static_config import Shape
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.logs import LogEvent, log_pass, record
@@ -55,7 +56,6 @@ from nodegate.nodes.kinds import adapters
 from nodegate.nodes.probe.target import upstreams_of
 from nodegate.nodes.probe.worker import Prober
 from nodegate.nodes.registry.records.pools import of_one_kind
-from nodegate.web.api.context import GatewayContext
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -231,7 +231,7 @@ class Control:
         outcome = applied(running.routing, plan.changes)
         refused = await driver.apply(plan, outcome, shape)
         websockets = await driver.streams.run(outcome, facts.judgement, facts.now)
-        await driver.set_heights(heights_of_pools(facts, lanes_of(shape.guarded), outcome))
+        await driver.set_heights(heights_of_pools(facts, shape.lanes, outcome))
         await driver.set_pools(seen_pools(facts))
         if self.snapshot.registry_error is None:
             await self._forget_removed(facts)

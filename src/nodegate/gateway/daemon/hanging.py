@@ -20,7 +20,7 @@ from nodegate.common.errors import Malformed, Refused, Unavailable
 from nodegate.common.model import Failure, FailureKind, Intent, Node, Observation, Seconds, Snapshot, Verdict
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.silence import SHOW_SERVERS, Work, answered, read_work, silent_nodes
+from nodegate.haproxy.protocol.silence import SHOW_SERVERS, Work, answered, read_work, silent_nodes
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import subject_of, upstreams_of

@@ -18,8 +18,8 @@ from nodegate.core.policy.check import require_sound
 from nodegate.core.policy.controls import exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.policy.enforcement import enforce
 from nodegate.core.policy.inforce import InUse, PolicyApplied
+from nodegate.enforcement.compiler import enforce
 from nodegate.haproxy.config.firewall.policies import Enforcement, Guarded, is_own, own_name
 from nodegate.haproxy.runtime.alive import until
 from nodegate.haproxy.runtime.driver import HaproxyDriver

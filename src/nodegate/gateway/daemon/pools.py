@@ -19,7 +19,7 @@ from nodegate.common.model import (
 from nodegate.common.settings import Settings
 from nodegate.core.facts import PassFacts
 from nodegate.core.health import criteria_of
-from nodegate.haproxy.config.affinity import has_affinity
+from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall.generations import SeenPool
 from nodegate.nodes.kinds import adapter_of, adapters
 

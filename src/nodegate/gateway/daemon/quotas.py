@@ -26,10 +26,10 @@ from nodegate.common.model import (
     SharedUsage,
     Usage,
 )
+from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.core.planner.quotas import granted
-from nodegate.haproxy.config.provider_terms import calls_of
-from nodegate.haproxy.config.providers import SECRETS
+from nodegate.haproxy.config.providers.quotas import calls_of
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 
 log = logging.getLogger("nodegate.daemon")

@@ -19,6 +19,7 @@ from nodegate.common.model import Instant, Intent, Node, Snapshot, Source, Statu
 from nodegate.common.redaction import for_commands
 from nodegate.common.settings import ScalingSettings
 from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.context import GatewayContext
 from nodegate.core import scaling
 from nodegate.core.scaling import (
     Action,
@@ -47,7 +48,6 @@ from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.logs import LogEvent, record
 from nodegate.nodes.registry.records.node import new_node
 from nodegate.nodes.registry.records.pools import conflicts
-from nodegate.web.api.context import GatewayContext
 
 
 class LedgerFile:

@@ -11,8 +11,8 @@ from nodegate.core.planner.providers import own_headers
 from nodegate.core.planner.sharing import Shared
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.pools import crowded_pools, pools_of
-from nodegate.haproxy.config.shape import Shape
-from nodegate.haproxy.config.sharing import Sharing
+from nodegate.haproxy.config.firewall.sharing import Sharing
+from nodegate.haproxy.config.static_config import Shape
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapter_of, adapters
 from nodegate.nodes.kinds.policies import idempotent_methods

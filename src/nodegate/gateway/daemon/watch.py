@@ -12,10 +12,10 @@ from nodegate.common.errors import Malformed, NodegateError
 from nodegate.common.model import Instant
 from nodegate.common.systemfile.pem import read_pem
 from nodegate.common.systemfile.text import Unusable
+from nodegate.context import GatewayContext
 from nodegate.core.access_line import AccessLine, parse_line
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.certificate import certificate_ends
-from nodegate.web.api.context import GatewayContext
 
 EVERY = 1.0
 """Seconds between two points of a chart."""

@@ -14,6 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import BadDocument, Malformed, Refused
 from nodegate.common.model import Instant
+from nodegate.context import GatewayContext
 from nodegate.gateway.remote_firewall.rules import (
     BlockAddress,
     BlockAddresses,
@@ -26,7 +27,6 @@ from nodegate.haproxy.runtime.tables import Ban, client_key
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.web.api import errors
 from nodegate.web.api.bodies import StrictRoute
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.api.guard import MAX_BODY, too_long, with_whole_body
 from nodegate.web.api.listen import PUBLIC_SERVER, bound, serve
 

@@ -13,9 +13,9 @@ import uvloop
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.state import StateDir
-from nodegate.gateway.subscriptions.process import SubscriptionService
 from nodegate.gateway.wiring.daemon import Announce, Daemon
 from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.relay.process import SubscriptionService
 
 COLLECT = (20_000, 20, 20)
 """Thresholds that make Python's garbage collector run rarely. With 10,000 nodes there are some 300,000 objects, hardly any

@@ -15,6 +15,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.model import Inventory, Snapshot
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import TokenFile
+from nodegate.context import GatewayContext
 from nodegate.core.access import Role, role_of
 from nodegate.gateway.cluster.cluster import Cluster
 from nodegate.gateway.daemon.chains import ChainMemory
@@ -27,8 +28,6 @@ from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
 from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
-from nodegate.gateway.subscriptions.monitor import Monitor
-from nodegate.gateway.subscriptions.process import SubscriptionService
 from nodegate.gateway.wiring.jobs import Run, banner, until_signal, watch_access_log, watch_certificate
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -49,8 +48,9 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
+from nodegate.relay.monitor import Monitor
+from nodegate.relay.process import SubscriptionService
 from nodegate.web.api.app import create_app
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.api.listen import bound, serve
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.portal.service import portal_jobs

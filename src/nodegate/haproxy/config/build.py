@@ -5,30 +5,21 @@ What the settings decide stands in tables and small functions here; `syntax` onl
 
 from __future__ import annotations
 
+from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config import (
-    challenges,
-    frontends,
-    grpc,
-    key_mask,
-    large_bodies,
-    provider_terms,
-    providers,
-    registration,
-    replies,
-    sharing,
-    subscriptions,
-)
-from nodegate.haproxy.config.backends import milliseconds, pool_backend
-from nodegate.haproxy.config.firewall import cache, history, program
+from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.backend.backends import milliseconds, pool_backend
+from nodegate.haproxy.config.firewall import cache, history, program, sharing
 from nodegate.haproxy.config.firewall.counters import tables
-from nodegate.haproxy.config.firewall.policies import MAIN_LANE
 from nodegate.haproxy.config.firewall.refusals import refusals
+from nodegate.haproxy.config.frontend import acme, listeners, registration
+from nodegate.haproxy.config.frontend.health import health_frontend
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.health import health_frontend
+from nodegate.haproxy.config.language.syntax import Config, Words, words
 from nodegate.haproxy.config.pools import other_lanes
+from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
+from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
 from nodegate.haproxy.config.service_routes import access, rules
-from nodegate.haproxy.config.syntax import Config, Words, words
 
 HEADER_ROOM = 17_408
 """Bytes of a buffer that are not body: 16 KiB of request headers, and 1 KiB that rewriting needs."""
@@ -58,31 +49,31 @@ def build(gateway: Gateway) -> Config:
     settings, services, guarded = gateway.settings, gateway.services, gateway.guarded
     return Config(
         process=_process(gateway),
-        defaults=(*_defaults(settings.gateway), *replies.default_errors(gateway.traffic.values())),
+        defaults=(*_defaults(settings.gateway), *error_responses.default_errors(gateway.traffic.values())),
         peers=sharing.sections(guarded.sharing, gateway.paths.peers_socket) if gateway.policies else (),
         users=access.userlists(services) if services is not None else (),
         frontends=(
-            frontends.clients(gateway),
-            *([frontends.grpc_calls(gateway)] if gateway.grpc else []),
-            *([frontends.calls(gateway)] if gateway.policies else []),
-            *([frontends.history_reads(gateway)] if history.is_there(guarded) else []),
+            listeners.clients(gateway),
+            *([listeners.grpc_calls(gateway)] if gateway.grpc else []),
+            *([listeners.calls(gateway)] if gateway.policies else []),
+            *([listeners.history_reads(gateway)] if history.is_there(guarded) else []),
             *subscriptions.reads(gateway),
-            providers.frontend(gateway),
-            frontends.exporter(gateway),
+            rewriting.frontend(gateway),
+            listeners.exporter(gateway),
             *health_frontend(settings.gateway, gateway.pools),
-            *challenges.listener(settings.gateway),
+            *acme.listener(settings.gateway),
         ),
         backends=(
             *tables(gateway),
-            *provider_terms.tables(gateway),
+            *quotas.tables(gateway),
             *refusals(gateway),
             *grpc.backends(gateway),
             *cache.backends(gateway),
             *registration.backends(settings),
-            *challenges.backends(settings.gateway),
+            *acme.backends(settings.gateway),
             *subscriptions.backends(gateway),
             *large_bodies.backends(gateway),
-            *providers.backends(gateway),
+            *rewriting.backends(gateway),
             *(
                 pool_backend(gateway, name, lane)
                 for name in gateway.pools
@@ -100,7 +91,7 @@ def _process(gateway: Gateway) -> tuple[Words, ...]:
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
-        words("maxconn", settings.gateway.maxconn + frontends.RESERVED_CONNECTIONS),
+        words("maxconn", settings.gateway.maxconn + listeners.RESERVED_CONNECTIONS),
         words("hard-stop-after", HARD_STOP),
         words("mworker-max-reloads", 20),
         words("tune.bufsize", max(buffers)),

@@ -8,14 +8,14 @@ from functools import cached_property
 
 from nodegate.common.model import Traffic
 from nodegate.common.settings import PoolSettings, Settings, routes_of
-from nodegate.haproxy.config.conditions import if_found, if_text
+from nodegate.haproxy.config.backend.server_names import named_pools, node_sample
 from nodegate.haproxy.config.firewall.policies import Enforcement, Guarded
-from nodegate.haproxy.config.names import named_pools, node_sample
+from nodegate.haproxy.config.language.conditions import if_found, if_text
+from nodegate.haproxy.config.language.syntax import Words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.pools import pool_names
 from nodegate.haproxy.config.service_routes.maps import Services
-from nodegate.haproxy.config.syntax import Words
-from nodegate.haproxy.config.variables import Var
 
 
 @dataclass(frozen=True)

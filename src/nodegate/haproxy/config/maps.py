@@ -3,11 +3,12 @@ reload."""
 
 from __future__ import annotations
 
+from nodegate.common.model.runtime_maps import ISSUERS, STANDBY
 from nodegate.common.settings import routes_of
-from nodegate.haproxy.config.affinity import has_affinity
+from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall import tokens
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.paths import METHODS, ROUTES, STANDBY
+from nodegate.haproxy.config.paths import METHODS, ROUTES
 from nodegate.haproxy.config.service_routes.maps import CATCH_ALL, maps_of
 
 
@@ -19,7 +20,7 @@ def map_entries(gateway: Gateway) -> dict[str, dict[str, str]]:
     if any(has_affinity(gateway.settings.pool(name), gateway.traffic_of(name)) for name in gateway.pools):
         maps[STANDBY] = {}  # who is on standby is known of the nodes (`planner.tiers`)
     if tokens.are_there(gateway.guarded):
-        maps[tokens.ISSUERS] = {}  # who issues tokens is known of the nodes (`planner.features`)
+        maps[ISSUERS] = {}  # who issues tokens is known of the nodes (`planner.features`)
     services = maps_of(gateway.services, gateway.guarded) if gateway.services is not None else {}
     return maps | services | gateway.guarded.maps()
 

@@ -5,19 +5,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from nodegate.common.model.runtime_maps import STANDBY
+
 ROUTES = "routes"
 METHODS = "methods"
-STANDBY = "standby"
-"""The pools that have nodes on standby (`nodegate.haproxy.config.affinity`)."""
 
 MAPS = (ROUTES, METHODS, STANDBY)
 """The maps that need no policy, by name; `maps/NAME.map` are their files. Policies bring more."""
 
 NODES = "nodes"
-"""The ids of nodes by the names of their servers (`nodegate.haproxy.config.names`). It comes and goes with servers."""
+"""The ids of nodes by the names of their servers (`nodegate.haproxy.config.backend.server_names`). It comes and goes with servers."""
 
 SILENT = "silent"
-"""The servers of nodes that hang (`nodegate.haproxy.config.backends`). Each HAProxy begins without any."""
+"""The servers of nodes that hang (`nodegate.haproxy.config.backend.backends`). Each HAProxy begins without any."""
 
 CERTIFICATE = "certificate.pem"
 

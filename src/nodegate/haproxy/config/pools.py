@@ -4,22 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.firewall.policies import MAIN_LANE, Guarded
-
-BACKEND_PREFIX = "pool_"
-
-
-def backend_name(pool: str, lane: str = MAIN_LANE) -> str:
-    """The backend of a pool's lane: `pool_POOL`, and `pool_POOL:LANE` for other lanes than the main one.
-    A pool's name has no colon, so no two of them can share a backend."""
-    return BACKEND_PREFIX + pool + ("" if lane == MAIN_LANE else f":{lane}")
-
-
-def pool_and_lane(backend: str) -> tuple[str, str]:
-    """The pool and the lane of a backend that `backend_name` named."""
-    pool, colon, lane = backend.removeprefix(BACKEND_PREFIX).partition(":")
-    return pool, lane if colon else MAIN_LANE
+from nodegate.haproxy.config.firewall.policies import Guarded
 
 
 def other_lanes(guarded: Guarded, pool: str) -> tuple[str, ...]:

@@ -9,9 +9,16 @@ from functools import lru_cache
 
 from nodegate.common.errors import Unsafe
 from nodegate.common.model import Server
-from nodegate.haproxy.config.names import node_entries, server_ids
-from nodegate.haproxy.config.servers import Transport, Transports, read_traits, server_line
-from nodegate.haproxy.config.syntax import Config, insert_servers, line_text, skeleton_digest, to_text, words
+from nodegate.haproxy.config.backend.server_names import node_entries, server_ids
+from nodegate.haproxy.config.backend.servers import Transport, Transports, read_traits, server_line
+from nodegate.haproxy.config.language.syntax import (
+    Config,
+    insert_servers,
+    line_text,
+    skeleton_digest,
+    to_text,
+    words,
+)
 
 MARK = "nodegate:"
 """What stands before the digest in HAProxy's `description`."""
@@ -63,7 +70,7 @@ def listen_in(text: str) -> tuple[str, ...]:
 
 
 def nodes_in(servers: Mapping[str, Sequence[str]], key: str | None = None) -> dict[str, str]:
-    """The map from servers to nodes (`nodegate.haproxy.config.names`) for a configuration's lines of servers by backend. `key` is
+    """The map from servers to nodes (`nodegate.haproxy.config.backend.server_names`) for a configuration's lines of servers by backend. `key` is
     that of aliases, None: there are none."""
     return {
         place: node

@@ -6,9 +6,9 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nodegate.haproxy.config import wire
 from nodegate.haproxy.config.firewall.generations import Generations, SeenPool
-from nodegate.haproxy.config.wire import accepted
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.protocol.wire import accepted
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 

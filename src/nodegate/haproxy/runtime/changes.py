@@ -9,12 +9,12 @@ from dataclasses import dataclass, replace
 
 from nodegate.common.errors import Malformed, Refused, Unsafe
 from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Server, ServerState
-from nodegate.haproxy.config import reports, wire
-from nodegate.haproxy.config.names import server_ids, server_name
+from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.haproxy.config.backend.server_names import server_ids, server_name
+from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.config.paths import MAPS, NODES
-from nodegate.haproxy.config.providers import SECRETS
-from nodegate.haproxy.config.servers import Transport, Transports
-from nodegate.haproxy.config.silence import SHOW_SERVERS
+from nodegate.haproxy.protocol import reports, wire
+from nodegate.haproxy.protocol.silence import SHOW_SERVERS
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 log = logging.getLogger("nodegate.dataplane")

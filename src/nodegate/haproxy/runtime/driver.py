@@ -25,17 +25,18 @@ from nodegate.common.errors import (
     Unsafe,
 )
 from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Running, Server
+from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
-from nodegate.haproxy.config import reports, subscriptions, wire
+from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
 from nodegate.haproxy.config.firewall.generations import SeenPool
 from nodegate.haproxy.config.firewall.policies import GUARD, Guarded, why_reload
-from nodegate.haproxy.config.frontends import RESERVED_CONNECTIONS
-from nodegate.haproxy.config.names import has_aliases, named_pools
+from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.paths import MAPS, Paths
-from nodegate.haproxy.config.providers import SECRETS
+from nodegate.haproxy.config.relay import subscriptions
 from nodegate.haproxy.config.rendering import digest_in, server_lines
-from nodegate.haproxy.config.shape import Shape, Shaper, make_shape
+from nodegate.haproxy.config.static_config import Shape, Shaper, make_shape
+from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.certificate import system_authorities

@@ -11,7 +11,7 @@ import aiohttp
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Server
-from nodegate.haproxy.config.names import server_name
+from nodegate.haproxy.config.backend.server_names import server_name
 
 METRICS_TIMEOUT = 10.0
 ASKED_THREADS = 6

@@ -15,9 +15,9 @@ from pydantic import TypeAdapter
 from nodegate.common.errors import Malformed, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
-from nodegate.haproxy.config import wire
 from nodegate.haproxy.config.firewall.counters import BANS, CLIENTS_1M
 from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime import tables
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import Ban, Tables

@@ -20,10 +20,10 @@ from nodegate.common.errors import (
 from nodegate.common.model import Routing
 from nodegate.common.settings import GatewaySettings
 from nodegate.common.systemfile.text import is_missing
-from nodegate.haproxy.config import reports, wire
 from nodegate.haproxy.config.paths import CERTIFICATE
 from nodegate.haproxy.config.rendering import listen_in
-from nodegate.haproxy.config.shape import Shape
+from nodegate.haproxy.config.static_config import Shape
+from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.runtime.certificate import STANDS_IN, make_stand_in, read_certificate
 from nodegate.haproxy.runtime.firewall import HaproxyFirewall
 from nodegate.haproxy.runtime.listeners import offered, wait_for_addresses

@@ -8,8 +8,9 @@ from pathlib import Path
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import Counted, Seconds
-from nodegate.haproxy.config import wire
-from nodegate.haproxy.config.provider_terms import CALLS, METHODS, QUOTA, RESTS
+from nodegate.common.model.runtime_maps import QUOTA
+from nodegate.haproxy.config.providers.quotas import CALLS, METHODS, RESTS
+from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import write_text
 from nodegate.haproxy.runtime.tables import read_counter

@@ -17,12 +17,12 @@ from collections import Counter
 from collections.abc import Mapping, Set
 
 from nodegate.common.model import FailureKind, Instant, Judgement, Routing, Server, ServerState, Status
+from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config import wire
-from nodegate.haproxy.config.names import server_name
+from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.paths import SILENT
-from nodegate.haproxy.config.pools import pool_and_lane
-from nodegate.haproxy.config.streams import SHOW_STREAMS, Stream, end_stream, moves_requests, read_streams
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.protocol.streams import SHOW_STREAMS, Stream, end_stream, moves_requests, read_streams
 from nodegate.haproxy.runtime.changes import Key, key_of
 from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -79,7 +79,7 @@ class Release:
         await self._name_silent()
 
     async def _name_silent(self) -> None:
-        """Tell HAProxy 3 whose requests it is to move itself (`nodegate.haproxy.config.backends`); no other asks for that map."""
+        """Tell HAProxy 3 whose requests it is to move itself (`nodegate.haproxy.config.backend.backends`); no other asks for that map."""
         async with self._naming:
             servers = self._routing.servers if self._routing and (self._replaced or self._suspects) else {}
             names = {

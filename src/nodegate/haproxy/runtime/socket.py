@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.haproxy.config.wire import OPENING, PROMPT, split_replies
+from nodegate.haproxy.protocol.wire import OPENING, PROMPT, split_replies
 
 TIMEOUT = 10.0
 """Seconds without a sign of life. Replies trickle in while HAProxy works through thousands of commands."""

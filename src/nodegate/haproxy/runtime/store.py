@@ -7,16 +7,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.haproxy.config import key_mask, wire
 from nodegate.haproxy.config.firewall import program
+from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
 from nodegate.haproxy.config.paths import MAPS, NODES, SILENT, Paths
-from nodegate.haproxy.config.providers import SECRETS
+from nodegate.haproxy.config.providers import key_mask
 from nodegate.haproxy.config.rendering import nodes_in
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
-from nodegate.haproxy.config.syntax import insert_servers, split_servers
 from nodegate.haproxy.guard import library
+from nodegate.haproxy.protocol import wire
 
 Lines = Mapping[str, Sequence[str]]
 """Server lines by backend."""

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from nodegate.common.addresses import counted_as
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
-from nodegate.haproxy.config import wire
 from nodegate.haproxy.config.firewall.counters import BANS, CLIENTS, CLIENTS_1M, METHODS, RULES
 from nodegate.haproxy.config.firewall.policies import OWN
-from nodegate.haproxy.config.sharing import unmarked
+from nodegate.haproxy.config.firewall.sharing import unmarked
+from nodegate.haproxy.protocol import wire
 
 _ENTRY = re.compile(r"0x[0-9a-f]+: key=(?P<key>\S+) use=\d+ exp=(?P<exp>-?\d+)(?P<rest>.*)")
 _KEY = "key:"

@@ -23,7 +23,7 @@ from nodegate.common.ports import Adapter, Clock, Learner
 from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.core.planner.upstream import without_key
-from nodegate.haproxy.config.provider_terms import has_enough
+from nodegate.haproxy.config.providers.quotas import has_enough
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.kinds.adapter import NO_ANSWER
 from nodegate.nodes.kinds.fields import quote

@@ -19,7 +19,7 @@ from nodegate.common.systemfile import write
 from nodegate.common.systemfile.pem import read_chain
 from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.text import Unusable
-from nodegate.haproxy.config.challenges import ACME_CLIENT
+from nodegate.haproxy.config.frontend.acme import ACME_CLIENT
 from nodegate.haproxy.runtime.certificate import certificate_ends
 from nodegate.tools.host.doctor.gather.base import Unknown, show
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
-from nodegate.gateway.subscriptions.topics import read_filter
+from nodegate.relay.subscriptions.topics import read_filter
 from nodegate.tools.lab import habits
 from nodegate.tools.lab.answers import (
     Rejected,

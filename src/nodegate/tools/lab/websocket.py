@@ -14,8 +14,8 @@ from typing import Any, Final
 from aiohttp import WSMsgType, web
 
 from nodegate.common.errors import Malformed
-from nodegate.gateway.subscriptions.topics import HEADS, LOGS, Topic, read_topic
-from nodegate.haproxy.config.replies import INVALID_PARAMS, SERVER_ERROR
+from nodegate.common.model.refusals import INVALID_PARAMS, SERVER_ERROR
+from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic, read_topic
 from nodegate.tools.lab.answers import node_error, rpc_answer
 from nodegate.tools.lab.evm import EvmNode
 from nodegate.tools.lab.faults import FaultName

@@ -12,6 +12,7 @@ from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp
 
 from nodegate import __version__
+from nodegate.context import GatewayContext
 from nodegate.web.api import (
     clients,
     errors,
@@ -22,7 +23,6 @@ from nodegate.web.api import (
     requests,
     system,
 )
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.api.guard import Guard
 from nodegate.web.api.reference import page
 

@@ -15,6 +15,7 @@ from fastapi import APIRouter, Query
 from pydantic import Field
 
 from nodegate.common.errors import BadDocument, Malformed, NotFound, Unavailable
+from nodegate.context import GatewayContext
 from nodegate.core.views.formats import iso
 from nodegate.core.views.models import OpenCounts
 from nodegate.core.views.policy import BanRow, BansDocument, BansLifted, ClientRow, ClientsDocument, refused
@@ -22,7 +23,7 @@ from nodegate.core.views.requests import KEY, Account, RecentUse, recent_use
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_key
 from nodegate.monitoring.telemetry.access_log import newest
 from nodegate.web.api.bodies import Body, StrictRoute
-from nodegate.web.api.context import Context, GatewayContext
+from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent
 

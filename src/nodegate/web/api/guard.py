@@ -14,8 +14,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nodegate.common.addresses import is_address, is_loopback, split_host_port, within
 from nodegate.common.errors import Unsafe
+from nodegate.context import RoleOf
 from nodegate.core.access import Role, api_right
-from nodegate.web.api.context import RoleOf
 from nodegate.web.api.errors import SECURITY_HEADERS, answer
 
 MAX_BODY = 65_536

@@ -11,11 +11,11 @@ from typing import TypeVar
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused
 from nodegate.common.model import Intent, Inventory, Node
 from nodegate.common.ports import Registry
+from nodegate.context import GatewayContext
 from nodegate.monitoring.telemetry.logs import LogEvent, record
 from nodegate.nodes.registry.records.node import document_of, new_node, revise
 from nodegate.nodes.registry.records.pools import conflicts
 from nodegate.nodes.sources.registry import CANNOT_GO
-from nodegate.web.api.context import GatewayContext
 
 log = logging.getLogger("nodegate.api")
 T = TypeVar("T")

@@ -16,6 +16,7 @@ from starlette.responses import Response
 
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable
 from nodegate.common.model import Intent, Node, Status
+from nodegate.context import GatewayContext
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.models import LossSettled, NodeDetail, NodesDocument
 from nodegate.core.views.nodes import ImportDocument, ImportRow, detail_of, node_detail, node_rows
@@ -23,7 +24,7 @@ from nodegate.nodes.registry.records.importing import Step, import_steps
 from nodegate.nodes.registry.records.node import NodeDocument, document_of
 from nodegate.web.api import intents
 from nodegate.web.api.bodies import Body, NodeChanges, StrictRoute
-from nodegate.web.api.context import Context, GatewayContext
+from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 
 Wait = Annotated[

@@ -13,13 +13,12 @@ from pydantic import Field
 from nodegate.common.documents import Document, parse
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.model import Heights
+from nodegate.context import GatewayContext
 from nodegate.core.policy.check import require_sound
 from nodegate.core.policy.controls import new_exposures
 from nodegate.core.policy.difference import differences, is_open
 from nodegate.core.policy.document import LoadedPolicy, kind_of
-from nodegate.core.policy.guard import GuardRequest, guard
 from nodegate.core.policy.inforce import InUse, PolicyApplied, of_kind
-from nodegate.core.policy.replay import Replay
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.policy import (
     PoliciesDocument,
@@ -27,11 +26,13 @@ from nodegate.core.views.policy import (
     PolicyPreview,
     PolicyRow,
 )
+from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.replay import Replay
 from nodegate.monitoring.telemetry.access_log import CHUNK, newest
 from nodegate.nodes.kinds import conventions_of, usual_question
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.bodies import Body, StrictRoute
-from nodegate.web.api.context import Context, GatewayContext
+from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent
 

@@ -8,6 +8,7 @@ from fastapi import APIRouter, Depends, Query
 from pydantic import Field
 
 from nodegate.common.errors import Refused
+from nodegate.context import Registrations
 from nodegate.core.views.registrations import (
     RegistrationBanRow,
     RegistrationBansDocument,
@@ -16,7 +17,7 @@ from nodegate.core.views.registrations import (
     RegistrationsEnded,
 )
 from nodegate.web.api.bodies import Body, StrictRoute
-from nodegate.web.api.context import Context, Registrations
+from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent
 

@@ -13,6 +13,7 @@ from fastapi import APIRouter, Query
 
 from nodegate.common.errors import Malformed, NotFound, Unavailable
 from nodegate.common.model import Instant
+from nodegate.context import Firewall
 from nodegate.core.access_line import AccessLine
 from nodegate.core.policy.inforce import InUse
 from nodegate.core.policy.limits import limit_of
@@ -23,7 +24,7 @@ from nodegate.core.views.why import Explanation, explain, main_line
 from nodegate.haproxy.runtime.tables import client_key
 from nodegate.monitoring.telemetry.access_log import SEARCHED, find_lines, newest
 from nodegate.web.api.clients import ban_row
-from nodegate.web.api.context import Context, Firewall
+from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 
 MAX_ID = 128

@@ -14,6 +14,7 @@ from starlette.responses import JSONResponse, Response
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import Instant, Intent, Status
+from nodegate.context import GatewayContext
 from nodegate.core.policy.limits import GATEWAY_RULES
 from nodegate.core.policy.reasons import RULES
 from nodegate.core.policy.values import UNLISTED
@@ -29,7 +30,7 @@ from nodegate.haproxy.runtime.tables import MethodCount
 from nodegate.monitoring.history import Point
 from nodegate.monitoring.telemetry.state import Figures, Names
 from nodegate.nodes.fabio.commands import RouteRow, commands, rows
-from nodegate.web.api.context import Context, GatewayContext
+from nodegate.web.api.context import Context
 from nodegate.web.api.errors import ErrorDocument, documented
 from nodegate.web.api.intents import log_intent, require_node
 

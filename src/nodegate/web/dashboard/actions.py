@@ -10,12 +10,12 @@ from typing import Concatenate, ParamSpec, TypeVar
 from nodegate.common.documents import parse
 from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Intent
+from nodegate.context import GatewayContext
 from nodegate.core.access import Right
 from nodegate.core.views.formats import plural, span
 from nodegate.haproxy.runtime.tables import client_key
 from nodegate.nodes.registry.records.node import document_of
 from nodegate.web.api import events, intents, registrations
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.api.events import NewSilence
 from nodegate.web.api.nodes import settle
 from nodegate.web.api.policy import put_policy

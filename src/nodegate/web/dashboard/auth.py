@@ -25,9 +25,9 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.context import RoleOf
 from nodegate.core.access import Role
 from nodegate.web.api.bodies import form_of
-from nodegate.web.api.context import RoleOf
 from nodegate.web.api.errors import BROWSER_HEADERS
 from nodegate.web.api.guard import as_forwarded, with_headers
 from nodegate.web.dashboard.passwords import Passwords, Throttle

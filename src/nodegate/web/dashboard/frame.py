@@ -12,9 +12,9 @@ from nicegui import Client, events, ui
 from nicegui.element import Element
 
 from nodegate.common.errors import NodegateError
+from nodegate.context import GatewayContext
 from nodegate.core.access import Right
 from nodegate.core.views.formats import plural
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.dashboard.actions import ActionResult, perform
 from nodegate.web.dashboard.auth import SESSION
 from nodegate.web.dashboard.elements import ROOT, link, tag

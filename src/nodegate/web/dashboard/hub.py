@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant, Snapshot
+from nodegate.context import GatewayContext
 from nodegate.core.views.events import AlertRow, AlertsDocument
 from nodegate.core.views.models import StatusDocument
 from nodegate.core.views.nodes import node_rows
@@ -17,7 +18,6 @@ from nodegate.core.views.registrations import RegistrationsDocument
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.web.api.clients import Open, Recent, read_open, read_recent
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.dashboard.sessions import Sessions
 
 log = logging.getLogger("nodegate.dashboard")

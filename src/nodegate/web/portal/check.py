@@ -12,13 +12,13 @@ from nodegate.common.addresses import is_address, split_host_port, url_host_port
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Failure, FailureKind, Node, Observation, PoolView, Reading, Status
 from nodegate.common.ports import Adapter
+from nodegate.context import GatewayContext
 from nodegate.core.health import Finding, assess, criteria_of
 from nodegate.core.health.rules import SYNCING, down
 from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.probe.target import Target, upstreams_of
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.portal.address_rules import forbidden
 from nodegate.web.portal.advice import Advice, advice_on, facts
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
-from nodegate.web.api.context import GatewayContext
+from nodegate.context import GatewayContext
 from nodegate.web.api.listen import PUBLIC_SERVER, bound, serve
 from nodegate.web.portal.app import Portal
 from nodegate.web.portal.operator import Operator

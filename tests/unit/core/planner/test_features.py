@@ -17,9 +17,9 @@ from nodegate.common.model import (
     Server,
     ServerState,
 )
+from nodegate.common.model.lanes import LONGEST_HISTORY, LaneShape
+from nodegate.common.model.runtime_maps import ISSUERS
 from nodegate.core.planner.features import able_nodes, with_issuers
-from nodegate.haproxy.config.firewall.policies import LONGEST_HISTORY, LaneShape
-from nodegate.haproxy.config.firewall.tokens import ISSUERS
 from planning import facts_of
 
 LANE = "pool_main:indexer"

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Instant, Intent, Node, Server, ServerState, Status
 from nodegate.core.planner.upstream import Hosts, host_header, is_spelling, spellings
-from nodegate.haproxy.config.syntax import section_name
+from nodegate.haproxy.config.language.syntax import section_name
 
 Build = Callable[..., Any]
 

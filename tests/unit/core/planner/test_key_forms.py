@@ -10,9 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.model import Node, Secret
+from nodegate.common.model.runtime_maps import MAX_ENTRY_BYTES
 from nodegate.core.planner.upstream import key_forms, upstream_of, without_key
-from nodegate.haproxy.config.key_mask import MAX_ENTRY_BYTES, map_entries
-from nodegate.haproxy.config.wire import map_lines
+from nodegate.haproxy.config.providers.key_mask import map_entries
+from nodegate.haproxy.protocol.wire import map_lines
 
 
 def keyed(key: str, path: str = "/v3/{key}", **headers: str) -> Node:

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import Change, ChangeKind, Node, Plan, Routing, Server, ServerState
+from nodegate.common.model.lanes import Lanes, LaneShape
 from nodegate.core.planner.diff import applied
-from nodegate.core.planner.lanes import Lanes, main_lane, with_lanes
-from nodegate.haproxy.config.firewall.policies import LaneShape
+from nodegate.core.planner.lanes import main_lane, with_lanes
 from planning import facts_of
 
 

@@ -24,8 +24,8 @@ from nodegate.common.model import (
     Server,
     ServerState,
 )
+from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneShape
 from nodegate.core.planner.features import heights_of_pools, nodes_with_past
-from nodegate.haproxy.config.firewall.policies import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneShape
 from planning import facts_of
 
 LANE, HEAD = "pool_main:archive", 10_000

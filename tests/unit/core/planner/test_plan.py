@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Intent, ServerState, Status
+from nodegate.common.model.lanes import LaneShape
 from nodegate.core.planner.plan import desired, endpoint
-from nodegate.core.policy.enforcement import enforce
-from nodegate.haproxy.config.firewall.policies import Guarded, LaneShape
+from nodegate.enforcement.compiler import enforce
+from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.nodes.kinds.policies import load_policy
 from planning import a_shape
 

@@ -20,10 +20,10 @@ from nodegate.common.model import (
     ServerState,
     Traffic,
 )
+from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.settings import Settings
 from nodegate.core.planner.providers import own_headers, rewritten_nodes, with_upstreams
 from nodegate.core.planner.upstream import upstream_of
-from nodegate.haproxy.config.providers import SECRETS
 from planning import a_shape, facts_of
 
 EVM = Traffic(method_key="method", api_path="/v1/chain/evm", socket_path="/v1/chain/evm/ws")

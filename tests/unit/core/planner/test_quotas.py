@@ -21,7 +21,7 @@ from nodegate.common.model import (
     total_usage,
 )
 from nodegate.core.planner.quotas import granted, rounded, terms_entries, with_rests
-from nodegate.haproxy.config.provider_terms import Term
+from nodegate.haproxy.config.providers.quotas import Term
 from planning import facts_of
 
 

@@ -18,8 +18,8 @@ from nodegate.common.model import (
     ServerState,
     Status,
 )
+from nodegate.common.model.runtime_maps import STANDBY
 from nodegate.core.planner.tiers import with_standby
-from nodegate.haproxy.config.paths import STANDBY
 
 Build = Callable[..., Any]
 HEALTHY = {Status.UP, Status.DEGRADED}

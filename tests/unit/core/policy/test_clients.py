@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
-from nodegate.core.policy.guard import GuardRequest, guard
 from nodegate.core.policy.values import Policy, key_hash
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds.policies import load_policy
 
 INFO = b'{"command":"getNodeInfo"}'

@@ -11,9 +11,9 @@ from nodegate.core.policy.check import require_sound
 from nodegate.core.policy.controls import exposures, new_exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.policy.guard import GuardRequest, guard
 from nodegate.core.policy.patterns import intersection, parse_path
 from nodegate.core.policy.values import Method, Policy
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds.policies import load_policy
 
 EVM_CONTROLS = """

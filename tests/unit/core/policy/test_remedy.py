@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from nodegate.common.documents import parse
-from nodegate.core.policy.guard import GuardRequest, guard
 from nodegate.core.policy.limits import remedy, with_values
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.kinds.policies import load_policy
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.core.policy.guard import GuardRequest, GuardVerdict, guard
+from nodegate.enforcement.dry_run import GuardRequest, GuardVerdict, guard
 from nodegate.haproxy.guard.verdict import Outcome
 from nodegate.nodes.kinds.policies import load_policy
 

@@ -42,7 +42,7 @@ from nodegate.gateway.daemon.pools import LANES_UP_TO, pools_of
 from nodegate.haproxy.config.firewall.generations import SeenPool
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.shape import Shape, make_shape
+from nodegate.haproxy.config.static_config import Shape, make_shape
 from nodegate.monitoring.telemetry.events import Kind
 
 

@@ -27,7 +27,7 @@ from nodegate.common.settings import Settings
 from nodegate.gateway.daemon import hanging
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
-from nodegate.haproxy.config.silence import Work, answered
+from nodegate.haproxy.protocol.silence import Work, answered
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import running, until
 

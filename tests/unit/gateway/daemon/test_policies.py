@@ -12,10 +12,9 @@ from nodegate.common.documents import parse
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused
 from nodegate.common.ports import Conventions
 from nodegate.common.settings import Settings
-from nodegate.core.planner.lanes import lanes_of
-from nodegate.core.policy.enforcement import enforce
 from nodegate.core.policy.reasons import GATEWAY_ANSWERS, RULES, SUSPECT
 from nodegate.core.policy.values import Policy
+from nodegate.enforcement.compiler import enforce
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.config.firewall.policies import LIMITS, UNLIMITED, Guarded, why_reload
 from nodegate.haproxy.config.firewall.refusals import STATUSES
@@ -190,7 +189,7 @@ def test_the_widest_ceiling_on_connections_counts_for_all_kinds() -> None:
     few, many = (changed(f"[client]\nmax_connections = {n}\n", kind) for n, kind in ((3, "iri"), (9, "evm")))
     guarded = Guarded(names={"a": "iri", "b": "evm"}, policies={"iri": enforce(few), "evm": enforce(many)})
     assert guarded.maps()[LIMITS]["connections"] == "9"
-    assert lanes_of(guarded)["a"]["getTransactionsToApprove"].concurrency == 1
+    assert guarded.lanes_by_pool["a"]["getTransactionsToApprove"].concurrency == 1
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,13 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.model import Server, ServerState, Traffic
 from nodegate.common.settings import GatewaySettings, Settings
 from nodegate.haproxy.config import rendering
-from nodegate.haproxy.config.backends import authorities
+from nodegate.haproxy.config.backend.backends import authorities
+from nodegate.haproxy.config.backend.servers import Authorities, Transport
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.syntax import skeleton_digest, split_servers, to_text
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.servers import Authorities, Transport
-from nodegate.haproxy.config.syntax import skeleton_digest, split_servers, to_text
 from nodegate.nodes.kinds import adapters
 
 PATHS = Paths(directory=Path("/state/haproxy"), ca_bundle=Path("/etc/ca.pem"))

@@ -8,7 +8,7 @@ import pytest
 
 from guarded import gateway, guarded, policy
 from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.variables import Var
+from nodegate.haproxy.config.language.variables import Var
 
 IRI, EVM = policy("iri"), policy("evm")
 

@@ -12,7 +12,7 @@ from nodegate.common.settings import Settings, routes_of
 from nodegate.haproxy.config import maps
 from nodegate.haproxy.config.gateway import Gateway
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.wire import map_lines
+from nodegate.haproxy.protocol.wire import map_lines
 
 
 def parsed(**pools: Any) -> Settings:

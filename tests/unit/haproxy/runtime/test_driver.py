@@ -25,7 +25,7 @@ from nodegate.common.model import (
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.generations import SeenPool
 from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.shape import Shape
+from nodegate.haproxy.config.static_config import Shape
 from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 

@@ -11,7 +11,7 @@ from guarded import guarded, policy
 from haproxy_double import HaproxyDouble
 from nodegate.common.errors import Refused
 from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.sharing import Sharing
+from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import Tables

@@ -15,8 +15,8 @@ from nodegate.common.errors import BadDocument, Conflict, Refused, Unavailable, 
 from nodegate.common.model import Routing, Server, ServerState
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.reports import Info, Processes
-from nodegate.haproxy.config.shape import Shape, make_shape
+from nodegate.haproxy.config.static_config import Shape, make_shape
+from nodegate.haproxy.protocol.reports import Info, Processes
 from nodegate.haproxy.runtime import lifecycle
 from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall

@@ -9,7 +9,7 @@ import pytest
 from haproxy_double import HaproxyDouble
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Counted
-from nodegate.haproxy.config.provider_terms import CALLS, METHODS, RESTS
+from nodegate.haproxy.config.providers.quotas import CALLS, METHODS, RESTS
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 

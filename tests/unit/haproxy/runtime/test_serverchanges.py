@@ -8,7 +8,7 @@ import pytest
 
 from haproxy_double import STAT, HaproxyDouble
 from nodegate.common.model import Change, ChangeKind, Server, ServerState
-from nodegate.haproxy.config.names import server_ids
+from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.runtime.changes import Key, ServerChanges
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.providers import SECRETS
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, make_private, read_text, write_text

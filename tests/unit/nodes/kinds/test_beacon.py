@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Instant, Node, Reading, Seconds, Status
 from nodegate.core.health.rules import assess
-from nodegate.core.policy.guard import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds.beacon import FURTHER, Beacon
 from nodegate.nodes.kinds.policies import load_policy
 

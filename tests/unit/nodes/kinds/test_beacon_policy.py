@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.core.policy.guard import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds.policies import load_policy
 
 POLICY = load_policy("beacon").policy

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nodegate.core.policy.enforcement import lanes
+from nodegate.enforcement.compiler import lanes
 from nodegate.nodes.kinds.policies import load_policy
 
 

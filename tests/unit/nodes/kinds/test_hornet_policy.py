@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nodegate.common.model.lanes import LONGEST_HISTORY
 from nodegate.core.policy.check import check
-from nodegate.core.policy.enforcement import lanes
-from nodegate.core.policy.guard import GuardRequest, GuardVerdict, guard
-from nodegate.haproxy.config.firewall.policies import LONGEST_HISTORY
+from nodegate.enforcement.compiler import lanes
+from nodegate.enforcement.dry_run import GuardRequest, GuardVerdict, guard
 from nodegate.nodes.kinds.policies import load_policy
 
 LOADED = load_policy("hornet")

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from nodegate.core.policy.check import check
-from nodegate.core.policy.enforcement import enforce
-from nodegate.core.policy.guard import GuardRequest, GuardVerdict, guard
+from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.dry_run import GuardRequest, GuardVerdict, guard
 from nodegate.haproxy.guard.verdict import Outcome
 from nodegate.nodes.kinds.policies import idempotent_methods, load_policy
 

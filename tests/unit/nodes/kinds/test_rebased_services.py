@@ -15,7 +15,7 @@ from grpcnode import CHAIN, SERVICE, GrpcNode
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Failure, FailureKind, Instant, Node, Reading, Seconds
 from nodegate.common.settings import ProbeSettings
-from nodegate.core.policy.guard import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.kinds.rebased_graphql import RebasedGraphql

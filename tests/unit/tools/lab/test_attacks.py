@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.errors import Malformed
-from nodegate.core.policy.guard import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.tools.lab.attacks import ATTACKS, Aim, Attack, Script
 from nodegate.tools.lab.gson import request_map

@@ -34,7 +34,7 @@ local function answer(applet, status, answers, retry_after)
   applet:add_header("content-type", "application/json")
   applet:add_header("content-length", tostring(#text))
   applet:add_header("cache-control", "no-store")
-  if retry_after then applet:add_header("retry-after", "0" .. retry_after) end -- see haproxy/config/replies.py
+  if retry_after then applet:add_header("retry-after", "0" .. retry_after) end -- see haproxy/config/backend/error_responses.py
   applet:start_response()
   applet:send(text)
 end

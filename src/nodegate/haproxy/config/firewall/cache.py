@@ -6,7 +6,6 @@ later stays with the request. docs/decisions/0023-cache.md tells why it is so.
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.conditions import cond, if_found, if_said, set_var, unless_found
 from nodegate.haproxy.config.firewall.counters import (
     FIRST,
     TRACK_FIRST,
@@ -15,8 +14,9 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_SHORT,
 )
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.syntax import ANSWER, DIVIDE, KEEP, Backend, Words, words
-from nodegate.haproxy.config.variables import Var
+from nodegate.haproxy.config.language.conditions import cond, if_found, if_said, set_var, unless_found
+from nodegate.haproxy.config.language.syntax import ANSWER, DIVIDE, KEEP, Backend, Words, words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.guard.verdict import Outcome
 
 BACKEND = "answered"

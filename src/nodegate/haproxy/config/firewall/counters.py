@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nodegate.haproxy.config.conditions import cond
 from nodegate.haproxy.config.firewall.policies import LIMITS, PROXY, UNLIMITED, own_map
+from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.conditions import cond
+from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.config.sharing import table_words
-from nodegate.haproxy.config.syntax import Backend, Words, stick_table, words
-from nodegate.haproxy.config.variables import Var
 
 COUNTERS = 8
 """Stick counters: connections, account in two windows, method, rates in two scopes, rule, ban."""
@@ -68,7 +68,7 @@ OF_PROCESS = (CONNECTIONS, FIRST, BACKLOGS)
 """Tables of what a process has under way: the next one has others."""
 
 LIMITING = (CLIENTS, CLIENTS_1M, RATES)
-"""Tables that several gateways add up, each in entries of its own (`nodegate.haproxy.config.sharing`)."""
+"""Tables that several gateways add up, each in entries of its own (`nodegate.haproxy.config.firewall.sharing`)."""
 
 
 def tables(gateway: Gateway) -> tuple[Backend, ...]:

@@ -7,11 +7,12 @@ others in the body. Answers that have something pass as they are.
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.conditions import cond, if_found, of_line, set_var
-from nodegate.haproxy.config.firewall.policies import HISTORY_LANE, LONGEST_PAST, WHOLE_REQUEST, Guarded
+from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.haproxy.config.firewall.policies import LONGEST_PAST, WHOLE_REQUEST, Guarded
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.syntax import Words, words
-from nodegate.haproxy.config.variables import Var
+from nodegate.haproxy.config.language.conditions import cond, if_found, of_line, set_var
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
 
 FRONTEND = "history"
 """The frontend for what a client's own node did not have."""

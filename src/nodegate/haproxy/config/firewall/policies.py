@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import NamedTuple
 
-from nodegate.haproxy.config import replies
+from nodegate.common.model.lanes import (
+    ONCE_LANE,
+    Lanes,
+    LaneShape,
+)
+from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.config.sharing import Sharing
 
 OWN = ":"
 """Stands in a policy's name between the kind and the pool that has a document of its own."""
@@ -21,39 +25,6 @@ GUARD = "guard"
 
 LIMITS = "limits"
 
-MAIN_LANE = "read"
-"""The lane whose backend is the pool's own; without a policy it is the only one."""
-
-UPGRADE_LANE = "upgrade"
-"""The lane of WebSockets, which have no cost."""
-
-ONCE_LANE = "once"
-"""The lane of requests that must not be sent twice, in pools that know no methods."""
-
-HISTORY_LANE = "history"
-"""The lane of the nodes with the longest history, for what a client's own node has pruned."""
-
-LONGEST_HISTORY = "longest history"
-"""What a node must have to be in it. No node tells this: it is seen in comparison with the others."""
-
-ARCHIVE_LANE = "archive"
-"""The lane of calls that read the state of old blocks, which not every node of their pool has."""
-
-BLOCKS_LANE = "blocks"
-"""The lane of calls for old blocks, where some nodes no longer have these."""
-
-RECEIPTS_LANE = "receipts"
-"""The lane of calls for old receipts, logs and transactions, which some nodes forget before the blocks."""
-
-OLD_STATE, OLD_BLOCKS, OLD_RECEIPTS = "old state", "old blocks", "old receipts"
-PAST = {ARCHIVE_LANE: OLD_STATE, BLOCKS_LANE: OLD_BLOCKS, RECEIPTS_LANE: OLD_RECEIPTS}
-"""What a node must have to be in these lanes. What each node has is seen by probes, and compared with the others."""
-
-SUBSCRIPTIONS_LANE = "subscriptions"
-"""The lane of calls that no node answers, but the gateway's own service (`nodegate.haproxy.config.subscriptions`)."""
-
-ISSUER_LANE = "issuer"
-"""The lane of requests with a token, which go to the node that issued it."""
 
 TEXTS = "texts"
 SHARED_MAPS = (GUARD, LIMITS, TEXTS)
@@ -66,7 +37,7 @@ PROXY = "1"
 
 WHOLE_REQUEST = 14_336
 """Bytes of head and body together up to which HAProxy surely has all of a request, in buffers of the usual size: a batch of some 60
-calls. Longer ones go through the service beside it (`nodegate.haproxy.config.large_bodies`), because larger buffers would cost
+calls. Longer ones go through the service beside it (`nodegate.haproxy.config.relay.large_bodies`), because larger buffers would cost
 every request."""
 
 LONGEST_PAST = 98_304
@@ -80,34 +51,6 @@ UNLIMITED = 2_000_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LaneShape:
-    """A bulkhead as a backend of its own: requests at once per node (None: as many as the node takes) and
-    seconds to wait for a place (None: as the pool has it). To `stateless` calls all nodes are alike, whatever they
-    know; none of those that come `once` may be sent to a second one. Only nodes with the `feature` are in it. That a node has nothing for
-    its `historic` methods has to be confirmed by the nodes with the longest history."""
-
-    concurrency: int | None
-    queue_timeout: float | None
-    stateless: bool = False
-    once: bool = False
-    feature: str | None = None
-    historic: tuple[str, ...] = ()
-
-
-class GatewayAnswer(NamedTuple):
-    """`status`, a sentence, and for those who should come back the seconds after which."""
-
-    status: int
-    text: str
-    retry_after: int = 0
-
-    @property
-    def line(self) -> str:
-        """The answer in the map of texts, by its rule."""
-        return f"{self.status}|{self.retry_after}|{self.text}"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Enforcement:
     """What the gateway has to know of one compiled policy.
 
@@ -118,7 +61,7 @@ class Enforcement:
     """
 
     name: str
-    style: replies.Style
+    style: error_responses.Style
     version: str
     lanes: Mapping[str, LaneShape]
     refused_units: int
@@ -168,6 +111,10 @@ class Guarded:
             return {ONCE_LANE: LaneShape(concurrency=None, queue_timeout=None, once=True)}
         policy = self.of(pool)
         return {} if policy is None or pool in self.crowded else policy.lanes
+
+    @property
+    def lanes_by_pool(self) -> Lanes:
+        return {pool: self.lanes(pool) for pool in (*self.names, *self.plain)}
 
     def gives_again(self, pool: str, lane: str) -> bool:
         """Whether a lane has methods whose answers are given again. In a crowded pool all methods share one."""

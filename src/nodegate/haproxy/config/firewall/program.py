@@ -8,10 +8,10 @@ from importlib import resources
 
 from nodegate.haproxy.config.firewall.counters import COUNTERS
 from nodegate.haproxy.config.firewall.policies import GUARD
+from nodegate.haproxy.config.firewall.sharing import name_line
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.config.sharing import name_line
-from nodegate.haproxy.config.syntax import Words, words
 from nodegate.haproxy.guard import library
 
 STREAMS = 20

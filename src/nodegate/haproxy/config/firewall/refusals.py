@@ -2,17 +2,8 @@
 
 from __future__ import annotations
 
-from nodegate.haproxy.config import replies
-from nodegate.haproxy.config.conditions import (
-    cond,
-    decided,
-    if_found,
-    if_text,
-    of_line,
-    set_text,
-    set_var,
-    unless_found,
-)
+from nodegate.common.model.refusals import LIMIT_EXCEEDED, SERVER_ERROR
+from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
     RULES,
@@ -23,9 +14,19 @@ from nodegate.haproxy.config.firewall.counters import (
 )
 from nodegate.haproxy.config.firewall.policies import TEXTS, Enforcement, limit
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    decided,
+    if_found,
+    if_text,
+    of_line,
+    set_text,
+    set_var,
+    unless_found,
+)
+from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.config.syntax import Backend, Words, words
-from nodegate.haproxy.config.variables import Var
 from nodegate.haproxy.guard.verdict import NO_ID, Outcome, RefusalField
 
 STATUSES = (400, 401, 403, 404, 405, 408, 411, 413, 414, 415, 429, 431)
@@ -86,39 +87,42 @@ def _refusal_lines(gateway: Gateway, policy: Enforcement) -> tuple[Words, ...]:
         set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *if_found(Var.PENALTY), *shorter),
         words("http-request", f"sc-set-gpt0({TRACK_BAN})", f"var({Var.UNTIL})", "if", *if_found(Var.UNTIL)),
         words("http-request", f"sc-inc-gpc0({TRACK_BAN})", "if", *if_found(Var.UNTIL)),
-        *(_grpc_answers() if speaks_grpc else _call_answers() if policy.style is replies.Style.JSON_RPC else _answers(policy.style)),
+        *(_grpc_answers() if speaks_grpc else _call_answers() if policy.style is error_responses.Style.JSON_RPC else _answers(policy.style)),
     )  # fmt: skip
 
 
-def _answers(style: replies.Style) -> tuple[Words, ...]:
+def _answers(style: error_responses.Style) -> tuple[Words, ...]:
     """One answer for each status; 503 for what has none."""
     return (
         *(
             _answer(
-                style, status, replies.body(style, status, _TEXT), *cond(f"var({Var.STATUS})", "eq", status)
+                style,
+                status,
+                error_responses.body(style, status, _TEXT),
+                *cond(f"var({Var.STATUS})", "eq", status),
             )
             for status in STATUSES
         ),
-        _answer(style, 503, replies.body(style, 503, _TEXT)),
+        _answer(style, 503, error_responses.body(style, 503, _TEXT)),
     )
 
 
 def _call_answers() -> tuple[Words, ...]:
     """JSON-RPC: an answer with the call's own id, or one for each call of a batch that is refused as a whole. One refused call of a
-    batch comes here alone: the service beside HAProxy takes such a batch apart (`nodegate.gateway.subscriptions.batches`)."""
-    style = replies.Style.JSON_RPC
-    error = replies.rpc_error(f"%[var({Var.CODE})]", _TEXT)
+    batch comes here alone: the service beside HAProxy takes such a batch apart (`nodegate.relay.requests.batches`)."""
+    style = error_responses.Style.JSON_RPC
+    error = error_responses.rpc_error(f"%[var({Var.CODE})]", _TEXT)
     several, unwanted = (if_text(Var.ID, own_id) for own_id in ("[", NO_ID))
     text = f'{{"jsonrpc":"2.0","id":%[var({Var.ID})],"error":%[var({Var.ERROR})]}}'
     return (
         set_var(
             Var.CODE,
-            f"int({replies.LIMIT_EXCEEDED})",
+            f"int({LIMIT_EXCEEDED})",
             *unless_found(Var.CODE),
             *cond(f"var({Var.STATUS})", "eq", 429),
         ),
-        set_var(Var.CODE, f"int({replies.SERVER_ERROR})", *unless_found(Var.CODE)),
-        set_var(Var.ID, f"{of_line('id')},{replies.ESCAPE_DEL}"),
+        set_var(Var.CODE, f"int({SERVER_ERROR})", *unless_found(Var.CODE)),
+        set_var(Var.ID, f"{of_line('id')},{error_responses.ESCAPE_DEL}"),
         set_text(Var.ERROR, error),
         words("http-request", "use-service", "lua.nodegate_errors", "if", *several),
         words(
@@ -142,7 +146,7 @@ def _call_answers() -> tuple[Words, ...]:
 
 def _grpc_answers() -> tuple[Words, ...]:
     """gRPC's clients read its own status, in an answer without messages."""
-    codes = replies.GRPC_CODES
+    codes = error_responses.GRPC_CODES
     answer = (
         "http-request", "return", "status", 200,
         "hdr", "grpc-status", f"%[var({Var.CODE})]",
@@ -170,8 +174,8 @@ def _field(field: RefusalField) -> str:
 _TEXT = f"%[var({Var.REASON}),json(utf8s)] (rule %[var({Var.RULE}),json(utf8s)])"
 
 
-def _answer(style: replies.Style, status: int, text: str, *when: str) -> Words:
-    after = replies.retry_after(style, f"%[var({Var.RETRY},1)]")
+def _answer(style: error_responses.Style, status: int, text: str, *when: str) -> Words:
+    after = error_responses.retry_after(style, f"%[var({Var.RETRY},1)]")
     passing = ("hdr", "Retry-After", after) if status in {429, 503} else ()
     return words(
         "http-request", "return", "status", status, "content-type", "application/json",

@@ -8,19 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nodegate.common.model.lanes import HISTORY_LANE, SUBSCRIPTIONS_LANE, UPGRADE_LANE
 from nodegate.common.redaction import COOKIES
-from nodegate.haproxy.config.conditions import (
-    cond,
-    decided,
-    if_found,
-    if_lane,
-    if_said,
-    leave_if_ruled,
-    of_line,
-    place,
-    set_var,
-    unless_found,
-)
 from nodegate.haproxy.config.firewall import cache, tokens, trailers
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
@@ -34,18 +23,24 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_RATE_ALL,
     TRACK_SHORT,
 )
-from nodegate.haproxy.config.firewall.policies import (
-    HISTORY_LANE,
-    SUBSCRIPTIONS_LANE,
-    UPGRADE_LANE,
-    Enforcement,
-    own_map,
-)
+from nodegate.haproxy.config.firewall.policies import Enforcement, own_map
+from nodegate.haproxy.config.firewall.sharing import Sharing, own_key, spent_elsewhere
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    decided,
+    if_found,
+    if_lane,
+    if_said,
+    leave_if_ruled,
+    of_line,
+    place,
+    set_var,
+    unless_found,
+)
+from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, TURN, Words, words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.config.sharing import Sharing, own_key, spent_elsewhere
-from nodegate.haproxy.config.syntax import GUARD, LIMIT, TURN, Words, words
-from nodegate.haproxy.config.variables import Var
 from nodegate.haproxy.guard.verdict import CachedFor, Outcome, Place
 
 EXPOSED = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After"

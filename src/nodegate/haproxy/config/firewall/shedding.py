@@ -19,11 +19,11 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from nodegate.haproxy.config import replies
-from nodegate.haproxy.config.conditions import cond, if_found, if_said, set_var
+from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.counters import BACKLOGS, THROUGHPUT_SECONDS, TRACK_BACKLOG, TRACK_SHORT
-from nodegate.haproxy.config.syntax import Words, words
-from nodegate.haproxy.config.variables import Var
+from nodegate.haproxy.config.language.conditions import cond, if_found, if_said, set_var
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
 
 MAX_BULK_CLIENTS = 8
 """A bulk client has more requests in flight than the lane has at nodes, and more than one in so many of all in the lane. Many busy
@@ -33,7 +33,7 @@ TARGET_DELAY_SHARE = 0.1
 """The target delay as a share of the lane's queue timeout. It is at least `THROUGHPUT_SECONDS`."""
 
 
-def shedding_lines(style: replies.Style, pool: str, queue_timeout: float) -> Iterator[Words]:
+def shedding_lines(style: error_responses.Style, pool: str, queue_timeout: float) -> Iterator[Words]:
     """The rules of a lane in which requests wait for at most `queue_timeout` seconds. They must be the backend's last
     `http-request` rules: a request that finds no queue leaves at the first."""
     target_delay = max(THROUGHPUT_SECONDS, round(queue_timeout * TARGET_DELAY_SHARE))
@@ -56,7 +56,7 @@ def shedding_lines(style: replies.Style, pool: str, queue_timeout: float) -> Ite
     drain_seconds = f"var({Var.BACKLOG}),mul({THROUGHPUT_SECONDS}),div({Var.COMPLETED}),add(1)"
     yield set_var(Var.RETRY, drain_seconds, *overloaded)
     yield set_var(Var.RETRY, f"int({max_retry})", *cond(f"var({Var.RETRY})", "gt", max_retry))
-    refusal = replies.overloaded(style, pool, f"var({Var.RETRY})")
+    refusal = error_responses.overloaded(style, pool, f"var({Var.RETRY})")
     yield words("http-request", "deny", *refusal, "if", *if_found(Var.RETRY))
     yield words("http-request", f"track-sc{TRACK_BACKLOG}", "be_id", "table", BACKLOGS)
     yield words("http-response", f"sc-inc-gpc0({TRACK_BACKLOG})")

@@ -5,30 +5,24 @@ The node's name is in the token. HAProxy only reads it: whether the token is gen
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.conditions import (
+from nodegate.common.model.lanes import ISSUER_LANE
+from nodegate.common.model.runtime_maps import ISSUERS
+from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.language.conditions import (
     if_found,
     if_lane,
     leave_if_ruled,
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.firewall.policies import ISSUER_LANE, Guarded
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.config.syntax import Words, words
-from nodegate.haproxy.config.variables import Var
-
-ISSUERS = "issuers"
-"""The map of servers by the name that their nodes have in tokens, and their pool."""
 
 
 def are_there(guarded: Guarded) -> bool:
     """Whether any pool has requests that need a token."""
     return any(ISSUER_LANE in guarded.lanes(pool) for pool in guarded.names)
-
-
-def issuer_key(issuer: str, pool: str) -> str:
-    """The key of a node's server in the map of issuers."""
-    return f"{issuer}/{pool}"
 
 
 def issuer_lines(guarded: Guarded) -> tuple[Words, ...]:

@@ -7,10 +7,10 @@ show as bytes in its buffer that belong to neither the request line, the headers
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.conditions import cond, decided, if_found, if_text, set_var
 from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.syntax import Words
-from nodegate.haproxy.config.variables import Var
+from nodegate.haproxy.config.language.conditions import cond, decided, if_found, if_text, set_var
+from nodegate.haproxy.config.language.syntax import Words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.guard.verdict import Outcome
 
 _HEADER_OVERHEAD = len(": \r\n")

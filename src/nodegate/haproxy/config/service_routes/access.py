@@ -7,12 +7,12 @@ from hashlib import sha256
 from importlib import resources
 
 from nodegate.common.settings import FabioSettings
-from nodegate.haproxy.config.conditions import cond, if_found, if_text, set_var
+from nodegate.haproxy.config.language.conditions import cond, if_found, if_text, set_var
+from nodegate.haproxy.config.language.syntax import Userlist, Words, words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
 from nodegate.haproxy.config.service_routes import maps
 from nodegate.haproxy.config.service_routes.maps import Services, Users, treatment_of
-from nodegate.haproxy.config.syntax import Userlist, Words, words
-from nodegate.haproxy.config.variables import Var
 
 SPEAKERS = 8
 """Addresses of X-Forwarded-For that an access rule looks at; with more of them the request is denied."""

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.conditions import cond, if_found, if_text, set_text, set_var, unless_found
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    if_found,
+    if_text,
+    set_text,
+    set_var,
+    unless_found,
+)
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import ROUTES, Paths, map_reference
 from nodegate.haproxy.config.service_routes import access, maps
 from nodegate.haproxy.config.service_routes.maps import Services, treatment_of
-from nodegate.haproxy.config.syntax import Words, words
-from nodegate.haproxy.config.variables import Var
 
 FULL_HOST = "req.hdr(host),lower"
 _HOST = "req.hdr(host),host_only,lower,rtrim(.)"

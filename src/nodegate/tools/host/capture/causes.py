@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import cache
 
-from nodegate.core.policy.guard import GuardRequest, guard
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.formats import span
+from nodegate.enforcement.dry_run import GuardRequest, guard
 from nodegate.nodes.kinds import adapters, conventions_of
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.tools.host.capture.tally import OTHERS, Silence

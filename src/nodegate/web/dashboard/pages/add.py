@@ -11,6 +11,7 @@ from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavaila
 from nodegate.common.model import Failure, Intent, Node, Reading
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import ProbeSettings, default_id
+from nodegate.context import GatewayContext
 from nodegate.core.health import assess
 from nodegate.core.health.rules import criteria_of
 from nodegate.nodes.kinds import adapter_of
@@ -18,7 +19,6 @@ from nodegate.nodes.kinds.detect import candidates, description, is_node
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.registry.records.pools import names_by_place, place_in_pool
 from nodegate.web.api import intents
-from nodegate.web.api.context import GatewayContext
 from nodegate.web.dashboard.actions import BY, SEEN_WITHIN, ActionResult, perform
 from nodegate.web.dashboard.elements import ROOT, card, enable, link, note, tag
 from nodegate.web.dashboard.frame import Frame

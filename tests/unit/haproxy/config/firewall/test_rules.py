@@ -6,12 +6,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from guarded import gateway, guarded, policy
+from nodegate.common.model.lanes import LaneShape
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall import cache, counters, history, refusals, rules, tokens
-from nodegate.haproxy.config.firewall.policies import WHOLE_REQUEST, Guarded, LaneShape
-from nodegate.haproxy.config.request_rules import request_rules
-from nodegate.haproxy.config.sharing import OtherGateway, Sharing
-from nodegate.haproxy.config.syntax import Backend, Words, to_text
+from nodegate.haproxy.config.firewall.policies import WHOLE_REQUEST, Guarded
+from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
+from nodegate.haproxy.config.frontend.request_rules import request_rules
+from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
 
 IRI, EVM = policy("iri"), policy("evm")
 ONE = gateway(guarded(IRI))

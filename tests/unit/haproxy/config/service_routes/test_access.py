@@ -7,10 +7,10 @@ from pathlib import Path
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import services_of
-from nodegate.haproxy.config.syntax import to_text
 
 APR1 = "$apr1$TqI9WECO$LHZB2DqRlk9nObiB6vJG9."
 MIXED = (("staff", (("anna", "$6$a$b"), ('o"]]=', APR1))),)

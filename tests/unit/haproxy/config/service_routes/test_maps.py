@@ -15,6 +15,7 @@ from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.maps import route_entries
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes.maps import (
@@ -27,7 +28,6 @@ from nodegate.haproxy.config.service_routes.maps import (
     maps_of,
     services_of,
 )
-from nodegate.haproxy.config.syntax import to_text
 
 
 def route(place: str, pool: str, **treatment: Any) -> PlacedRoute:

@@ -11,9 +11,9 @@ from nodegate.common.routes import PlacedRoute, Redirect, Treatment, Variant
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes.maps import services_of
-from nodegate.haproxy.config.syntax import to_text
 
 PLAIN = PlacedRoute(host="a.com", path="/", variants=(Variant(pool="web", treatment=Treatment()),))
 SHARED = PlacedRoute(host="a.com", path="/", variants=(*PLAIN.variants, *PLAIN.variants))

@@ -1,0 +1,221 @@
+"""A policy as the guard's program, in map entries for HAProxy.
+
+It is a set of JSON texts, one per map entry, under keys that carry the version (the digest
+of all of them). A map transaction makes all visible at once; a reader that meets a version whose entries it
+cannot all find keeps the one it has. Texts of the policy (patterns, sentences) are in hex, so that no entry
+needs an escape.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable
+from typing import Any
+
+from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
+from nodegate.core.policy.patterns import Atom, Segment, parse_path, parse_pattern
+from nodegate.core.policy.reasons import RULES, about_any, about_arg, about_range, place, status_of
+from nodegate.core.policy.values import CLASS_ORDER, LONGEST_READ, UNLISTED, ArgRule, ItemRule, Method, Policy
+from nodegate.haproxy.config.firewall.policies import LONGEST_PAST, MOST_TRANSACTIONS, WHOLE_REQUEST
+
+SHORT_BODY = 6144
+"""Bytes of a body for which there is room beside the largest head."""
+
+
+def room(policy: Policy) -> int:
+    """Bytes of head and body that surely fit into a buffer. What a REST API gives from a node with a longer history has to, too."""
+    reads = (method.history and "get" in method.http for method in policy.methods.values())
+    longest = LONGEST_PAST if policy.form == "rest" and any(reads) else 0
+    head = policy.head
+    return max(WHOLE_REQUEST, head.max_bytes + max(SHORT_BODY, head.max_url_bytes or 0), longest)
+
+
+def guard_entries(policy: Policy, name: str | None = None) -> dict[str, str]:
+    """The program: NAME → `VERSION COUNT`, and NAME/VERSION/0 to COUNT-1 → JSON texts. Whoever obeys a version obeys
+    all of the policy: it is the digest of limits and lists, too, which the program does not hold."""
+    name = name or policy.kind
+    texts = policy_texts(policy)
+    version = hashlib.sha256("\n".join([*texts, policy.model_dump_json()]).encode()).hexdigest()[:16]
+    entries = {f"{name}/{version}/{number}": text for number, text in enumerate(texts)}
+    return {name: f"{version} {len(texts)}", **entries}
+
+
+def policy_texts(policy: Policy) -> list[str]:
+    return [json.dumps(part, separators=(",", ":")) for part in _parts(policy)]
+
+
+def milliseconds(seconds: float) -> int:
+    """Whole milliseconds, at least one."""
+    return max(1, round(seconds * 1000))
+
+
+def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
+    head, body, client = policy.head, policy.body, policy.client
+    yield {
+        "t": "base",
+        "form": policy.form,
+        "allow": policy.default == "allow",
+        "cors": policy.cors is not None,
+        "http": head.http,
+        "paths": [_path(path) for path in head.paths],
+        "query": head.query,
+        "head_bytes": head.max_bytes,
+        "url_bytes": head.max_url_bytes,
+        "websocket": head.websocket,
+        "agents": [_glob(pattern) for pattern in head.user_agents_denied],
+        "body_bytes": body.max_bytes,
+        "unsized_bytes": LONGEST_READ,
+        "room": room(policy),
+        "depth": body.max_depth,
+        "values": body.max_values,
+        "denied": [_glob(pattern) for pattern in body.denied],
+        "named": body.named_params,
+        "batch": body.max_batch,
+        "split": int(body.split_batches),
+        "cost": body.max_cost,
+        "archive_lane": ARCHIVE_LANE,
+        "blocks_lane": BLOCKS_LANE,
+        "receipts_lane": RECEIPTS_LANE,
+        "answers": policy.cache.max_answers,
+        "answer_bytes": policy.cache.max_bytes,
+    }
+    rules = {"proxies": client.trusted_proxies, "key_required": client.key_required, **client.networks}
+    yield {"t": "client", **rules, "local": client.local, "numbers": _numbers(policy, None)}
+    for name, key in policy.keys.items():
+        if not key.disabled:
+            known = {"name": name, "hash": key.hash, "methods": key.methods}
+            yield {"t": "key", **known, "numbers": _numbers(policy, name)}
+    for name, rule in RULES.items():
+        told = {"status": status_of(name, policy.form), "code": rule.code, "say": _hex(rule.text)}
+        yield {"t": "text", "rule": name, **told}
+    for name, header in head.headers.items():
+        yield {
+            "t": "header",
+            "name": name,
+            "required": header.required,
+            "forbidden": header.forbidden,
+            "except": header.except_methods,
+            "bytes": header.max_length,
+            "atoms": _atoms(header.pattern),
+        }
+    for name, method in policy.methods.items():
+        yield {"t": "method", **_method(policy, name, method)}
+    yield {"t": "unlisted", **_method(policy, UNLISTED, policy.unlisted)}
+
+
+def _numbers(policy: Policy, key: str | None) -> dict[str, int]:
+    """Requests at once, and units in both windows, for who has this key; 0 is no limit."""
+    budget = policy.budget_of(key)
+    return {
+        "concurrent": policy.client.most_at_once,
+        "per_10s": budget.per_10s or 0,
+        "per_1m": budget.per_1m or 0,
+    }
+
+
+_SAME = {"deny", "restricted", "final", "stale", "height", "nodes", "websocket", "token", "without_pow"}
+"""What the guard has of a method as the policy has it."""
+
+
+def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
+    part: dict[str, Any] = {
+        "name": name,
+        **method.model_dump(include=_SAME),
+        "class": method.class_,
+        "rank": CLASS_ORDER.index(method.class_),
+        "lane": policy.lane(name, method),
+        "idem": method.idempotent,
+        "ms": milliseconds(method.timeout),
+        "cache": policy.cached(name, method),
+        **{key: _argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
+        "rates": [
+            most or 0 for rate in (method.rate, method.rate_overall) for most in (rate.per_10s, rate.per_1m)
+        ],
+        "batch": method.batchable and policy.body.split_batches != 1,
+        "cost": method.cost.base,
+        "items": [(_argument(path), units) for path, units in method.cost.per_item.items()],
+        "prices": [(_argument(path), units) for path, units in method.cost.per_value.items()],
+        "any": [_argument(path) for path in method.any_of],
+        "any_say": _hex(about_any(name, method.any_of)),
+        "open": method.unknown_args == "allow",
+        "known": sorted({path.partition(".")[0] for path in method.args}),
+        "args": [_arg(name, path, rule) for path, rule in method.args.items()],
+        "types": method.types or None,
+        "range": None,
+        "gaps": [(_argument(path), MOST_TRANSACTIONS) for path in lists_with_gaps(policy, method)],
+        "rest": None,
+    }
+    if method.range is not None:
+        part["range"] = {
+            **{key: _argument(getattr(method.range, key)) for key in ("start", "end", "unless")},
+            "max": method.range.max,
+            "split": method.range.split,
+            "units": method.cost.per_blocks,
+            "say": _hex(about_range(name, method.range.max)),
+        }
+    if method.path is not None:
+        part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
+    return part
+
+
+def _argument(path: str | None) -> list[str] | None:
+    return None if path is None else path.split(".")
+
+
+def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
+    """The arguments that are lists of transactions which only another node may have."""
+    if policy.form != "command" or not method.history:
+        return []
+    return [path for path, rule in method.args.items() if rule.type == "array"]
+
+
+def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
+    return {
+        "path": _argument(path),
+        "say": _hex(about_arg(f"{method}: {place(path)}", rule)),
+        **rule.model_dump(exclude={"type", "min_length", "max_length", "pattern", "one_of", "items"}),
+        "one_of": None if rule.one_of is None else [_hex(option) for option in rule.one_of],
+        "items": None if rule.items is None else _item(rule.items),
+        **_item(rule),
+    }
+
+
+def _item(rule: ItemRule) -> dict[str, Any]:
+    return {
+        "type": rule.type,
+        "shortest": rule.min_length,
+        "longest": rule.max_length,
+        "atoms": _atoms(rule.pattern),
+    }
+
+
+def _path(text: str) -> dict[str, Any]:
+    rule = parse_path(text)
+    return {
+        "segments": [_segment(segment) for segment in rule.segments],
+        "rest": rule.rest,
+        "exact": rule.literal,
+    }
+
+
+def _segment(segment: Segment) -> dict[str, Any]:
+    if segment.literal is not None:
+        return {"is": _hex(segment.literal)}
+    return {"atoms": [_atom(atom) for atom in segment.atoms] if segment.atoms is not None else None}
+
+
+def _atoms(pattern: str | None) -> list[Any] | None:
+    return None if pattern is None else [_atom(atom) for atom in parse_pattern(pattern)]
+
+
+def _atom(atom: Atom) -> list[Any]:
+    return [bytes(sorted(atom.chars)).hex(), atom.least, atom.most]
+
+
+def _glob(pattern: str) -> list[str]:
+    return [_hex(part) for part in pattern.lower().split("*")]
+
+
+def _hex(text: str) -> str:
+    return text.encode().hex()

@@ -1,0 +1,1 @@
+"""The backends of pools: servers, load balancing, retries, timeouts and error responses."""

@@ -1,0 +1,62 @@
+"""The path on the clients' listener that leads to the registration page, which nodegate serves itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.addresses import own_place
+from nodegate.common.settings import Settings
+from nodegate.haproxy.config.language.conditions import cond, set_var
+from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.language.variables import Var
+
+BACKEND = "registration"
+"""Its server is the page's listener: no node, and nothing for the planner."""
+
+
+def frontend_lines(settings: Settings) -> Iterator[Words]:
+    """Before policies and routes: requests under the path go to the page, and no further rule sees them.
+
+    The client's address is added to X-Forwarded-For instead of replacing it: the page walks back over the
+    proxies that it trusts.
+    """
+    if not is_on(settings):
+        return
+    options, here = settings.gateway, meant(settings)
+    yield words("http-request", "add-header", "X-Forwarded-For", f"%[var({Var.SESS_CLIENT})]", "if", *here)
+    yield set_var(Var.VERDICT, "str(served)", *here)
+    # Links and forms have tokens, and whoever has one is that owner. So the kind of page ends the path in the access log, and a form
+    # is not told at all.
+    if options.access_log:
+        segments = (settings.portal.path or "").count("/") + 2
+        yield set_var(Var.PATH, f"path,field(1,/%,{segments}),bytes(0,256)", *here)
+    if options.log_bodies:
+        yield words("http-request", f"unset-var({Var.BODY})", "if", *here)
+    yield words("http-request", "allow", "if", *here)
+
+
+def backends(settings: Settings) -> tuple[Backend, ...]:
+    """The backend of the page. `server-template`, because lines of `server` are those of nodes."""
+    if not is_on(settings):
+        return ()
+    return (
+        Backend(
+            name=BACKEND,
+            lines=(
+                words("timeout", "server", "30000ms"),
+                words("retries", 0),
+                words("server-template", "page", 1, own_place(settings.portal.listen or ""), "maxconn", 100),
+            ),
+        ),
+    )
+
+
+def meant(settings: Settings) -> Words:
+    """The condition that a request is for the page."""
+    path = settings.portal.path
+    return (*cond("path", path), "or", *cond("path_beg", f"{path}/"))
+
+
+def is_on(settings: Settings) -> bool:
+    """Whether the page is reached through the clients' listener."""
+    return bool(settings.portal.listen and settings.portal.path)

@@ -1,0 +1,1 @@
+"""HAProxy's configuration language: sections, conditions and variables."""

@@ -1,0 +1,1 @@
+"""Nodes at providers: request rewriting, quotas, and masking of keys in responses."""

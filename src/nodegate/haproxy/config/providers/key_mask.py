@@ -1,0 +1,45 @@
+"""Masks a node's key in its responses: providers repeat the URL or the credentials of a request in errors and redirects.
+
+The filter in `key_mask.lua` runs behind the frontend `providers`, so the cache, the relay and clients all get masked responses.
+Only requests to nodes with a key pass through it.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from hashlib import sha256
+from importlib import resources
+
+from nodegate.common.model.runtime_maps import MASK_KEY
+from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
+
+MASKED = ":masked"
+"""The suffix of the backends that have the filter."""
+
+FILTER = words("filter", "lua.nodegate_key_mask")
+
+
+def frontend_lines(secrets_map: str) -> tuple[Words, ...]:
+    """Look up what to mask for `txn.node`, and keep its responses readable. One that is compressed all the same counts as no
+    response, as it does for probes."""
+    keyed, coding = if_found(Var.KEY_FORMS), "res.hdr(content-encoding)"
+    compressed = (*cond(coding, "-m", "found"), "!", *cond(coding, "-i", "-m", "str", "identity"))
+    return (
+        set_var(Var.KEY_FORMS, f"var({Var.NODE}),concat(/{MASK_KEY}),map_str({secrets_map})"),
+        words("http-request", "set-header", "Accept-Encoding", "identity", "if", *keyed),
+        words("http-response", "deny", "if", *keyed, *compressed),
+    )
+
+
+@cache
+def source() -> str:
+    """The filter's Lua source."""
+    return (resources.files("nodegate.haproxy.config.providers") / "key_mask.lua").read_text(encoding="utf-8")
+
+
+@cache
+def file_name() -> str:
+    """The name of the filter's file beside the configuration. Its digest makes an upgrade reload HAProxy."""
+    return f"mask-{sha256(source().encode()).hexdigest()[:12]}.lua"

@@ -1,0 +1,1 @@
+"""The rules that hand requests to the relay, and take them back."""

@@ -1,0 +1,111 @@
+"""JSON-RPC as the service speaks it: answers, errors, notifications, and the frames that carry them. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any
+
+from nodegate.common.errors import Malformed
+from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
+
+Buffer = bytes | bytearray | memoryview
+
+
+class CallFailed(Exception):
+    """A call is answered with the error `problem`: its code, its message, and whatever else a node may say. By HTTP it has this
+    status."""
+
+    def __init__(self, problem: object, status: int = HTTPStatus.OK, retry_after: str = "") -> None:
+        super().__init__(problem)
+        self.problem = problem
+        self.status = status
+        self.headers = {"retry-after": retry_after} if retry_after else {}
+
+
+def problem(code: int, message: str) -> dict[str, Any]:
+    return {"code": code, "message": message}
+
+
+NO_ANSWER = problem(INTERNAL_ERROR, "the gateway did not answer, try again")
+
+
+OVER_BUDGET = problem(
+    LIMIT_EXCEEDED, "the gateway's memory budget for this client is exhausted, try again later"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class RawJson:
+    """A result that is encoded already, in `chunks`: parsing and encoding megabytes would block the event loop."""
+
+    chunks: Sequence[Buffer]
+
+
+def to_bytes(document: object) -> bytes:
+    return json.dumps(document, separators=(",", ":")).encode()
+
+
+def result(call: dict[str, Any], value: object) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": call.get("id"), "result": value}
+
+
+def error(call: dict[str, Any], problem: object) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": call.get("id"), "error": problem}
+
+
+def encode(response: dict[str, Any]) -> Sequence[Buffer]:
+    """A response in chunks. Its result may be `RawJson`."""
+    if not isinstance(raw := response.get("result"), RawJson):
+        return [to_bytes(response)]
+    return [b'{"jsonrpc":"2.0","id":%s,"result":' % to_bytes(response["id"]), *raw.chunks, b"}"]
+
+
+def errors(ids: Iterable[str], problem: object) -> bytes:
+    """Answers with the same error to the calls with these `ids`, which are JSON."""
+    text = to_bytes(problem)
+    return b",".join(b'{"jsonrpc":"2.0","id":%s,"error":%s}' % (each.encode(), text) for each in ids)
+
+
+def read_calls(body: bytes) -> tuple[list[dict[str, Any]], bool]:
+    """The calls of a body, and whether it is a batch. Raises Malformed."""
+    try:
+        document = json.loads(body)
+    except ValueError as fault:
+        raise Malformed("the body is not JSON") from fault
+    calls = document if isinstance(document, list) else [document]
+    if not all(isinstance(call, dict) for call in calls):
+        raise Malformed("a call is not an object")
+    return calls, isinstance(document, list)
+
+
+def member(answer: bytes | bytearray, name: str) -> Any:
+    """What an answer has under this name, None also where it is no object at all."""
+    try:
+        document = json.loads(answer)
+    except (ValueError, RecursionError):
+        return None
+    return document.get(name) if isinstance(document, dict) else None
+
+
+def parsed_size(body: bytes) -> int:
+    """An estimate of the bytes that a request takes once it is parsed, split and encoded again. The guard limits its values."""
+    return 3 * len(body) + 100 * min(body.count(b","), 100_000)
+
+
+def notification(subscription: str, value: bytes) -> bytes:
+    """The frame that tells `value`, which is JSON, to all who have the same subscription id."""
+    head = b'{"jsonrpc":"2.0","method":"eth_subscription","params":{"subscription":"'
+    return text_frame(b"".join((head, subscription.encode(), b'","result":', value, b"}}")))
+
+
+def text_frame(text: bytes, *, is_first: bool = True, is_last: bool = True) -> bytes:
+    """A WebSocket frame of a server (RFC 6455, section 5.2): a message, or a fragment of one."""
+    start, size = 0x80 * is_last | is_first, len(text)
+    if size < 126:
+        return bytes((start, size)) + text
+    if size < 65_536:
+        return bytes((start, 126)) + size.to_bytes(2, "big") + text
+    return bytes((start, 127)) + size.to_bytes(8, "big") + text

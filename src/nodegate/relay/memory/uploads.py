@@ -1,0 +1,42 @@
+"""Reads request bodies within the memory budget, from clients that keep sending."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from nodegate.relay.memory.budget import WAIT_TIMEOUT, Reservation
+
+MAX_BODY_BYTES = 4_194_304
+"""The most that a policy may allow for a body that is judged as a whole."""
+
+UPLOAD_TIMEOUT = 10.0
+"""Seconds that an upload may fall behind `MIN_UPLOAD_RATE`."""
+
+MIN_UPLOAD_RATE = 16_384
+"""Bytes per second."""
+
+
+async def read_body(request: web.BaseRequest, reservation: Reservation, max_bytes: int) -> bytes:
+    """The body, or more than `max_bytes` of it. The reservation grows as the bytes arrive. Raises OverBudget, and TimeoutError for
+    an upload that stalls."""
+    clock = asyncio.get_running_loop().time
+    body, allowance, waited = bytearray(), UPLOAD_TIMEOUT, 0.0
+    try:
+        while len(body) <= max_bytes:
+            start = clock()
+            async with asyncio.timeout(allowance):
+                chunk = await request.content.readany()
+            if not chunk:
+                break
+            # Capped, so that a fast start does not pay for a long stall. Waiting for memory is not the client's delay.
+            allowance = min(UPLOAD_TIMEOUT, allowance - (clock() - start) + len(chunk) / MIN_UPLOAD_RATE)
+            if not reservation.try_grow(len(chunk)):
+                start = clock()
+                await reservation.grow(len(chunk), within=WAIT_TIMEOUT - waited)
+                waited += clock() - start
+            body += chunk
+        return bytes(body)
+    finally:
+        body.clear()  # an exception's traceback keeps this frame until the next garbage collection

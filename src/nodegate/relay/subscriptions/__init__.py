@@ -1,0 +1,1 @@
+"""WebSockets, subscriptions and filters, which belong to the gateway and so survive a node."""

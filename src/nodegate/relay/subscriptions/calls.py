@@ -1,0 +1,266 @@
+"""The calls that the service itself answers: subscriptions of connections, and filters of anybody."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from operator import attrgetter
+from secrets import token_hex
+from typing import Any
+
+from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.model.refusals import (
+    INTERNAL_ERROR,
+    INVALID_PARAMS,
+    LIMIT_EXCEEDED,
+    NO_SUCH_METHOD,
+    SERVER_ERROR,
+)
+from nodegate.relay.jsonrpc import OVER_BUDGET, CallFailed, RawJson, error, problem, result, to_bytes
+from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.subscriptions.connection import Connection
+from nodegate.relay.subscriptions.feed import Charge, Filter, Subscription, Wish
+from nodegate.relay.subscriptions.follower import Follower
+from nodegate.relay.subscriptions.topics import (
+    HEADS,
+    LOGS,
+    PENDING,
+    Topic,
+    memory_of,
+    read_topic,
+    subscription_id,
+)
+
+log = logging.getLogger("nodegate.subscriptions")
+
+BUDGET_FRACTION = 0.4
+"""Of the memory budget, for all subscriptions and filters. They live long, so they must leave memory for calls."""
+
+FILTER_LIFE = 300.0
+"""Seconds after which a filter is forgotten that nobody asks for, as in geth."""
+
+CLOSED_WITHIN = 5.0
+"""Seconds within which a service that was replaced has closed all its connections."""
+
+_FILTER_TOPICS = {
+    "eth_newFilter": LOGS,
+    "eth_newBlockFilter": HEADS,
+    "eth_newPendingTransactionFilter": PENDING,
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Caller:
+    """Who calls: how the client is counted, its pool, how much it may have, whether the call came through a `websocket`,
+    its `connection` if that is still open here, and a way to call other methods in its name."""
+
+    who: str
+    pool: str
+    most: int
+    websocket: bool
+    connection: Connection | None
+    ask: Callable[[str, list[Any]], Any]
+
+
+class Calls:
+    """All subscriptions and filters. `follower` gives the follower of a pool."""
+
+    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget) -> None:
+        self._follower = follower
+        self._filters: dict[str, Filter] = {}
+        self._count: Counter[str] = Counter()  # subscriptions and filters by client
+        self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
+        self._methods = {
+            "eth_subscribe": self._subscribe,
+            "eth_unsubscribe": self._unsubscribe,
+            **dict.fromkeys(_FILTER_TOPICS, self._new_filter),
+            "eth_getFilterChanges": self._changes,
+            "eth_getFilterLogs": self._logs,
+            "eth_uninstallFilter": self._uninstall,
+        }
+
+    @property
+    def filters(self) -> Collection[Filter]:
+        return self._filters.values()
+
+    async def answer(self, call: dict[str, Any], caller: Caller) -> dict[str, Any]:
+        method = self._methods.get(str(call.get("method")))
+        if method is None:
+            return error(call, problem(NO_SUCH_METHOD, f"the method {call.get('method')} is not available"))
+        try:
+            return result(call, await method(call, caller))
+        except CallFailed as failure:
+            return error(call, failure.problem)
+        except Malformed as fault:
+            return error(call, problem(INVALID_PARAMS, str(fault)))
+        except Unavailable as fault:
+            return error(call, problem(INTERNAL_ERROR, str(fault)))
+        except Exception:
+            log.exception("%s failed", call.get("method"))
+            return error(call, problem(INTERNAL_ERROR, "internal error"))
+
+    def forget(self, connection: Connection) -> None:
+        """The connection has ended."""
+        connection.dropped = True
+        for name in list(connection.subscriptions):
+            self._remove(connection, name)
+
+    async def expire(self) -> None:
+        """Forget filters that nobody asks for, for ever."""
+        while True:
+            await asyncio.sleep(FILTER_LIFE / 10)
+            now = asyncio.get_running_loop().time()
+            for name, each in list(self._filters.items()):
+                if now - each.used > FILTER_LIFE or each.lost:
+                    self._drop(name)
+
+    # Subscriptions
+
+    async def _subscribe(self, call: Mapping[str, Any], caller: Caller) -> str:
+        connection = await _connection(caller)
+        with self._charged_topic(caller, call.get("params")) as (topic, charge):
+            follower = await self._ready(caller)
+            if connection.dropped:
+                raise CallFailed(problem(SERVER_ERROR, "the connection is closed"))
+        number = 0
+        while (name := subscription_id(caller.pool, topic, number)) in connection.subscriptions:
+            number += 1
+        new = Subscription(id=name, topic=topic, notify=connection.notify, charge=charge)
+        connection.held[name] = []
+        connection.subscriptions[name] = new
+        await self._add(caller, follower, new, lambda: self._remove(connection, name))
+        return name
+
+    async def _unsubscribe(self, call: Mapping[str, Any], caller: Caller) -> bool:
+        connection = await _connection(caller)
+        if not self._remove(connection, str(_first(call))):
+            raise CallFailed(problem(SERVER_ERROR, "subscription not found"))
+        return True
+
+    def _remove(self, connection: Connection, name: str) -> bool:
+        if (gone := connection.subscriptions.pop(name, None)) is None:
+            return False
+        connection.held.pop(name, None)
+        self._forget(connection, gone)
+        return True
+
+    # Filters
+
+    async def _new_filter(self, call: Mapping[str, Any], caller: Caller) -> str:
+        kind = _FILTER_TOPICS[call["method"]]
+        with self._charged_topic(caller, [kind, _first(call)]) as (topic, charge):
+            criteria = to_bytes(_first(call) or {}) if kind == LOGS else b""
+            if not charge.try_resize(charge.size + len(criteria)):
+                raise CallFailed(OVER_BUDGET)
+            follower = await self._ready(caller)
+        name, now = f"0x{token_hex(16)}", asyncio.get_running_loop().time()
+        new = Filter(
+            pool=caller.pool, who=caller.who, topic=topic, criteria=criteria, used=now, charge=charge
+        )
+        self._filters[name] = new
+        await self._add(caller, follower, new, lambda: self._drop(name))
+        return name
+
+    async def _changes(self, call: Mapping[str, Any], caller: Caller) -> RawJson:
+        return RawJson([b"[", b",".join(self._found(call, caller).take()), b"]"])
+
+    async def _logs(self, call: Mapping[str, Any], caller: Caller) -> object:
+        found = self._found(call, caller)
+        if not found.criteria:
+            raise CallFailed(problem(SERVER_ERROR, "filter not found"))
+        return await caller.ask("eth_getLogs", [json.loads(found.criteria)])
+
+    async def _uninstall(self, call: Mapping[str, Any], caller: Caller) -> bool:
+        name = str(_first(call))
+        if name not in self._filters or self._filters[name].pool != caller.pool:
+            return False
+        self._drop(name)
+        return True
+
+    def _found(self, call: Mapping[str, Any], caller: Caller) -> Filter:
+        found = self._filters.get(str(_first(call)))
+        if found is None or found.pool != caller.pool or found.lost:
+            raise CallFailed(problem(SERVER_ERROR, "filter not found"))
+        found.used = asyncio.get_running_loop().time()
+        return found
+
+    def _drop(self, name: str) -> None:
+        gone = self._filters.pop(name)
+        self._forget(gone, gone)
+
+    # Both
+
+    async def _ready(self, caller: Caller) -> Follower:
+        """The pool's follower, if the client may have one thing more."""
+        follower = self._follower(caller.pool)
+        await follower.ready()
+        if self._count[caller.who] >= caller.most:
+            text = f"too many subscriptions and filters: one client may have {caller.most} (client.max_subscriptions)"
+            raise CallFailed(problem(LIMIT_EXCEEDED, text))
+        return follower
+
+    @contextmanager
+    def _charged_topic(self, caller: Caller, params: object) -> Iterator[tuple[Topic, Charge]]:
+        """Read a topic, and reserve its memory until `_forget`, or until the block fails. Raises CallFailed and Malformed."""
+        charge = Charge(*(budget.reserve(caller.who) for budget in self._budgets))
+        if not charge.try_resize(memory_of(params)):
+            raise CallFailed(OVER_BUDGET)
+        try:
+            yield read_topic(params), charge
+        except BaseException:
+            charge.try_resize(0)
+            raise
+
+    async def _add(self, caller: Caller, follower: Follower, new: Wish, undo: Callable[[], object]) -> None:
+        self._count[caller.who] += 1
+        follower.feed.add(new)
+        if not await follower.offers(new.topic):
+            undo()
+            raise CallFailed(problem(NO_SUCH_METHOD, f"no node of this pool offers {new.topic.name} now"))
+
+    def _forget(self, owner: Connection | Filter, gone: Wish) -> None:
+        self._follower(owner.pool).feed.remove(gone)
+        gone.charge.try_resize(0)
+        self._count[owner.who] -= 1
+        if not self._count[owner.who]:
+            del self._count[owner.who]
+
+
+async def _connection(caller: Caller) -> Connection:
+    if caller.connection is not None:
+        return caller.connection
+    if caller.websocket:  # the service that has it was just replaced by this one
+        # Libraries come back when they are closed, and give up when a subscription is refused.
+        await asyncio.sleep(CLOSED_WITHIN)
+        raise CallFailed(problem(SERVER_ERROR, "the connection is about to be closed, connect again"))
+    raise CallFailed(problem(NO_SUCH_METHOD, "notifications not supported"))
+
+
+def _first(call: Mapping[str, Any]) -> Any:
+    """The first parameter, None when there is none. Raises Malformed."""
+    params = call.get("params") or []
+    if not isinstance(params, list):
+        raise Malformed("non-array args")
+    return params[0] if params else None
+
+
+def count_open(
+    connections: Iterable[Connection], filters: Iterable[Filter], *by: str
+) -> dict[Any, dict[str, Any]]:
+    """Documents with the numbers, for all that have the same values of the attributes `by`."""
+    key = attrgetter(*by)
+    found: defaultdict[Any, dict[str, Any]] = defaultdict(
+        lambda: {"websockets": 0, "subscriptions": Counter(), "filters": 0}
+    )
+    for connection in connections:
+        counts = found[key(connection)]
+        counts["websockets"] += 1
+        counts["subscriptions"].update(each.topic.name for each in connection.subscriptions.values())
+    for each in filters:
+        found[key(each)]["filters"] += 1
+    return dict(found)

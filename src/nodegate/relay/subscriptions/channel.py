@@ -1,0 +1,183 @@
+"""Flow control for a client's WebSocket. aiohttp parses what arrives; this class sits between it and the transport, so that the
+buffers in both directions count against the memory budget."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
+from typing import cast
+
+from aiohttp import WSCloseCode
+
+from nodegate.relay.jsonrpc import text_frame
+from nodegate.relay.memory.budget import MemoryBudget, OverBudget
+from nodegate.relay.requests.responses import CHUNK_BYTES
+
+SOCKET_BUFFER_BYTES = 16_384
+"""What a connection may buffer in each direction outside the budget."""
+
+MAX_FRAME_HEADER_BYTES = 14
+
+MAX_PARSED_BYTES = 2**20
+"""More than aiohttp reads ahead of the message that is being handled."""
+
+MAX_BACKLOG_BYTES = 2**20
+"""Notifications that wait for a client to read them."""
+
+SEND_TIMEOUT = 60.0
+"""Seconds for which a client may read nothing while there is something to read."""
+
+SLOW_CONSUMER = "notifications are not read fast enough"
+NO_MEMORY = "the memory budget for this client is exhausted"
+
+
+class Channel(asyncio.Protocol):
+    """Takes over `transport`. `drop` is called with a reason and a close code when the client has to go."""
+
+    def __init__(
+        self,
+        transport: asyncio.Transport,
+        budget: MemoryBudget,
+        client: str,
+        drop: Callable[[str, int], None],
+    ) -> None:
+        self._transport = transport
+        self._parser = cast(asyncio.Protocol, transport.get_protocol())
+        self._drop = drop
+        self._closed = False
+        self._unhandled = 0  # bytes that aiohttp has, as messages or as the beginning of one
+        self._inbound, self._outbound = budget.reserve(client), budget.reserve(client)
+        self._throttle: asyncio.Task[None] | None = None
+        self._backlog: deque[bytes] = deque()
+        self._sending = asyncio.Lock()  # nothing may come between the fragments of a message
+        self._writable = asyncio.Event()
+        self._writable.set()
+        self._send_timer: asyncio.TimerHandle | None = None
+        transport.set_protocol(self)
+        transport.set_write_buffer_limits(SOCKET_BUFFER_BYTES)
+
+    def close(self) -> None:
+        """Send nothing more, and release the buffers."""
+        self._closed = True
+        self._drop = lambda *_: (
+            None
+        )  # a reference cycle would keep aiohttp's buffers until the next garbage collection
+        self._backlog.clear()
+        self._writable.set()
+        if self._throttle is not None:
+            self._throttle.cancel()
+        self._outbound.release()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.close()
+        self._inbound.release()
+        if self._send_timer is not None:
+            self._send_timer.cancel()
+        self._parser.connection_lost(exc)
+
+    # From the client
+
+    def data_received(self, data: bytes) -> None:
+        self._unhandled += len(data)
+        self._parser.data_received(data)
+        if not self._reserve_inbound():
+            self._transport.pause_reading()
+            if self._throttle is None and not self._closed:
+                self._throttle = asyncio.create_task(self._wait_for_memory())
+
+    def eof_received(self) -> bool | None:
+        return self._parser.eof_received()
+
+    def handled(self, size: int) -> None:
+        """A message of `size` bytes has left aiohttp's buffers. The sizes of its frames' headers are not known, hence the limits."""
+        self._unhandled = min(max(0, self._unhandled - size - MAX_FRAME_HEADER_BYTES), MAX_PARSED_BYTES)
+        self._reserve_inbound()
+
+    def _reserve_inbound(self) -> bool:
+        size = max(0, self._unhandled - SOCKET_BUFFER_BYTES)
+        return size == self._inbound.size or self._inbound.try_resize(size)
+
+    async def _wait_for_memory(self) -> None:
+        try:
+            while not self._reserve_inbound():
+                await self._inbound.grow(self._unhandled - SOCKET_BUFFER_BYTES - self._inbound.size)
+        except OverBudget:
+            self._drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
+        else:
+            self._transport.resume_reading()
+        finally:
+            self._throttle = None
+
+    # To the client
+
+    def pause_writing(self) -> None:
+        self._parser.pause_writing()
+        if not self._closed:
+            self._writable.clear()
+            self._send_timer = asyncio.get_running_loop().call_later(
+                SEND_TIMEOUT, self._drop, "responses are not read", WSCloseCode.POLICY_VIOLATION
+            )
+
+    def resume_writing(self) -> None:
+        self._parser.resume_writing()
+        if self._send_timer is not None:
+            self._send_timer.cancel()
+        self._writable.set()
+        asyncio.get_running_loop().call_soon(self._flush)
+
+    async def drain(self) -> None:
+        """Wait until the client has read what was sent, or is gone."""
+        while not self._writable.is_set():
+            await self._writable.wait()
+
+    def notify(self, frame: bytes) -> None:
+        """Send a frame now, or queue it."""
+        if not self._backlog and self._is_idle:
+            self._write(frame)
+        elif self._outbound.size > MAX_BACKLOG_BYTES:
+            self._drop(SLOW_CONSUMER, WSCloseCode.POLICY_VIOLATION)
+        elif not self._outbound.try_grow(len(frame)):
+            self._drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
+        else:
+            self._backlog.append(frame)
+
+    async def send(self, chunks: AsyncIterator[bytes]) -> None:
+        """Send one text message, unless it is empty; a long one in fragments, as fast as the client reads."""
+        decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")  # clients hang up on invalid UTF-8
+        unsent, is_first = bytearray(), True
+        async with AsyncExitStack() as stack:
+
+            async def send_fragment(*, is_last: bool) -> None:
+                if is_first:
+                    stack.callback(self._flush)
+                    await stack.enter_async_context(self._sending)
+                await self.drain()
+                text = decoder.decode(unsent, is_last).encode()
+                self._write(text_frame(text, is_first=is_first, is_last=is_last))
+                unsent.clear()
+
+            async for chunk in chunks:
+                if len(unsent) >= CHUNK_BYTES:
+                    await send_fragment(is_last=False)
+                    is_first = False
+                unsent += chunk
+            if unsent or not is_first:
+                await send_fragment(is_last=True)
+        await self.drain()
+
+    @property
+    def _is_idle(self) -> bool:
+        return self._writable.is_set() and not self._sending.locked()
+
+    def _flush(self) -> None:
+        while self._backlog and self._is_idle:
+            frame = self._backlog.popleft()
+            self._outbound.release(len(frame))
+            self._write(frame)
+
+    def _write(self, frame: bytes) -> None:
+        if not self._closed and not self._transport.is_closing():
+            self._transport.write(frame)

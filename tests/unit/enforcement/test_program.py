@@ -1,0 +1,119 @@
+"""The compiled policy: versioned entries that fit HAProxy's maps, lanes and limits."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from nodegate.common.documents import parse
+from nodegate.core.policy.reasons import about_arg
+from nodegate.core.policy.values import ArgRule, Policy, key_hash
+from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.program import guard_entries, policy_texts, room
+from nodegate.haproxy.config.backend.error_responses import Style
+from nodegate.haproxy.config.firewall.policies import LONGEST_PAST, UNLIMITED, WHOLE_REQUEST
+from nodegate.nodes.kinds import adapters
+from nodegate.nodes.kinds.policies import load_policy
+
+
+def policy(text: str = "") -> Policy:
+    return load_policy("iri", parse(text, file="own.toml")).policy
+
+
+def parts(policy: Policy) -> list[Any]:
+    return list(map(json.loads, policy_texts(policy)))
+
+
+@pytest.mark.parametrize("kind", adapters())
+def test_every_entry_is_one_line_of_json_that_fits_a_command(kind: str) -> None:
+    entries = guard_entries(load_policy(kind).policy)
+    version, count = entries.pop(kind).split()
+    assert set(entries) == {f"{kind}/{version}/{number}" for number in range(int(count))}
+    for text in entries.values():
+        assert text.isprintable()
+        assert "\\" not in text
+        assert len(text) < 12_000
+        json.loads(text)
+
+
+def test_the_version_is_the_content() -> None:
+    same = guard_entries(policy("[methods.getNodeInfo]\ntimeout = 5"))
+    assert same == guard_entries(policy())
+    assert guard_entries(policy("[methods.getNodeInfo]\ntimeout = 6"))["iri"] != same["iri"]
+
+
+def test_lanes_are_classes_and_methods_with_a_concurrency_of_their_own() -> None:
+    lanes = enforce(policy("[methods.attachToTangle]\ndeny = false")).lanes
+    assert {name: lane.concurrency for name, lane in lanes.items()} == {
+        "attachToTangle": 1,
+        "getTransactionsToApprove": 1,
+        "heavy": 3,
+        "history": 3,
+        "read": 20,
+        "write": 5,
+    }
+
+
+def test_networks_keys_and_limits_are_maps_of_their_own() -> None:
+    text = f"""
+[client]
+denied = ["192.0.2.0/24"]
+trusted = ["10.0.0.0/8"]
+trusted_proxies = ["127.0.0.1/32"]
+[budget]
+per_10s = 700
+[keys.reader]
+hash = "{key_hash(b"secret")}"
+per_10s = 9000
+methods = ["getNodeInfo"]
+"""
+    maps = enforce(policy(text)).maps
+    relatives = {"2002::/16": "open", "::/96": "open"}
+    assert maps["networks-iri"] == relatives | {"192.0.2.0/24": "denied", "10.0.0.0/8": "trusted"}
+    assert maps["proxies-iri"] == relatives | {"127.0.0.1/32": "1"}
+    assert maps["guard"].keys().isdisjoint(maps["limits"])
+    budgets = {part.get("name"): part["numbers"] for part in parts(policy(text)) if "numbers" in part}
+    assert budgets[None]["per_10s"] == 700
+    assert budgets["reader"]["per_10s"] == 9000
+    assert budgets["reader"]["per_1m"] == budgets[None]["per_1m"]
+
+
+def test_the_buffer_holds_the_largest_head_and_a_body_that_haproxy_judges_together() -> None:
+    compiled = enforce(policy())
+    assert compiled.buffer > WHOLE_REQUEST > policy().head.max_bytes
+
+
+def test_a_longer_body_needs_no_larger_buffer() -> None:
+    assert enforce(policy("[body]\nmax_bytes = 4194304\n")).buffer == enforce(policy()).buffer
+
+
+def test_what_has_no_limit_gets_a_number_that_nobody_reaches() -> None:
+    limits = enforce(policy("[budget]\nban_after = 0\n")).maps["limits"]
+    assert (limits["iri/ban/after"], limits["connections"]) == (str(UNLIMITED), str(UNLIMITED))
+    limits = enforce(policy("[budget]\nban_after = 7\n[client]\nmax_connections = 9\n")).maps["limits"]
+    assert (limits["iri/ban/after"], limits["connections"]) == ("7", "9")
+
+
+def test_clients_get_errors_in_the_form_of_their_api() -> None:
+    assert enforce(load_policy("evm").policy).style is Style.JSON_RPC
+    assert enforce(policy()).style is Style.PLAIN
+
+
+def test_browsers_are_told_the_origins_that_may_ask() -> None:
+    assert enforce(policy("[cors]\norigins = ['*']")).maps["cors-iri"] == {".": "*"}
+    named = enforce(policy("[cors]\norigins = ['https://*.a.example']")).maps["cors-iri"]
+    assert named == {r"^https://.*\.a\.example$": "\\0"}
+
+
+def test_what_a_node_with_a_longer_history_is_asked_again_has_room() -> None:
+    asked_again = "[methods.blocks]\npath = '/blocks'\nhistory = true\n"
+    post = parse(asked_again + "http = ['post']\n", file="x")
+    assert room(load_policy("http", parse(asked_again, file="x")).policy) == max(WHOLE_REQUEST, LONGEST_PAST)
+    assert room(load_policy("http", post).policy) == WHOLE_REQUEST
+
+
+def test_an_argument_with_one_value_is_told_as_that() -> None:
+    assert about_arg("depth", ArgRule(type="integer", min=5, max=5)) == "depth must be an integer 5"
+    assert about_arg("depth", ArgRule(type="integer", min=5)) == "depth must be an integer at least 5"

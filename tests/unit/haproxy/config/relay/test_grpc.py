@@ -1,0 +1,74 @@
+"""What gRPC pools change in HAProxy's configuration."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from nodegate.common.model import Traffic
+from nodegate.common.settings import Settings
+from nodegate.enforcement.compiler import enforce
+from nodegate.haproxy.config.build import build
+from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.language.syntax import Config, to_text
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.config.relay.grpc import relay_lines
+from nodegate.nodes.kinds import adapters
+from nodegate.nodes.kinds.policies import load_policy
+
+PATHS = Paths(directory=Path("/state/haproxy"))
+
+
+def built(*kinds: str, guarded: bool = True) -> Config:
+    policies = {kind: enforce(load_policy(kind).policy) for kind in kinds}
+    names = Guarded(names={kind: kind for kind in kinds}, policies=policies) if guarded else Guarded()
+    return build(Gateway(Settings(), kinds, {kind: adapters()[kind].traffic for kind in kinds}, PATHS, names))
+
+
+def test_other_gateways_know_nothing_of_grpc() -> None:
+    text = to_text(built("evm", "iri"))
+    assert not [
+        word for word in ("txn.grpc", "grpc-status", "frontend grpc", "backend grpc:") if word in text
+    ]
+
+
+def test_only_grpc_pools_refuse_in_its_way() -> None:
+    config = built("evm", "rebased-grpc")
+    answers = {
+        backend.name: {line[3] for line in backend.lines if line[:2] == ("http-request", "return")}
+        for backend in config.backends
+        if backend.name.startswith("refusals:")
+    }
+    assert answers["refusals:rebased-grpc"] == {"200", "204"}
+    assert {"400", "429", "503"} <= answers["refusals:evm"]
+
+
+def test_bodies_of_other_pools_are_still_whole_when_they_are_judged() -> None:
+    (clients, *_) = built("evm", "rebased-grpc").frontends
+    waits = [place for place, line in enumerate(clients.lines) if "wait-for-body" in line]
+    judged = next(place for place, line in enumerate(clients.lines) if "NODEGATE_GUARD" in " ".join(line))
+    assert waits[0] < judged < waits[1]
+    assert [clients.lines[place][4:11] for place in waits] == [
+        (word, "{", "var(txn.pool)", "-m", "str", "rebased-grpc", "}") for word in ("unless", "if")
+    ]
+
+
+def test_no_stream_is_held_back_to_see_whether_it_has_something() -> None:
+    assert "lua.nodegate_history" in to_text(built("rebased"))
+    assert "lua.nodegate_history" not in to_text(built("rebased-grpc"))
+
+
+def test_a_pool_without_a_policy_has_streams_and_browsers_too() -> None:
+    text = to_text(built("rebased-grpc", guarded=False))
+    assert "frontend grpc\n" in text
+    assert "use_backend grpc: if" in text
+
+
+def test_the_service_is_told_which_calls_stay_open_if_any_do() -> None:
+    def handed(*lasting: str) -> list[str]:
+        traffic = Traffic(grpc=True, lasting=frozenset(lasting))
+        lines = relay_lines(Gateway(Settings(), ("a",), {"a": traffic}, PATHS))
+        return [line[2] for line in lines if line[1] == "set-var(txn.grpc)"]
+
+    assert handed() == ["str(call)"]
+    assert handed("/x") == ["str(call)", "str(stream)"]

@@ -1,0 +1,54 @@
+from __future__ import annotations
+
+import base64
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nodegate.common.errors import Malformed
+from nodegate.nodes.kinds.protobuf import field, number
+from nodegate.relay.grpc.server import MAX_BASE64_PADDING, check_call, decoded, missing, trailer_frame
+
+
+def framed(message: bytes) -> bytes:
+    return b"\0" + len(message).to_bytes(4) + message
+
+
+@given(st.lists(st.binary()))
+def test_base64_may_end_in_the_middle_of_a_call(parts: list[bytes]) -> None:
+    assert decoded(b"".join(map(base64.b64encode, parts))) == b"".join(parts)
+
+
+@given(st.binary())
+def test_what_is_no_base64_is_malformed_and_nothing_else(text: bytes) -> None:
+    with suppress(Malformed):
+        decoded(text)
+
+
+@pytest.mark.parametrize("text", [b"=AAAA", b"AA===", b"AA AA", b"{}", b"AA==" * MAX_BASE64_PADDING], ids=len)
+def test_stray_characters_and_countless_parts_are_malformed(text: bytes) -> None:
+    with pytest.raises(Malformed):
+        decoded(text)
+
+
+@given(st.binary(), st.integers(min_value=0))
+def test_a_message_cut_anywhere_or_with_a_length_that_lies_is_malformed(message: bytes, place: int) -> None:
+    whole = framed(message)
+    check_call(whole)
+    for body in (whole[: place % len(whole)], whole + b"x", b"\2" + whole[1:]):
+        with pytest.raises(Malformed):
+            check_call(body)
+
+
+def test_trailers_are_the_last_frame() -> None:
+    frame = trailer_frame([(b"Grpc-Status", b"0"), (b"grpc-message", b"")])
+    assert frame == b"\x80\0\0\0\x20grpc-status: 0\r\ngrpc-message: \r\n"
+
+
+def test_results_that_a_node_does_not_have_are_counted() -> None:
+    lacks, failed = (field(1, field(2, number(1, code) + field(2, b"sorry"))) for code in (5, 13))
+    found = field(1, field(1, field(2, b"\x08\x05")))
+    assert missing(found + lacks + failed + lacks + number(2, 1)) == 2
+    assert missing(found) == missing(b"") == missing(lacks[:-1]) == missing(b"\xff") == 0

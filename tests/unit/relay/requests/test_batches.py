@@ -1,0 +1,71 @@
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from nodegate.haproxy.guard.verdict import BatchCall
+from nodegate.relay.requests.batches import _Answers, by_answers
+from nodegate.relay.requests.responses import CHUNK_BYTES
+
+Ask = Callable[[Callable[[_Answers], Awaitable[None]]], Awaitable[tuple[int, Any, str | None]]]
+
+
+@pytest.fixture
+async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
+    """What a client gets whose batch is answered so: status, document, and after how long to come back."""
+    steps: list[Callable[[_Answers], Awaitable[None]]] = []
+
+    async def serve(request: web.BaseRequest) -> web.StreamResponse:
+        answers = _Answers(request)
+        await steps[-1](answers)
+        return await answers.end()
+
+    async def ask(step: Callable[[_Answers], Awaitable[None]]) -> tuple[int, Any, str | None]:
+        steps.append(step)
+        async with client.post("http://gateway/") as response:
+            return response.status, json.loads(await response.read()), response.headers.get("retry-after")
+
+    server = web.ServerRunner(web.Server(serve))
+    await server.setup()
+    await web.UnixSite(server, str(tmp_path / "s")).start()
+    async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(tmp_path / "s"))) as client:
+        yield ask
+    await server.cleanup()
+
+
+async def test_a_batch_of_which_nothing_was_done_may_be_sent_again_after_the_longest_wait(ask: Ask) -> None:
+    async def refuse(answers: _Answers) -> None:
+        answers.limited(b"1", "7")
+        answers.limited(b"2", "")
+
+    status, document, wait = await ask(refuse)
+    assert (status, document) == (429, [1, 2])
+    assert wait is not None
+    assert int(wait) == 7
+
+
+@pytest.mark.parametrize("length", [1, CHUNK_BYTES])
+async def test_answers_keep_the_order_of_the_calls_however_long_they_are(ask: Ask, length: int) -> None:
+    long = "x" * length
+
+    async def mixed(answers: _Answers) -> None:
+        answers.limited(b"1", "7")
+        await answers.add(json.dumps(long).encode())
+        answers.limited(b"3", "7")
+
+    assert await ask(mixed) == (200, [1, long, 3], None)
+
+
+def call(number: int, *, cached_for: str = "0") -> BatchCall:
+    return BatchCall(text=b"", group=0, said=f"ok{'9' * 31}{cached_for}\n{number}\n")
+
+
+def test_calls_with_answers_those_whose_answers_are_to_be_kept_and_others_go_apart() -> None:
+    calls = [call(1, cached_for="c"), call(2), call(3, cached_for="h"), call(4, cached_for="c"), call(5)]
+    assert [each.group for each in by_answers(calls, "10010")] == [0, 2, 1, 0, 2]

@@ -1,0 +1,125 @@
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from aiohttp import ClientConnectionError, WSCloseCode, web
+
+from nodegate.haproxy.config.paths import Paths
+from nodegate.relay.subscriptions import admission
+from nodegate.relay.subscriptions.admission import OLD_WORKER_OVER, Admission, due
+from nodegate.relay.subscriptions.connection import Connection
+from support import until
+
+
+class Haproxy:
+    """What HAProxy says of its worker, of bans, of the policy `evm`, which is None while no pool has it, and of each
+    connection that it is asked about again: a status, or None for no answer."""
+
+    def __init__(self) -> None:
+        self.worker = "1"
+        self.banned: tuple[str, ...] = ()
+        self.version: str | None = "a"
+        self.looks = 0
+        self.statuses: dict[str, int | None] = {}
+        self.asked: list[str] = []
+        self.connections: list[Mock] = []
+
+    def connect(self, who: str) -> Mock:
+        """A new connection, which HAProxy would take again."""
+        self.statuses[who] = 204
+        self.connections.append(Mock(spec=Connection, who=who, policy="evm", worker="1", dropped=False))
+        return self.connections[-1]
+
+    async def runtime(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readline()
+        bans = "".join(f"0x1: key={who} use=0 exp=9 gpt0=9\n" for who in self.banned)
+        writer.write(f"Name: HAProxy\nPid: {self.worker}\n\n# table: st_bans\n{bans}".encode())
+        writer.close()
+
+    async def exporter(self, _: web.BaseRequest) -> web.Response:
+        self.looks += 1
+        return web.Response(status=404) if self.version is None else web.Response(text=self.version)
+
+    async def ask_again(self, connection: Connection) -> int:
+        self.asked.append(connection.who)
+        if (status := self.statuses[connection.who]) is None:
+            raise ClientConnectionError
+        return status
+
+    async def pass_looks(self) -> None:
+        """Wait until the service has looked again, and done what followed."""
+        seen = self.looks
+        await until(lambda: self.looks > seen + 2)
+
+
+@pytest.fixture
+async def haproxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Haproxy]:
+    """Admission looks after its connections all the time."""
+    monkeypatch.setattr(admission, "EVERY", 0.001)
+    paths, haproxy = Paths(directory=tmp_path), Haproxy()
+    loop = asyncio.get_running_loop()
+    exporter = await loop.create_unix_server(web.Server(haproxy.exporter), paths.exporter_socket)
+    async with await asyncio.start_unix_server(haproxy.runtime, paths.runtime_socket), exporter:
+        looking = Admission(paths, lambda: haproxy.connections, haproxy.ask_again)
+        task = asyncio.create_task(looking.run())
+        yield haproxy
+        task.cancel()
+        await looking.close()
+
+
+async def test_clients_are_told_of_a_worker_that_ends(
+    haproxy: Haproxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connection = haproxy.connect("a client")
+    haproxy.worker = "2"
+    await haproxy.pass_looks()
+    connection.drop.assert_not_called()
+    monkeypatch.setattr(admission, "OLD_WORKER", -OLD_WORKER_OVER)
+    await until(lambda: connection.drop.called)
+    assert connection.drop.call_args.kwargs == {"code": WSCloseCode.SERVICE_RESTART}
+
+
+@pytest.mark.parametrize("connections", [1, 50, 10_000])
+def test_they_are_told_one_after_the_other(connections: int) -> None:
+    most, left = due(connections, OLD_WORKER_OVER), connections
+    for seconds in range(int(OLD_WORKER_OVER), 0, -1):
+        told = due(left, seconds)
+        assert told <= most
+        left -= told
+    assert (most <= connections / OLD_WORKER_OVER + 1, left) == (True, 0)
+
+
+async def test_only_under_a_new_policy_is_haproxy_asked_again_until_it_has_decided_on_all(
+    haproxy: Haproxy,
+) -> None:
+    names = ("served", "refused", "waits", "unheard", "failing")
+    served, refused, waits, unheard, failing = map(haproxy.connect, names)
+    for haproxy.version in ("a", None, "a"):  # the pool's last node goes and comes back
+        await haproxy.pass_looks()
+    assert not haproxy.asked
+
+    haproxy.statuses |= {"refused": 403, "waits": 429, "unheard": None, "failing": 500}
+    haproxy.version = "b"
+    await until(lambda: refused.drop.called)
+    await haproxy.pass_looks()
+    for each in (served, waits, unheard, failing):
+        each.drop.assert_not_called()
+    assert haproxy.asked.count("served") == 1
+
+    haproxy.statuses |= {"waits": 204, "unheard": 403}
+    await until(lambda: unheard.drop.called)
+    waits.drop.assert_not_called()
+
+
+async def test_a_ban_ends_the_connections_of_those_whom_it_concerns(haproxy: Haproxy) -> None:
+    trusted, banned = map(haproxy.connect, ("trusted", "banned"))
+    haproxy.statuses["banned"] = 429
+    haproxy.banned = ("trusted", "banned")
+    await until(lambda: banned.drop.called)
+    await haproxy.pass_looks()
+    trusted.drop.assert_not_called()
+    assert haproxy.asked.count("trusted") == 1

@@ -1,0 +1,210 @@
+"""Subscriptions and filters as clients ask for them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tracemalloc
+from dataclasses import replace
+from typing import Any, cast
+
+import pytest
+
+from nodegate.common.model.refusals import INVALID_PARAMS, LIMIT_EXCEEDED, NO_SUCH_METHOD, SERVER_ERROR
+from nodegate.relay.jsonrpc import RawJson
+from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.subscriptions import calls as module
+from nodegate.relay.subscriptions.calls import BUDGET_FRACTION, Caller, Calls
+from nodegate.relay.subscriptions.connection import Connection
+from nodegate.relay.subscriptions.feed import Feed, Subscription
+from nodegate.relay.subscriptions.follower import Follower
+from nodegate.relay.subscriptions.topics import HEADS, MAX_MARKS, PENDING, Topic
+from support import until
+
+
+class Pool:
+    """A follower of no nodes."""
+
+    def __init__(self) -> None:
+        self.feed, self.offered = Feed(), True
+
+    async def ready(self) -> None:
+        """At once."""
+
+    async def offers(self, topic: Topic) -> bool:
+        return self.offered or topic.name == HEADS
+
+
+class Socket:
+    """A client's WebSocket, of which only its subscriptions count here."""
+
+    def __init__(self) -> None:
+        self.who, self.pool, self.dropped = "x", "main", False
+        self.held: dict[str, list[bytes]] = {}
+        self.subscriptions: dict[str, Subscription] = {}
+
+    def notify(self, subscription: str, frame: bytes) -> None:
+        """Nothing comes."""
+
+
+async def ask(method: str, params: list[Any]) -> Any:
+    return [method, *params]
+
+
+CALLER = Caller(who="x", pool="main", most=2, websocket=False, connection=None, ask=ask)
+
+
+@pytest.fixture
+def pools() -> dict[str, Pool]:
+    return {"main": Pool(), "other": Pool()}
+
+
+@pytest.fixture
+def budget() -> MemoryBudget:
+    return MemoryBudget(8 * 2**20)
+
+
+@pytest.fixture
+def calls(pools: dict[str, Pool], budget: MemoryBudget) -> Calls:
+    return Calls(lambda name: cast(Follower, pools[name]), budget)
+
+
+async def answer(calls: Calls, method: str, *params: object, caller: Caller = CALLER) -> Any:
+    """The result of a call, else the code of its error."""
+    document = await calls.answer({"method": method, "params": [*params]}, caller)
+    if isinstance(raw := document.get("result"), RawJson):
+        return json.loads(b"".join(raw.chunks))
+    return document["error"]["code"] if "error" in document else document["result"]
+
+
+async def test_a_filter_tells_each_change_once_and_only_in_its_pool(
+    calls: Calls, pools: dict[str, Pool]
+) -> None:
+    name = await answer(calls, "eth_newBlockFilter")
+    pools["main"].feed.tell(Topic(HEADS), b"{}", for_filters=b'"0xa"')
+    stranger = replace(CALLER, pool="other")
+    assert await answer(calls, "eth_getFilterChanges", name, caller=stranger) == SERVER_ERROR
+    assert await answer(calls, "eth_uninstallFilter", name, caller=stranger) is False
+    assert await answer(calls, "eth_getFilterChanges", name) == ["0xa"]
+    assert await answer(calls, "eth_getFilterChanges", name) == []
+    assert await answer(calls, "eth_uninstallFilter", name) is True
+    assert await answer(calls, "eth_uninstallFilter", name) is False
+    assert not pools["main"].feed.wanted
+
+
+async def test_only_a_filter_of_logs_has_logs_of_the_past(calls: Calls) -> None:
+    blocks, logs = await answer(calls, "eth_newBlockFilter"), await answer(calls, "eth_newFilter", {})
+    assert await answer(calls, "eth_getFilterLogs", blocks) == SERVER_ERROR
+    assert await answer(calls, "eth_getFilterLogs", logs) == ["eth_getLogs", {}]
+
+
+async def test_a_client_has_only_so_many_and_what_goes_makes_room(calls: Calls) -> None:
+    first, _ = [await answer(calls, "eth_newBlockFilter") for _ in range(2)]
+    assert await answer(calls, "eth_newBlockFilter") == LIMIT_EXCEEDED
+    assert isinstance(await answer(calls, "eth_newBlockFilter", caller=replace(CALLER, who="y")), str)
+    await answer(calls, "eth_uninstallFilter", first)
+    assert isinstance(await answer(calls, "eth_newBlockFilter"), str)
+
+
+async def test_what_no_node_offers_is_refused_and_leaves_nothing_behind(
+    calls: Calls, pools: dict[str, Pool]
+) -> None:
+    pools["main"].offered = False
+    for _ in range(CALLER.most + 1):
+        assert await answer(calls, "eth_newPendingTransactionFilter") == NO_SUCH_METHOD
+    assert not calls.filters
+    assert isinstance(await answer(calls, "eth_newBlockFilter"), str)
+
+
+async def test_filters_that_nobody_asks_for_are_forgotten(
+    calls: Calls, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await answer(calls, "eth_newBlockFilter")
+    expiring = asyncio.create_task(calls.expire())
+    await asyncio.sleep(0)
+    assert calls.filters
+    expiring.cancel()
+    monkeypatch.setattr(module, "FILTER_LIFE", 0.01)
+    expiring = asyncio.create_task(calls.expire())
+    await until(lambda: not calls.filters)
+    expiring.cancel()
+
+
+async def test_each_subscription_of_a_websocket_has_a_name_of_its_own_and_ends_with_it(
+    calls: Calls, pools: dict[str, Pool]
+) -> None:
+    socket = cast(Connection, Socket())
+    caller = replace(CALLER, websocket=True, connection=socket)
+    assert await answer(calls, "eth_subscribe", "newHeads") == NO_SUCH_METHOD
+    first, second = [await answer(calls, "eth_subscribe", "newHeads", caller=caller) for _ in range(2)]
+    assert first != second
+    assert await answer(calls, "eth_unsubscribe", first, caller=caller) is True
+    assert await answer(calls, "eth_unsubscribe", first, caller=caller) == SERVER_ERROR
+    assert pools["main"].feed.wanted
+    calls.forget(socket)
+    assert not pools["main"].feed.wanted
+    assert await answer(calls, "eth_subscribe", "newHeads", caller=caller) == SERVER_ERROR
+
+
+def addresses(count: int) -> dict[str, list[str]]:
+    return {"address": [f"0x{number:040x}" for number in range(count)]}
+
+
+async def test_filters_of_many_clients_take_only_a_part_of_the_memory_budget(
+    calls: Calls, budget: MemoryBudget
+) -> None:
+    callers = [replace(CALLER, who=str(number)) for number in range(1000)]
+    names = [await answer(calls, "eth_newFilter", addresses(10), caller=each) for each in callers]
+    assert names[-1] == LIMIT_EXCEEDED
+    assert budget.total * BUDGET_FRACTION / 2 < budget.used <= budget.total * BUDGET_FRACTION
+    for name in names:
+        await answer(calls, "eth_uninstallFilter", name)
+    assert await answer(calls, "eth_newFilter", {"unknown": "0" * budget.total}) == LIMIT_EXCEEDED
+    assert budget.used == 0
+    assert isinstance(await answer(calls, "eth_newFilter", addresses(10), caller=callers[-1]), str)
+
+
+async def test_a_subscription_beyond_the_clients_share_is_refused(calls: Calls, budget: MemoryBudget) -> None:
+    socket = cast(Connection, Socket())
+    caller = replace(CALLER, websocket=True, connection=socket)
+    assert await answer(calls, "eth_subscribe", "logs", {"address": "odd"}, caller=caller) == INVALID_PARAMS
+    assert isinstance(await answer(calls, "eth_subscribe", "logs", addresses(4000), caller=caller), str)
+    assert await answer(calls, "eth_subscribe", "logs", addresses(4000), caller=caller) == LIMIT_EXCEEDED
+    calls.forget(socket)
+    assert budget.used == 0
+
+
+@pytest.mark.parametrize("count", [20, MAX_MARKS, MAX_MARKS + 300])
+async def test_a_filter_is_charged_what_it_takes(calls: Calls, budget: MemoryBudget, count: int) -> None:
+    criteria = addresses(count)
+    tracemalloc.start()
+    try:
+        await answer(calls, "eth_newFilter", criteria)
+        taken, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert taken <= budget.used
+
+
+async def test_changes_are_charged_until_they_are_polled_and_a_filter_with_too_many_is_gone(
+    calls: Calls, pools: dict[str, Pool], budget: MemoryBudget
+) -> None:
+    name = await answer(calls, "eth_newPendingTransactionFilter", True)
+    empty, transaction = budget.used, b'"%b"' % (b"0" * 100_000)
+    pools["main"].feed.tell(Topic(PENDING, full=True), transaction)
+    assert budget.used > empty + len(transaction)
+    assert await answer(calls, "eth_getFilterChanges", name) == [json.loads(transaction)]
+    assert budget.used == empty
+    for _ in range(100):
+        pools["main"].feed.tell(Topic(PENDING, full=True), transaction)
+    assert budget.used == empty
+    assert await answer(calls, "eth_getFilterChanges", name) == SERVER_ERROR
+
+
+async def test_only_a_websocket_can_subscribe_and_one_of_a_service_that_was_replaced_comes_back(
+    calls: Calls, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "CLOSED_WITHIN", 0.0)
+    assert await answer(calls, "eth_subscribe", HEADS) == NO_SUCH_METHOD
+    assert await answer(calls, "eth_subscribe", HEADS, caller=replace(CALLER, websocket=True)) == SERVER_ERROR
+    assert await answer(calls, "eth_chainId") == NO_SUCH_METHOD

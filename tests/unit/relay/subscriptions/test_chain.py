@@ -1,0 +1,86 @@
+"""Whatever heads nodes tell, and in whatever order: who follows the changes has each block once, and the nodes' chain."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nodegate.common.errors import Malformed
+from nodegate.relay.subscriptions.chain import KEPT, MAX_HEADER_BYTES, Block, Chain, Change, read_block
+
+
+def block(name: int, parent: int, number: int) -> Block:
+    return Block(hash=str(name), parent=str(parent), number=number, header=b"{}")
+
+
+@st.composite
+def trees(draw: st.DrawFn) -> list[Block]:
+    """Blocks that have others of the list as parents: forks of any length."""
+    blocks = [block(0, -1, 100)]
+    for name in range(1, draw(st.integers(1, 40))):
+        parent = blocks[draw(st.integers(max(0, name - 4), name - 1))]
+        blocks.append(block(name, int(parent.hash), parent.number + 1))
+    return blocks
+
+
+def offered(chain: Chain, head: Block, known: dict[str, Block]) -> Change:
+    """What comes of a head, when all that is asked for can be had."""
+    while isinstance(change := chain.offer(head), str):
+        chain.add_ancestor(known[change])
+    return change
+
+
+@given(trees(), st.data())
+def test_who_follows_the_changes_has_the_nodes_chain(tree: list[Block], data: st.DataObject) -> None:
+    known = {each.hash: each for each in tree}
+    chain = Chain()
+    offered(chain, tree[0], known)
+    followed = [tree[0]]
+    for head in [*data.draw(st.lists(st.sampled_from(tree), max_size=40)), tree[-1], tree[-1]]:
+        change = offered(chain, head, known)
+        for gone in change.removed:
+            assert followed.pop() == gone
+        for new in change.added:
+            assert new.parent == followed[-1].hash
+            followed.append(new)
+        assert chain.head == followed[-1]
+    assert tree[-1] in followed
+
+
+def test_a_node_that_is_behind_changes_nothing() -> None:
+    chain = Chain()
+    for number in (1, 2, 3, 2, 1, 1, 3):
+        offered(chain, block(number, number - 1, number), {})
+    assert chain.head == block(3, 2, 3)
+
+
+def test_after_a_long_gap_the_newest_blocks_are_told() -> None:
+    known = {str(name): block(name, name - 1, name) for name in range(2000)}
+    chain = Chain()
+    offered(chain, known["1"], known)
+    change = offered(chain, known["1999"], known)
+    assert (change.removed, len(change.added), change.added[-1]) == ((), KEPT, known["1999"])
+
+
+def test_a_chain_that_begins_anew_takes_all_back() -> None:
+    chain = Chain()
+    offered(chain, block(50, 49, 50), {})
+    reborn = block(1, 0, 1)
+    assert chain.is_leap(reborn)
+    assert offered(chain, reborn, {}) == Change(removed=(block(50, 49, 50),), added=(reborn,))
+
+
+@pytest.mark.parametrize("odd", [None, [], {}, {"hash": "0x1", "parentHash": "0x0", "number": None}])
+def test_what_is_no_block_is_malformed(odd: object) -> None:
+    with pytest.raises(Malformed):
+        read_block(odd)
+
+
+def test_a_node_cannot_make_a_header_large() -> None:
+    header = {"hash": "0x2", "parentHash": "0x1", "number": "0x2"}
+    assert json.loads(read_block({**header, "extraData": "0" * MAX_HEADER_BYTES}).header) == header
+    with pytest.raises(Malformed, match="larger than"):
+        read_block({**header, **dict.fromkeys(map(str, range(MAX_HEADER_BYTES // 4)), 0)})

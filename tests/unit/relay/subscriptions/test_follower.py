@@ -1,0 +1,177 @@
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from nodegate.common.errors import Malformed, Unavailable
+from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.subscriptions import follower as module
+from nodegate.relay.subscriptions.chain import Block, read_block
+from nodegate.relay.subscriptions.feed import Filter
+from nodegate.relay.subscriptions.follower import LEAPS_BELIEVED, Follower
+from nodegate.relay.subscriptions.topics import read_topic
+from support import until
+
+
+@pytest.fixture
+async def follower(tmp_path: Path) -> AsyncIterator[Follower]:
+    """One that does nothing by itself."""
+    follower = Follower("main", tmp_path / "nobody", MemoryBudget())
+    for task in follower._tasks:
+        task.cancel()
+    yield follower
+    await follower.close()
+
+
+def wish(follower: Follower, *topic: object) -> Filter:
+    """A filter for what `eth_subscribe` calls so."""
+    filter_ = Filter(pool="main", who="x", topic=read_topic([*topic]), used=0)
+    follower.feed.add(filter_)
+    return filter_
+
+
+def changes(filter_: Filter) -> list[Any]:
+    return [json.loads(item) for item in filter_.take()]
+
+
+async def test_logs_are_retained_for_reorganisations_within_a_bound(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MAX_RETAINED_BYTES", 3000)
+    blocks = [Block(hash=str(number), parent="", number=number, header=b"{}") for number in range(3)]
+    logs = [
+        {"address": "0x1", "topics": [], "data": Random(number).randbytes(1000).hex()} for number in range(3)
+    ]
+    for block, log in zip(blocks, logs, strict=True):
+        follower._retain(block, [log])
+    assert 2000 < follower._reservation.size <= 3000
+    filter_ = wish(follower, "logs")
+    follower._due += [(False, block) for block in reversed(blocks)]
+    follower._logs_due.set()
+    telling = asyncio.create_task(follower._tell_logs())
+    await until(lambda: not follower._due)
+    telling.cancel()
+    assert changes(filter_) == [{**log, "removed": True} for log in (logs[2], logs[1])]
+
+
+async def test_others_have_their_turn_between_the_logs_of_a_block(follower: Follower) -> None:
+    logs = wish(follower, "logs")
+    telling = asyncio.create_task(follower._tell([{"address": "0x1", "topics": []}] * 3))
+    for number in (1, 2, 3):
+        await asyncio.sleep(0)
+        assert len(logs.items) == number
+    await telling
+
+
+async def look(follower: Follower, monkeypatch: pytest.MonkeyPatch, *heads: int) -> None:
+    """Look once for each head. Every node has every block."""
+    newest = iter(heads)
+
+    async def ask(method: str, params: list[Any], number: int, *_: float) -> tuple[int, Any]:
+        block = next(newest) if method == "eth_getBlockByNumber" else int(params[0], 16)
+        return number, {"hash": hex(block), "parentHash": hex(block - 1), "number": hex(block)}
+
+    monkeypatch.setattr(follower.reads, "ask", ask)
+    for _ in heads:
+        await follower._look()
+
+
+async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked: list[int] = []
+
+    async def logs_of(block: Block) -> list[dict[str, Any]]:
+        asked.append(block.number)
+        return [{"address": "0x1", "topics": []}]
+
+    monkeypatch.setattr(follower, "_logs_of", logs_of)
+    telling = asyncio.create_task(follower._tell_logs())
+    await look(follower, monkeypatch, 100, 101)
+    await until(lambda: not follower._due)
+    logs = wish(follower, "logs")
+    await look(follower, monkeypatch, 102)
+    await until(lambda: len(logs.items) == 1)
+    assert asked == [102]
+    telling.cancel()
+
+
+async def test_a_node_that_makes_its_height_up_is_not_believed_but_a_pool_that_was_away_for_long_is(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heads, away = wish(follower, "newHeads"), range(5000, 5000 + LEAPS_BELIEVED)
+    await look(
+        follower, monkeypatch, 100, 101, 1_000_102, 102, 1_000_102, 1_000_103, 1_000_104, 103, *away[:-1]
+    )
+    assert changes(heads) == [hex(101), hex(102), hex(103)]
+    await look(follower, monkeypatch, away[-1])
+    assert changes(heads)[-1] == hex(away[-1])
+
+
+async def test_a_node_behind_a_chain_that_has_just_begun_is_not_believed_but_a_pool_that_begins_anew_is(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heads = wish(follower, "newHeads")
+    await look(follower, monkeypatch, 1000, 1001, 1002, 999, 999, 1003, *range(1, LEAPS_BELIEVED))
+    assert changes(heads) == [hex(1001), hex(1002), hex(1003)]
+    await look(follower, monkeypatch, LEAPS_BELIEVED, LEAPS_BELIEVED + 1)
+    assert changes(heads) == [hex(LEAPS_BELIEVED), hex(LEAPS_BELIEVED + 1)]
+
+
+async def test_the_logs_of_a_block_are_asked_for_until_a_node_tells_them_or_the_block_is_gone(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "LOGS_AGAIN", (0.0, 0.0))
+    await look(follower, monkeypatch, 100)
+    assert follower.chain.head is not None
+    log, answers = {"address": "0x1", "topics": []}, list[object]()
+
+    async def ask(*_: object) -> tuple[int, object]:
+        if (answer := answers.pop(0)) is None:
+            raise Unavailable("no node")
+        return 1, answer
+
+    monkeypatch.setattr(follower.reads, "ask", ask)
+    for answers[:], told in (
+        ([None, [log, "odd"]], [log]),
+        ([{"odd": 1}], []),
+        ([None, None], []),
+    ):
+        assert await follower._logs_of(follower.chain.head) == told
+        assert answers == []
+    left = replace(follower.chain.head, hash="0xother")
+    answers[:] = [[log]]
+    assert (await follower._logs_of(left), len(answers)) == ([], 1)
+
+
+async def test_a_head_that_a_node_tells_of_early_counts_once_a_node_hands_it_out(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "HANDED_OUT_AFTER", (0.0, 0.0))
+    heads = wish(follower, "newHeads")
+    await look(follower, monkeypatch, 100, 101)
+    answers = [None, "0x66", None, None, "0x68"]
+
+    async def ask(method: str, params: list[Any], number: int, *_: float) -> tuple[int, Any]:
+        if (found := answers.pop(0)) is None:
+            raise Unavailable("no node")
+        return number, {"hash": found, "parentHash": hex(int(found, 16) - 1), "number": found}
+
+    monkeypatch.setattr(follower.reads, "ask", ask)
+    early = [
+        read_block({"hash": hex(each), "parentHash": hex(each - 1), "number": hex(each)})
+        for each in (102, 103)
+    ]
+    await follower._hear(early[0], 1)
+    with pytest.raises(Unavailable, match="no node of pool main has block 103"):
+        await follower._hear(early[1], 1)
+    assert changes(heads) == [hex(101), hex(102)]
+    with pytest.raises(Malformed, match="a node has told 0x68 when it was asked for 0x67"):
+        await follower._offer(replace(early[1], hash="0x69", parent="0x67", number=104), 1)

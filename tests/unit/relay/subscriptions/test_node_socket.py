@@ -1,0 +1,109 @@
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from nodegate.haproxy.config.relay.headers import CLIENT, NODE
+from nodegate.relay.subscriptions import node_socket
+from nodegate.relay.subscriptions.feed import Feed, Filter
+from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
+from nodegate.relay.subscriptions.reads import Reads
+from nodegate.relay.subscriptions.topics import HEADS, PENDING, Topic
+from support import PATIENCE, until
+
+
+async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_news_are_passed_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node_socket, "OFFERED_WITHIN", PATIENCE)
+    reads, feed, pending = Reads("main", tmp_path / "reads"), Feed(), Topic(PENDING)
+
+    async def nodes(request: web.BaseRequest) -> web.StreamResponse:
+        """Only the fourth one takes WebSockets."""
+        if request.headers[CLIENT] != reads.headers(4)[CLIENT]:
+            return web.Response(status=405)
+        socket = web.WebSocketResponse()
+        await socket.prepare(request)
+        async for message in socket:
+            name = hex(message.json()["id"])
+            await socket.send_json({"id": message.json()["id"], "result": name})
+            news = {"subscription": name, "result": "0xabc"}
+            await socket.send_json({"method": "eth_subscription", "params": news})
+        return socket
+
+    async def offer(*_: Any) -> None:
+        """No head comes."""
+
+    wish = Filter(pool="main", who="x", topic=pending, used=0)
+    feed.add(wish)
+    loop = asyncio.get_running_loop()
+    async with await loop.create_unix_server(web.Server(nodes), tmp_path / "reads"), reads.session:
+        socket = NodeSocket(reads, feed, offer)
+        running = asyncio.create_task(socket.run())
+        assert await socket.offers(Topic(HEADS))  # at once: each node has blocks
+        assert await socket.offers(pending)
+        await until(lambda: list(wish.items) == [b'"0xabc"'])
+        running.cancel()
+        await asyncio.wait([running])
+
+
+async def test_a_node_that_tells_what_nobody_wants_any_more_is_left(tmp_path: Path) -> None:
+    async def offer(*_: Any) -> None:
+        """No head comes."""
+
+    reads = Reads("main", tmp_path / "reads")
+    socket = NodeSocket(reads, Feed(), offer)
+    socket._topics = {"0x1": Topic(PENDING)}
+    for name, unwanted in (("0x2", False), ("0x1", True)):  # the first one was never subscribed to
+        news = {"subscription": name, "result": "0xabc"}
+        await socket._read({"method": "eth_subscription", "params": news}, {}, 1)
+        assert socket._unwanted is unwanted
+    await reads.session.close()
+
+
+@pytest.mark.parametrize("full", [False, True])
+async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_filter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
+) -> None:
+    monkeypatch.setattr(node_socket, "POLL_INTERVAL", 0.01)
+    reads, feed, topic = Reads("main", tmp_path / "reads"), Feed(), Topic(PENDING, full=full)
+    installed: dict[str, list[object]] = {}
+
+    async def nodes(request: web.BaseRequest) -> web.StreamResponse:
+        """Only the second one has filters."""
+        call, result = await request.json(), None
+        if request.headers[CLIENT] == reads.headers(2)[CLIENT]:
+            if call["method"] == "eth_newPendingTransactionFilter" and call["params"] == [True] * full:
+                installed["0x1"] = []
+                result = "0x1"
+            elif call["method"] == "eth_uninstallFilter":
+                del installed[call["params"][0]]
+            elif call["method"] == "eth_getFilterChanges" and installed:
+                result, installed["0x1"] = installed[call["params"][0]], []
+        return web.json_response({"result": result}, headers={NODE: request.headers[CLIENT]})
+
+    async def offer(*_: Any) -> None:
+        """No head comes."""
+
+    wish = Filter(pool="main", who="x", topic=topic, used=0)
+    feed.add(wish)
+    loop = asyncio.get_running_loop()
+    async with await loop.create_unix_server(web.Server(nodes), tmp_path / "reads"), reads.session:
+        poller = PendingPoller(reads, feed, NodeSocket(reads, feed, offer))
+        running = asyncio.create_task(poller.run())
+        assert await poller.offers(topic)
+        assert not await poller.offers(Topic(PENDING, full=not full))
+        installed["0x1"] += [1, 2]
+        await until(lambda: wish.items == [b"1", b"2"])
+        installed.clear()  # the node restarts
+        await until(lambda: bool(installed))
+        installed["0x1"] += [3]
+        await until(lambda: wish.items == [b"1", b"2", b"3"])
+        feed.remove(wish)
+        await until(lambda: not installed)
+        running.cancel()
+        await asyncio.wait([running])

@@ -1,0 +1,94 @@
+"""The service beside HAProxy runs from its first client on, outlives whoever started it, and is replaced when it is gone."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from nodegate import __version__
+from nodegate.common.errors import Unavailable
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.runtime.alive import alive
+from nodegate.relay import process
+from nodegate.relay.process import SubscriptionService
+from support import freeze, remove_folder, running, until
+
+
+async def met(paths: Paths) -> int:
+    """Be a client; returns the process that answers, 0 when there is none."""
+    connector = aiohttp.UnixConnector(str(paths.subscriptions_socket))
+    with suppress(aiohttp.ClientError):
+        async with aiohttp.ClientSession(connector=connector) as client, client.get("http://x/") as response:
+            return int((await response.json())["pid"])
+    return 0
+
+
+async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -> None:
+    paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
+    service = SubscriptionService(paths, lambda: False)
+    try:
+        restarts: list[str] = []
+        async with running(service.run(restarts.append)):
+            await until(paths.subscriptions_socket.exists)
+            assert await service.state() is None, "nobody needs it yet"
+            first = await met(paths)
+            state = await until(service.state)
+            assert (state["pid"], state["version"]) == (first, __version__)
+            os.kill(first, signal.SIGKILL)
+            second = await until(lambda: met(paths), what="there is another one")
+            assert second != first
+            assert restarts == ["the relay has died, and is started again"]
+        other = SubscriptionService(paths, lambda: False)
+        async with running(other.run()):
+            assert (await until(other.state))["pid"] == second, "a new nodegate takes it over"
+            await other.stop()
+            assert not alive(second)
+    finally:
+        await service.stop()
+        await remove_folder(paths.directory)
+
+
+async def test_a_relay_that_froze_while_nodegate_was_away_is_replaced_or_stopped(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(process, "EVERY", 0.05)
+    monkeypatch.setattr(process, "STOP_TIMEOUT", 0.5)
+    paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
+    service = SubscriptionService(paths, lambda: False)
+    try:
+        async with running(service.run()):
+            first = await until(lambda: met(paths))
+        freeze(first)
+        restarts: list[str] = []
+        async with running(service.run(restarts.append)):
+            second = await until(lambda: met(paths), what="there is another one")
+        assert restarts == ["the relay hangs: it does not respond and does not move; it is replaced"]
+        assert not alive(first)
+        freeze(second)
+        await service.stop()
+        await until(lambda: not alive(second))
+    finally:
+        await service.stop()
+        await remove_folder(paths.directory)
+
+
+async def test_a_service_that_does_not_answer_is_told_and_one_that_is_not_there_has_nothing(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    paths = Paths(directory=tmp_path)
+    service = SubscriptionService(paths, lambda: False)
+    assert await service.ask() is None
+    monkeypatch.setattr(process, "PATIENCE", 0.05)
+    with socket.socket(socket.AF_UNIX) as deaf:
+        deaf.bind(str(paths.subscriptions_socket))
+        deaf.listen(1)
+        with pytest.raises(Unavailable, match="does not answer"):
+            await service.ask()
+        assert await service.state() is None

@@ -1,0 +1,117 @@
+"""When the service ends, and what HAProxy hears of calls that it cannot answer."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, ID, MOST, POOL, ROUTE, WHO, WORKER
+from nodegate.relay.__main__ import AGAIN, Seldom
+from nodegate.relay.server import Server, serve
+from nodegate.relay.subscriptions.calls import Calls
+from support import PATIENCE
+
+
+async def test_it_ends_when_haproxys_directory_is_gone_already(tmp_path: Path) -> None:
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(tmp_path / "socket"))
+        async with asyncio.timeout(PATIENCE):
+            await serve(tmp_path / "gone", listener, asyncio.Event())
+
+
+async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_come_back(
+    tmp_path: Path,
+) -> None:
+    server, place = Server(Paths(directory=tmp_path)), str(tmp_path / "socket")
+    client = {WHO: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
+    async with (
+        await asyncio.get_running_loop().create_unix_server(web.Server(server.handle), place),
+        aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,
+        session.ws_connect("http://service/", headers=client) as socket,
+        asyncio.timeout(PATIENCE),
+    ):
+
+        async def told(path: str) -> Any:
+            async with session.get(f"http://service{path}") as response:
+                return await response.json()
+
+        await socket.send_json({"jsonrpc": "2.0", "id": 7, "method": "eth_chainId"})
+        answer = await socket.receive_json()
+        assert (answer["id"], answer["error"]["code"]) == (7, INTERNAL_ERROR)
+        numbers = {"websockets": 1, "subscriptions": {}, "filters": 0}
+        assert (await told("/"))["pools"] == {"main": numbers}
+        assert await told("/clients") == [{"pool": "main", "client": "ann", **numbers}]
+        for headers, status in ((client, 426), ({"Upgrade": "websocket", CONNECTION: "1-1"}, 204)):
+            async with session.get("http://service/", headers=headers) as response:
+                assert response.status == status
+        closing = asyncio.create_task(server.close())
+        assert (await socket.receive()).data == aiohttp.WSCloseCode.SERVICE_RESTART
+        await socket.close()
+        await closing
+
+
+async def asked(directory: Path, call: dict[str, Any]) -> Any:
+    """The code of the error with which the service answers a call that HAProxy hands to it."""
+    server, place = Server(Paths(directory=directory)), str(directory / "socket")
+    headers = {WHO: "somebody", POOL: "main", MOST: "1"}
+    try:
+        async with (
+            await asyncio.get_running_loop().create_unix_server(web.Server(server.handle), place),
+            aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,
+            session.post("http://service/", json=call, headers=headers) as response,
+        ):
+            return (await response.json())["error"]["code"]
+    finally:
+        await server.close()
+
+
+@pytest.mark.parametrize("params", [1, {"address": 1}, "x", [1], [[]], [{"topics": 1}]])
+async def test_odd_parameters_are_the_clients_fault(tmp_path: Path, params: object) -> None:
+    assert await asked(tmp_path, {"id": 1, "method": "eth_newFilter", "params": params}) == INVALID_PARAMS
+
+
+async def test_a_fault_of_the_service_is_an_internal_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(Calls, "_ready")
+    assert await asked(tmp_path, {"id": 1, "method": "eth_newFilter"}) == INTERNAL_ERROR
+
+
+def here() -> None:
+    raise ValueError
+
+
+def there() -> None:
+    raise ValueError
+
+
+def record(block: int, at: float, line: int, fails: Callable[[], None] | None = None) -> logging.LogRecord:
+    """What `line` of a program says of a block."""
+    error = None
+    if fails is not None:
+        try:
+            fails()
+        except ValueError:
+            error = sys.exc_info()
+    made = logging.LogRecord("x", logging.ERROR, "x.py", line, "block %d", (block,), error)
+    made.created = at
+    return made
+
+
+def test_the_same_is_said_once_an_hour() -> None:
+    seldom = Seldom()
+    kinds = ((1, None), (2, None), (2, here), (2, there))
+    for at, is_said in ((0.0, True), (1.0, False), (AGAIN, True)):
+        for line, fails in kinds:
+            assert seldom.filter(record(int(at), at, line, fails)) is is_said

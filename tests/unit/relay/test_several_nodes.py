@@ -1,0 +1,346 @@
+"""Calls for which one node is not enough: all of the answer comes together, or an error, however nodes fail."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from nodegate.common.documents import parse
+from nodegate.enforcement.program import guard_entries
+from nodegate.haproxy.config.firewall.policies import GUARD
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.config.relay.headers import CLIENT, DIVIDED, HEIGHTS, ID, NODE, ROUTE, WHO
+from nodegate.nodes.kinds.policies import load_policy
+from nodegate.relay.memory.budget import TOTAL_BYTES, MemoryBudget
+from nodegate.relay.requests.dispatch import LargeBodies
+from support import remove_folder, until
+
+HEAD = 9000
+Respond = Callable[[dict[str, Any]], Any]
+Ask = Callable[[dict[str, Any]], Awaitable[Any]]
+
+
+@asynccontextmanager
+async def service(
+    respond: Respond, toml: str = "", kind: str = "evm", divided: str = "", memory: int = TOTAL_BYTES
+) -> AsyncIterator[Ask]:
+    """The service in front of nodes that `respond` to a call with a result, or raise ValueError with the message of an error, or
+    ConnectionError to break off. To a command of IRI they respond with all of the answer. HAProxy has kept answers to the calls that are `divided` from others by a 1."""
+    paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
+    policy = load_policy(kind, parse(f'kind = "{kind}"\n{toml}', file="own.toml")).policy
+    paths.map_file(GUARD).parent.mkdir(exist_ok=True)
+    paths.map_file(GUARD).write_text(
+        "".join(f"{key} {text}\n" for key, text in guard_entries(policy).items())
+    )
+
+    async def node(request: web.BaseRequest) -> web.StreamResponse:
+        call = await request.json()
+        if isinstance(call, list):
+            results = [{"jsonrpc": "2.0", "id": each["id"], "result": respond(each)} for each in call]
+            return web.json_response(results)
+        answer = {"jsonrpc": "2.0", "id": call.get("id")}
+        number = request.headers[CLIENT].rpartition(".")[2]
+        try:
+            if "command" in call:
+                assert request.headers["X-IOTA-API-Version"] == "1"
+                return web.json_response(respond(call))
+            result = respond({**call, "node": number})
+            answer["result"] = await result if asyncio.iscoroutine(result) else result
+        except ValueError as error:
+            answer["error"] = {"code": -32000, "message": str(error)}
+        except ConnectionError:
+            assert request.transport is not None
+            request.transport.abort()
+        return web.json_response(answer, headers={NODE: number})
+
+    gateway = aiohttp.ClientSession(
+        connector=aiohttp.UnixConnector(str(paths.calls_socket), force_close=True)
+    )
+    budget = MemoryBudget(memory)
+    bodies = LargeBodies(paths, gateway, budget)
+    loop = asyncio.get_running_loop()
+    headers = {
+        CLIENT: "192.0.2.1",
+        WHO: "192.0.2.1",
+        ID: "1",
+        ROUTE: f"main/0/{kind}",
+        "X-IOTA-API-Version": "1",
+        HEIGHTS: f"{HEAD}|0|0|0|0",
+        DIVIDED: divided,
+    }
+    try:
+        async with (
+            await loop.create_unix_server(web.Server(node), str(paths.calls_socket)),
+            await loop.create_unix_server(web.Server(node), str(paths.reads_socket)),
+            await loop.create_unix_server(web.Server(bodies.answer), str(paths.subscriptions_socket)),
+            aiohttp.ClientSession(
+                connector=aiohttp.UnixConnector(str(paths.subscriptions_socket)), headers=headers
+            ) as session,
+        ):
+
+            async def ask(call: dict[str, Any]) -> Any:
+                async with session.post("http://service/", json=call) as response:
+                    return await response.json(content_type=None)
+
+            yield ask
+            await until(lambda: not budget.used, what="all memory is released")
+    finally:
+        await bodies.close()
+        await gateway.close()
+        await remove_folder(paths.directory)
+
+
+def logs(first: int, end: object = "latest") -> dict[str, Any]:
+    criteria = {"fromBlock": hex(first), "toBlock": hex(end) if isinstance(end, int) else end}
+    return {"jsonrpc": "2.0", "id": "mine", "method": "eth_getLogs", "params": [criteria]}
+
+
+def blocks(call: dict[str, Any]) -> range:
+    """Those that a call asks for."""
+    criteria = call["params"][0]
+    end = HEAD if criteria["toBlock"] == "latest" else int(criteria["toBlock"], 16)
+    return range(int(criteria["fromBlock"], 16), end + 1)
+
+
+@pytest.mark.parametrize("words", ["exceed maximum block range: 1000", "backend response too large"])
+async def test_a_range_that_nodes_refuse_is_asked_for_in_parts_and_put_together(words: str) -> None:
+    asked = []
+
+    def respond(call: dict[str, Any]) -> list[int]:
+        asked.append(len(blocks(call)))
+        if asked[-1] > 1000:
+            raise ValueError(words)
+        return list(blocks(call))
+
+    async with service(respond) as ask:
+        for _ in range(2):
+            assert await ask(logs(0)) == {"jsonrpc": "2.0", "id": "mine", "result": list(range(HEAD + 1))}
+    told = "1000" in words
+    assert sum(each > 1000 for each in asked) == (1 if told else 30), "what a node has told is remembered"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "query exceeds max results 20000, retry with the range 0-39",  # depends on the filter
+        "exceed maximum block range: 40",  # of one node, which may be gone
+    ],
+)
+async def test_the_error_for_one_clients_range_does_not_refuse_anothers(words: str) -> None:
+    asked = []
+
+    def respond(call: dict[str, Any]) -> list[int]:
+        asked.append(len(blocks(call)))
+        if blocks(call).start == 0 and asked[-1] > 40:
+            raise ValueError(words)
+        return []
+
+    async with service(respond) as ask:
+        assert (await ask(logs(0, 999)))["result"] == []
+        asked.clear()
+        assert (await ask(logs(1)))["result"] == []
+        assert asked == [HEAD]
+        await ask(logs(1, 1000))
+        assert max(asked[1:]) == (1000 if "results" in words else 40)
+
+
+async def test_when_a_part_cannot_be_had_the_client_gets_an_error_and_nothing_else() -> None:
+    def respond(call: dict[str, Any]) -> list[int]:
+        if len(blocks(call)) > 1000:
+            raise ValueError("exceed maximum block range: 1000")
+        if blocks(call).start > 4000:
+            raise ConnectionError
+        return list(blocks(call))
+
+    async with service(respond) as ask:
+        answer = await ask(logs(0))
+    assert (answer["id"], answer["error"]["code"]) == ("mine", -32603)
+    assert "result" not in answer
+
+
+async def test_a_part_is_asked_for_again_when_its_node_dies() -> None:
+    died = []
+
+    def respond(call: dict[str, Any]) -> list[int]:
+        if len(blocks(call)) > 1000:
+            raise ValueError("exceed maximum block range: 1000")
+        if blocks(call).start == 4000 and not died:
+            died.append(1)
+            raise ConnectionError
+        return list(blocks(call))
+
+    async with service(respond) as ask:
+        assert (await ask(logs(0)))["result"] == list(range(HEAD + 1))
+    assert died
+
+
+async def test_whoever_asks_for_far_more_than_nodes_take_is_told_what_that_is() -> None:
+    def respond(call: dict[str, Any]) -> list[int]:
+        if len(blocks(call)) > 10:
+            raise ValueError("up to a 10 block range")
+        return []
+
+    async with service(respond) as ask:
+        assert "10 block range" in (await ask(logs(0)))["error"]["message"]
+        assert (await ask(logs(0, 1500)))["result"] == []
+
+
+async def test_answers_that_do_not_fit_into_memory_are_refused() -> None:
+    def respond(call: dict[str, Any]) -> list[int]:
+        if len(blocks(call)) > 1000:
+            raise ValueError("exceed maximum block range: 1000")
+        return list(blocks(call))
+
+    async with service(respond, memory=130_000) as ask:
+        assert "ask for fewer blocks" in (await ask(logs(0)))["error"]["message"]
+        assert len((await ask(logs(8000)))["result"]) == 1001, "the memory was released"
+
+
+async def test_other_errors_and_whole_answers_pass_as_they_are() -> None:
+    def respond(call: dict[str, Any]) -> list[int]:
+        if blocks(call).start == 1:
+            raise ValueError("invalid block range params")
+        return list(blocks(call)) * 10
+
+    async with service(respond) as ask:
+        assert (await ask(logs(1)))["error"]["message"] == "invalid block range params"
+        assert len((await ask(logs(0)))["result"]) == 10 * (HEAD + 1)
+
+
+@pytest.mark.parametrize("fault", [ValueError("already known"), ConnectionError()])
+async def test_a_transaction_goes_to_several_nodes_and_the_first_good_answer_counts(fault: Exception) -> None:
+    reached = set()
+
+    def respond(call: dict[str, Any]) -> str:
+        reached.add(call["node"])
+        if call["node"] != "2":
+            raise fault
+        return "0xabc"
+
+    send = {"jsonrpc": "2.0", "id": 7, "method": "eth_sendRawTransaction", "params": ["0xf86c"]}
+    async with service(respond, "[methods.eth_sendRawTransaction]\nnodes = 3\n") as ask:
+        assert await ask(send) == {"jsonrpc": "2.0", "id": 7, "result": "0xabc"}
+    assert len(reached) >= 3
+
+
+async def test_other_nodes_are_asked_for_the_transactions_that_one_does_not_have() -> None:
+    hashes = [letter * 81 for letter in "ABCDEFGH"]
+    have = iter([None, "ACD", "B", "", "EF", "G"])  # one node after the other; the first one fails
+    asked = []
+
+    def respond(call: dict[str, Any]) -> dict[str, Any]:
+        asked.append("".join(name[0] for name in call["hashes"]))
+        if (own := next(have)) is None:
+            raise ConnectionError
+        return {"trytes": [(name[0] if name[0] in own else "9") * 2673 for name in call["hashes"]]}
+
+    async with service(respond, kind="iri") as ask:
+        answer = await ask({"command": "getTrytes", "hashes": hashes})
+    assert answer == {"trytes": [letter * 2673 for letter in "ABCDEFG9"]}
+    assert asked == ["ABCDEFGH", "ABCDEFGH", "BEFGH", "EFGH", "EFGH", "GH"]
+
+
+async def test_a_list_of_which_a_node_has_all_is_passed_on_as_it_is() -> None:
+    whole = {"trytes": [letter * 2673 for letter in "ABCDEFG"], "duration": 3}
+    async with service(lambda call: whole, kind="iri") as ask:
+        assert await ask({"command": "getTrytes", "hashes": [letter * 81 for letter in "ABCDEFG"]}) == whole
+
+
+async def test_a_list_that_does_not_fit_into_memory_is_passed_on_as_one_node_has_it() -> None:
+    partly = {"trytes": [letter * 2673 for letter in "A9CDEFG"]}
+    async with service(lambda call: partly, kind="iri", memory=160_000) as ask:
+        for _ in range(2):
+            assert await ask({"command": "getTrytes", "hashes": [each * 81 for each in "ABCDEFG"]}) == partly
+
+
+def batch(*methods: str) -> list[dict[str, Any]]:
+    params = {"eth_sendRawTransaction": ["0xf86c"], "eth_getBalance": ["0x" + "ab" * 20, "latest"]}
+    return [
+        {"jsonrpc": "2.0", "id": place, "method": each, "params": params.get(each, [])}
+        for place, each in enumerate(methods)
+    ]
+
+
+ALONE = "[methods.eth_gasPrice]\nbatch = false\n"
+
+
+async def test_calls_of_a_batch_that_go_alone_are_answered_in_their_place() -> None:
+    alone = []
+
+    def respond(call: dict[str, Any]) -> str:
+        if "node" in call:
+            alone.append(call["method"])
+        return call["method"]
+
+    methods = ("eth_blockNumber", "eth_blockNumber", "eth_gasPrice", "eth_blockNumber", "eth_chainId")
+    async with service(respond, ALONE) as ask:
+        answers = await ask(batch(*methods))
+    assert [(each["id"], each["result"]) for each in answers] == list(enumerate(methods))
+    assert set(alone) == {"eth_gasPrice"}
+
+
+async def test_reads_of_a_batch_are_asked_for_together_and_writes_wait_for_all_before_them() -> None:
+    under_way: list[str] = []
+    together: list[tuple[str, ...]] = []
+
+    async def respond(call: dict[str, Any]) -> str:
+        under_way.append(call["method"])
+        await asyncio.sleep(0.05)
+        together.append(tuple(under_way))
+        under_way.remove(call["method"])
+        return "0x"
+
+    reads = ["eth_gasPrice"] * 5
+    async with service(respond, f"{ALONE}\n[methods.eth_sendRawTransaction]\nnodes = 1\n") as ask:
+        answers = await ask(batch(*reads, "eth_sendRawTransaction", *reads))
+    assert [each["result"] for each in answers] == ["0x"] * 11
+    assert max(map(len, together)) == 3
+    assert [each for each in together if "eth_sendRawTransaction" in each] == [("eth_sendRawTransaction",)]
+
+
+async def test_calls_whose_node_fails_have_an_error_and_the_others_their_answers() -> None:
+    def respond(call: dict[str, Any]) -> str:
+        if call["method"] == "eth_gasPrice":
+            raise web.HTTPBadGateway
+        return "0x"
+
+    async with service(respond, ALONE) as ask:
+        first, failed, last = await ask(batch("eth_chainId", "eth_gasPrice", "eth_chainId"))
+    assert (first["result"], last["result"]) == ("0x", "0x")
+    assert (failed["id"], failed["error"]["message"]) == (1, "the call was not answered")
+
+
+async def test_a_long_part_of_a_batch_goes_to_another_node_when_one_fails() -> None:
+    fails = [web.HTTPBadGateway]
+
+    def respond(call: dict[str, Any]) -> str:
+        if call["method"] == "eth_getBalance" and fails:
+            raise fails.pop()
+        return "0x"
+
+    async with service(respond, ALONE) as ask:
+        answers = await ask(batch("eth_gasPrice", *["eth_getBalance"] * 90))
+    assert [each.get("result") for each in answers] == ["0x"] * 91
+    assert not fails
+
+
+async def test_calls_with_kept_answers_are_asked_for_apart_so_that_nodes_need_not_see_them() -> None:
+    alone = []
+
+    def respond(call: dict[str, Any]) -> str:
+        if "node" in call:
+            alone.append(call["id"])
+        return "0x"
+
+    async with service(respond, divided="0100") as ask:
+        answers = await ask(batch(*["eth_blockNumber"] * 4))
+    assert [each["id"] for each in answers] == [0, 1, 2, 3]
+    assert alone == [1]
