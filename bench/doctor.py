@@ -29,8 +29,7 @@ async def run() -> Outcome:
 
 def _measure() -> Outcome:
     use_tests()
-    import hostlab
-    import netlab
+    from support import hostlab, netlab
 
     if why := hostlab.why_not():
         return Outcome(

@@ -24,8 +24,8 @@ async def run() -> Outcome:
 
 def _measure() -> Outcome:
     use_tests()
-    import hostlab
-    from provisionbed import bare_host
+    from support import hostlab
+    from support.provisionbed import bare_host
 
     if why := hostlab.why_not():
         return Outcome(figures=(Figure(what="provisioning", value=None, unit="s", note=why),))

@@ -11,10 +11,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.configuration import set_hypothesis_home_dir
 
-from haproxies import ON_BOTH, VERSIONS, haproxy
-from hostimage import CACHE
 from nodegate.haproxy.guard import library
-from order import long_first
+from support.haproxies import ON_BOTH, VERSIONS, haproxy
+from support.hostimage import CACHE
+from support.order import long_first
 
 RECURSION_LIMIT = sys.getrecursionlimit()
 

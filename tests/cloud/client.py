@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from gateway import run
-from shared import Facts
+from support.gateway import run
+from support.shared import Facts
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,8 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from hostimage import CACHE
-from shared import locked
+from support.hostimage import CACHE
+from support.shared import locked
 
 PINS = Path(__file__).with_name("constraints.txt")
 

@@ -10,8 +10,8 @@ from uuid import uuid4
 from cloud.client import cloud_of, make_network
 from cloud.install import environment, run
 from cloud.stack import answers_at, kill, quiet, spawn
-from shared import Facts
 from support import free_port
+from support.shared import Facts
 
 CONFIG = """[DEFAULT]
 auth_strategy = noauth

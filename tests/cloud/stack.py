@@ -16,8 +16,8 @@ from urllib.error import HTTPError
 
 from cloud.configs import Place, write_all
 from cloud.install import environment, run
-from shared import Facts
 from support import free_port, until_sync
+from support.shared import Facts
 
 DATABASES = ("keystone", "neutron", "placement", "nova_api", "nova_cell0", "nova_cell1")
 PATIENCE = 600.0

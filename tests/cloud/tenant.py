@@ -8,7 +8,7 @@ from typing import Any
 from uuid import uuid4
 
 from cloud.client import cloud_of
-from shared import Facts
+from support.shared import Facts
 
 
 @dataclass(frozen=True, kw_only=True)

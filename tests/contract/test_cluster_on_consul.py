@@ -10,8 +10,6 @@ from typing import Any
 
 import pytest
 
-from consul import ConsulAgent
-from daemon_double import MemoryFirewall, MemoryPolicies, SetClock
 from nodegate.common.documents import Document, parse
 from nodegate.common.errors import Conflict, Refused, Unavailable
 from nodegate.common.model import Instant, Node, Observation, Reading, Seconds
@@ -26,6 +24,8 @@ from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
 from support import free_port, until
+from support.consul import ConsulAgent
+from support.daemon_double import MemoryFirewall, MemoryPolicies, SetClock
 
 Job = Callable[[], Awaitable[None]]
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from consul import ConsulAgent, consul_binary
 from contract.registry_contract import RegistryContract, Store, a_node
 from nodegate.common.model import Source
 from nodegate.common.ports import Registry
@@ -16,6 +15,7 @@ from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
+from support.consul import ConsulAgent, consul_binary
 
 
 @pytest.fixture(scope="module")

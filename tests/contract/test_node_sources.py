@@ -13,13 +13,13 @@ from typing import Any, Protocol
 import pytest
 from aiohttp import web
 
-from listings import DOCKER, KUBERNETES, docker_engine, kubernetes_api, name_server
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant
 from nodegate.common.settings import Settings, SourceSettings
 from nodegate.nodes.sources import dns, file
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.watch import Listed, updated
+from support.listings import DOCKER, KUBERNETES, docker_engine, kubernetes_api, name_server
 
 
 class Place(Protocol):

@@ -11,11 +11,11 @@ from typing import Any
 
 import aiohttp
 
-from consul import ConsulAgent
-from gateway import Gateway
 from nodegate.tools.lab.lab import Lab
-from portal_rig import MailServer, portal_toml
 from support import free_port, until
+from support.consul import ConsulAgent
+from support.gateway import Gateway
+from support.portal_rig import MailServer, portal_toml
 
 NOBODY = "127.40.0.1:1"
 """On the loopback, where nobody listens: nodes that stand here disturb no other test."""

@@ -9,12 +9,12 @@ import tarfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from consul import ConsulAgent, consul_binary
-from gateway import Gateway
 from nodegate import __version__
-from portal_rig import MailServer
 from released import life
 from released.surface import surface
+from support.consul import ConsulAgent, consul_binary
+from support.gateway import Gateway
+from support.portal_rig import MailServer
 
 UNKEPT = ("admin", "lock")
 """Names in a state directory that belong to the running process."""

@@ -23,7 +23,6 @@ from pydantic.fields import FieldInfo
 from typer.main import get_command
 
 import nodegate
-from daemon_double import DaemonDouble
 from nodegate.cli import COMMANDS, application, load
 from nodegate.common import errors
 from nodegate.common.settings import Settings
@@ -33,6 +32,7 @@ from nodegate.core.policy.values import Policy
 from nodegate.haproxy.config.frontend import log_format
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.app import create_app
+from support.daemon_double import DaemonDouble
 
 ASKS = " asks for "
 ROOT = Path(nodegate.__file__).parents[2]

@@ -30,12 +30,12 @@ from typing import Any
 
 import pytest
 
-from consul import ConsulAgent, consul_binary
-from gateway import Gateway
-from portal_rig import MailServer
 from released import life
 from released.surface import ASKS, surface
 from support import free_port, until
+from support.consul import ConsulAgent, consul_binary
+from support.gateway import Gateway
+from support.portal_rig import MailServer
 
 RELEASES = sorted(path for path in Path(__file__).parent.iterdir() if (path / "surface.txt").exists())
 of_each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)

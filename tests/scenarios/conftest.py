@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from shared import Facts, run_folder, shared
+from support.shared import Facts, run_folder, shared
 
 NewCertificate = Callable[[str], bytes]
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from gateway import AFFINE, Gateway, quick_lab
-from portal_rig import MailServer, portal_toml
 from support import free_port, until
+from support.gateway import AFFINE, Gateway, quick_lab
+from support.portal_rig import MailServer, portal_toml
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(600)]
 

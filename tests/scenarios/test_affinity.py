@@ -11,11 +11,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from gateway import AFFINE, Declared, Gateway, ids, quick_lab, unharmed
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, made_up, replaced
 from support import until
+from support.gateway import AFFINE, Declared, Gateway, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -21,8 +21,8 @@ import pytest
 from aiohttp import web
 from aiosmtpd.controller import Controller
 
-from gateway import Gateway, ids, quick_lab
 from support import PATIENCE, free_port, until
+from support.gateway import Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 

@@ -10,10 +10,10 @@ import pytest
 from web3 import AsyncHTTPProvider, AsyncWeb3
 from web3.exceptions import TransactionNotFound
 
-from anvil import CHAIN_ID, Anvil, needs_anvil
-from gateway import QUICK, Gateway, declared, flowing, ids, quick_lab, served_by, unharmed
 from nodegate.tools.lab.load import Load
 from support import PATIENCE
+from support.anvil import CHAIN_ID, Anvil, needs_anvil
+from support.gateway import QUICK, Gateway, declared, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

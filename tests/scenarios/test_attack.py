@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from gateway import QUICK, Gateway, Said, run
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.attack import AttackOptions
 from nodegate.tools.lab.attack import run as attack
@@ -17,6 +16,7 @@ from nodegate.tools.lab.load import Load, LoadOptions
 from nodegate.tools.lab.remote import LabNode, LabProcess
 from nodegate.tools.lab.server import WORKERS
 from support import PATIENCE
+from support.gateway import QUICK, Gateway, Said, run
 
 pytestmark = pytest.mark.scenario
 

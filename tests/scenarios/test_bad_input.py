@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from gateway import Gateway, flowing, ids, quick_lab, run, unharmed
 from nodegate import cli
+from support.gateway import Gateway, flowing, ids, quick_lab, run, unharmed
 
 pytestmark = pytest.mark.scenario
 

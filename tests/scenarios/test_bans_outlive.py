@@ -8,9 +8,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from gateway import QUICK, Gateway, quick_lab
-from haproxies import VERSIONS, haproxy
 from support import until
+from support.gateway import QUICK, Gateway, quick_lab
+from support.haproxies import VERSIONS, haproxy
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
 

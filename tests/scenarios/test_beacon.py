@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from aiohttp import ClientSession, web
 
-from gateway import Gateway, ids, quick_lab
 from nodegate.tools.lab.beacon import EVENTS
 from support import free_port
+from support.gateway import Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 

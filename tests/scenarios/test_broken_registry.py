@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from gateway import Gateway, flowing, ids, quick_lab, unharmed
+from support.gateway import Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -12,15 +12,15 @@ from typing import Any
 
 import pytest
 
-from dataplane_support import Client, Request, Response, call, http
-from gateway import AFFINE, Gateway, ids
 from nodegate.common.model import PoolView, Seconds
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.firewall.generations import SeenPool
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab, LabOptions
-from policy_rig import BEHIND, PolicyRig
 from support import until
+from support.dataplane_support import Client, Request, Response, call, http
+from support.gateway import AFFINE, Gateway, ids
+from support.policy_rig import BEHIND, PolicyRig
 
 pytestmark = pytest.mark.scenario
 

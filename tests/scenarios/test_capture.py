@@ -16,13 +16,13 @@ from typing import IO, Any
 
 import pytest
 
-from captures import PORT, Packet, daily, pcap
-from netlab import Host, network
 from nodegate.tools.host.capture.analysis import Analysis
 from nodegate.tools.host.capture.pcapfile import CaptureReader
 from nodegate.tools.host.capture.report import Report, report_of
 from nodegate.tools.host.sockets.gauge import Gauge
 from support import PATIENCE, until_sync
+from support.captures import PORT, Packet, daily, pcap
+from support.netlab import Host, network
 
 pytestmark = pytest.mark.scenario
 

@@ -18,12 +18,11 @@ from typing import Any
 import httpx
 import pytest
 
-import netlab
-from captures import PORT, daily, ethernet
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
-from support import PATIENCE, free_port, until, until_sync
-from terminal import NEEDS_TMUX, Terminal
+from support import PATIENCE, free_port, netlab, until, until_sync
+from support.captures import PORT, daily, ethernet
+from support.terminal import NEEDS_TMUX, Terminal
 
 pytestmark = pytest.mark.scenario
 

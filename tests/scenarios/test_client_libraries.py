@@ -5,9 +5,9 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from anvil import CHAIN_ID, KEY, Anvil, ask, cast, needs_anvil
-from gateway import AFFINE, Gateway, ids
-from programs import told_by
+from support.anvil import CHAIN_ID, KEY, Anvil, ask, cast, needs_anvil
+from support.gateway import AFFINE, Gateway, ids
+from support.programs import told_by
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from clusterbed import PATIENCE, Cluster, Machine, all_flow, new_cluster, until_intended, watched
-from machines import HostGateway, Watching, flows, watching
 from support import until
+from support.clusterbed import PATIENCE, Cluster, Machine, all_flow, new_cluster, until_intended, watched
+from support.machines import HostGateway, Watching, flows, watching
 
 pytestmark = [
     pytest.mark.scenario,

@@ -13,9 +13,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from consul import ConsulAgent, certificates, consul_binary
-from gateway import Gateway, flowing, ids, quick_lab, unharmed
 from support import free_port, until
+from support.consul import ConsulAgent, certificates, consul_binary
+from support.gateway import Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

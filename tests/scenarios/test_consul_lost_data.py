@@ -9,10 +9,10 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from consul import ConsulAgent, consul_binary
-from consulservers import ConsulServers
-from gateway import Gateway, flowing, ids, quick_lab, unharmed
 from nodegate.tools.lab.load import IRI_HEADERS, Load
+from support.consul import ConsulAgent, consul_binary
+from support.consulservers import ConsulServers
+from support.gateway import Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -7,8 +7,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from consul import ConsulAgent, consul_binary
-from consulservers import ConsulServers
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant, Node, Snapshot
 from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
@@ -17,6 +15,8 @@ from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from support import until
+from support.consul import ConsulAgent, consul_binary
+from support.consulservers import ConsulServers
 
 pytestmark = pytest.mark.scenario
 

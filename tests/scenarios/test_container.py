@@ -18,10 +18,10 @@ import aiohttp
 import psutil
 import pytest
 
-from hostimage import NEXT, base, overlay
 from nodegate.tools.lab.lab import Lab
 from support import free_port, until
-from wayout import way_out
+from support.hostimage import NEXT, base, overlay
+from support.wayout import way_out
 
 ROOT = Path(__file__).parents[2]
 BASE = "docker.io/library/debian:trixie-slim"

@@ -18,13 +18,13 @@ import pytest_asyncio
 from aiohttp import web
 from playwright.async_api import Browser, Page, expect
 
-from browser import PHONE, Tab, chromium, is_live, needs_chromium, open_at, tab
-from gateway import QUICK, Gateway, ids, quick_lab
 from nodegate.common.model import Seconds
 from nodegate.core.access import Role
 from nodegate.tools.lab.load import Load
 from nodegate.web.dashboard.passwords import Passwords
 from support import until
+from support.browser import PHONE, Tab, chromium, is_live, needs_chromium, open_at, tab
+from support.gateway import QUICK, Gateway, ids, quick_lab
 
 pytestmark = [
     pytest.mark.scenario,

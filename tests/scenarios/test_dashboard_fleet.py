@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 from playwright.async_api import Browser, expect
 
-from browser import Tab, chromium, needs_chromium, open_at, tab
-from consul import ConsulAgent, consul_binary
-from gateway import AFFINE, Gateway, quick_lab
 from nodegate.tools.lab.lab import Lab
-from portal_rig import MailServer, portal_toml, register
 from support import free_port, until
+from support.browser import Tab, chromium, needs_chromium, open_at, tab
+from support.consul import ConsulAgent, consul_binary
+from support.gateway import AFFINE, Gateway, quick_lab
+from support.portal_rig import MailServer, portal_toml, register
 
 pytestmark = [
     pytest.mark.scenario,

@@ -6,9 +6,9 @@ import aiohttp
 import pytest
 from playwright.async_api import expect
 
-from browser import chromium, needs_chromium, tab
-from gateway import QUICK, Gateway
 from support import until
+from support.browser import chromium, needs_chromium, tab
+from support.gateway import QUICK, Gateway
 
 pytestmark = pytest.mark.scenario
 

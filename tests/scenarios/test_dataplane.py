@@ -21,8 +21,20 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from certificates import Authority
-from dataplane_support import (
+from nodegate.common.errors import Conflict, Unavailable
+from nodegate.common.model import Change, ChangeKind, ServerState, Traffic
+from nodegate.common.model.runtime_maps import SECRETS, STANDBY
+from nodegate.common.settings import Settings
+from nodegate.haproxy.config.backend.affinity import MOST_IN_10S
+from nodegate.haproxy.config.language.syntax import Config, Frontend, to_text, words
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.runtime import changes as server_changes
+from nodegate.haproxy.runtime import listeners
+from nodegate.haproxy.runtime.binary import find_haproxy
+from nodegate.haproxy.runtime.process import HaproxyProcess
+from support import PATIENCE, free_port, until
+from support.certificates import Authority
+from support.dataplane_support import (
     EVM,
     IRI,
     WEBSOCKET,
@@ -36,18 +48,6 @@ from dataplane_support import (
     resting,
     server,
 )
-from nodegate.common.errors import Conflict, Unavailable
-from nodegate.common.model import Change, ChangeKind, ServerState, Traffic
-from nodegate.common.model.runtime_maps import SECRETS, STANDBY
-from nodegate.common.settings import Settings
-from nodegate.haproxy.config.backend.affinity import MOST_IN_10S
-from nodegate.haproxy.config.language.syntax import Config, Frontend, to_text, words
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.runtime import changes as server_changes
-from nodegate.haproxy.runtime import listeners
-from nodegate.haproxy.runtime.binary import find_haproxy
-from nodegate.haproxy.runtime.process import HaproxyProcess
-from support import PATIENCE, free_port, until
 
 pytestmark = pytest.mark.scenario
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import psutil
 import pytest
 
-from gateway import run
+from support.gateway import run
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from gateway import Gateway, quick_lab, run
 from nodegate.tools.lab.lab import KINDS
 from support import free_port
+from support.gateway import Gateway, quick_lab, run
 
 pytestmark = pytest.mark.scenario
 

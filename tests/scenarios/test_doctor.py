@@ -12,9 +12,7 @@ from typing import Any
 
 import pytest
 
-import hostlab
-import netlab
-from support import until_sync
+from support import hostlab, netlab, until_sync
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
 

@@ -11,9 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-import netlab
 from nodegate.tools.host.doctor.nft import Packet, Ruleset, Way
-from support import until_sync
+from support import netlab, until_sync
 
 pytestmark = pytest.mark.scenario
 

@@ -7,10 +7,10 @@ import asyncio
 import pytest
 from typer.testing import CliRunner
 
-from gateway import Gateway, declared, quick_lab
 from nodegate.cli import application
 from nodegate.tools.lab.habits import HABITS
 from support import until
+from support.gateway import Gateway, declared, quick_lab
 
 pytestmark = pytest.mark.scenario
 

@@ -11,10 +11,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from consul import ConsulAgent, consul_binary
-from dataplane_support import Node, Request, http
-from gateway import Gateway, Said, run
 from support import PATIENCE, until
+from support.consul import ConsulAgent, consul_binary
+from support.dataplane_support import Node, Request, http
+from support.gateway import Gateway, Said, run
 
 pytestmark = pytest.mark.scenario
 

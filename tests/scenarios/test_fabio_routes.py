@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from dataplane_support import Node
-from fabio_lookup import lookup
-from fabio_rig import FabioRig, shared
 from nodegate.common.routes import PlacedRoute
 from nodegate.enforcement.compiler import enforce
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.service_routes.maps import rules_of
 from nodegate.nodes.kinds.policies import load_policy
+from support.dataplane_support import Node
+from support.fabio_lookup import lookup
+from support.fabio_rig import FabioRig, shared
 
 pytestmark = pytest.mark.scenario
 
@@ -480,7 +480,7 @@ async def test_a_connection_header_takes_no_header_away(rig: FabioRig, named: st
 
 
 async def test_a_websocket_goes_through_and_says_so(rig: FabioRig) -> None:
-    from dataplane_support import WEBSOCKET
+    from support.dataplane_support import WEBSOCKET
 
     await rig.serve({"web-1": ["urlprefix-/"]})
     async with rig.client() as client:
@@ -497,7 +497,7 @@ async def test_pools_of_the_file_come_first_and_the_catch_all_last() -> None:
     async with FabioRig({"pools": {"fixed": {"paths": ["/fixed"], "hosts": []}}}) as rig:
         fixed = await rig.node("fixed-node")
         await rig.serve({"web-1": ["urlprefix-/fixed", "urlprefix-/web"]})
-        from dataplane_support import server
+        from support.dataplane_support import server
 
         await rig.add(server(fixed, "fixed"))
         assert (await rig.get("/fixed/x")).headers["x-nodegate-node"] == "fixed-node"

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 import aiohttp
 import pytest
 
-from gateway import QUICK, Gateway, Said, flowing, ids, quick_lab, unharmed
 from support import until
+from support.gateway import QUICK, Gateway, Said, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

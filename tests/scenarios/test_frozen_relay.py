@@ -7,10 +7,10 @@ import asyncio
 import aiohttp
 import pytest
 
-from gateway import Gateway, quick_lab
 from nodegate.haproxy.config.paths import Paths
 from nodegate.relay.process import SubscriptionService
 from support import freeze, is_running, until
+from support.gateway import Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from gateway import QUICK, TRUSTING, Gateway, flowing, quick_lab, unharmed
 from support import until
+from support.gateway import QUICK, TRUSTING, Gateway, flowing, quick_lab, unharmed
 
 pytestmark = [
     pytest.mark.scenario,

@@ -7,8 +7,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from gateway import Gateway, ids
-from geth import Geth, console, needs_geth
+from support.gateway import Gateway, ids
+from support.geth import Geth, console, needs_geth
 
 pytestmark = [pytest.mark.scenario, needs_geth]
 

@@ -17,14 +17,14 @@ import pytest
 from aiohttp import web
 from playwright.async_api import expect
 
-from browser import chromium, needs_chromium, tab
-from gateway import AFFINE, Gateway, ids, quick_lab
 from nodegate.nodes.kinds.protobuf import field, number, repeated
 from nodegate.relay.grpc.server import missing
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.loopback import LoopbackServer
-from programs import JS, needs_npm, told_by
 from support import PATIENCE, until
+from support.browser import chromium, needs_chromium, tab
+from support.gateway import AFFINE, Gateway, ids, quick_lab
+from support.programs import JS, needs_npm, told_by
 
 grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
 pytestmark = pytest.mark.scenario

@@ -11,8 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from certificates import Authority
-from haproxy_peers import show_peers, until_learned
 from nodegate.common.model import Change, ChangeKind, Plan
 from nodegate.common.settings import Settings
 from nodegate.enforcement.compiler import enforce
@@ -22,6 +20,8 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 from support import free_port, until
+from support.certificates import Authority
+from support.haproxy_peers import show_peers, until_learned
 
 pytestmark = pytest.mark.scenario
 

@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager, suppress
 import aiohttp
 import pytest
 
-from gateway import NODEGATE, ONE_REQUEST, QUICK, Gateway, flowing, quick_lab, served_by, unharmed
 from nodegate.tools.lab.lab import Lab
 from support import PATIENCE, free_port, freeze, until
+from support.gateway import NODEGATE, ONE_REQUEST, QUICK, Gateway, flowing, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -10,13 +10,13 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from dataplane_support import WEBSOCKET, Rig, call, drained, resting, server
-from gateway import QUICK, Gateway, flowing, quick_lab, served_by, unharmed
-from haproxies import VERSIONS, haproxy
 from nodegate.common.model import ChangeKind, Instant, Judgement, Status, Verdict
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
+from support.dataplane_support import WEBSOCKET, Rig, call, drained, resting, server
+from support.gateway import QUICK, Gateway, flowing, quick_lab, served_by, unharmed
+from support.haproxies import VERSIONS, haproxy
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
 

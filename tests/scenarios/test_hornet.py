@@ -10,11 +10,11 @@ from json import JSONDecodeError
 import pytest
 from aiohttp import ClientSession
 
-from gateway import AFFINE, Gateway, calm_lab, declared, ids, quick_lab
 from nodegate.tools.lab.server import NodeServer
 from nodegate.tools.lab.stardust import issued_by, peer_id_of
-from programs import needs_iota_sdk, needs_npm, running, told_by
 from support import until
+from support.gateway import AFFINE, Gateway, calm_lab, declared, ids, quick_lab
+from support.programs import needs_iota_sdk, needs_npm, running, told_by
 
 pytestmark = pytest.mark.scenario
 

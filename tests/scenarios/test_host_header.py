@@ -13,12 +13,12 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from certificates import Authority
-from dataplane_support import WEBSOCKET, Node, Rig, Stream, call, resting, server
-from gateway import QUICK, Gateway, flowing, ids, quick_lab, served_by, unharmed
-from haproxies import VERSIONS, haproxy
 from nodegate.common.model import ChangeKind
 from support import free_port, until
+from support.certificates import Authority
+from support.dataplane_support import WEBSOCKET, Node, Rig, Stream, call, resting, server
+from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, served_by, unharmed
+from support.haproxies import VERSIONS, haproxy
 
 pytestmark = pytest.mark.scenario
 

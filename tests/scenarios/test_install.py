@@ -9,12 +9,9 @@ from pathlib import Path
 
 import pytest
 
-import hostimage
-import hostlab
-import netlab
-from provisionbed import HOME, INSTALLS, LARGE, commands
-from support import until_sync
-from wayout import way_out
+from support import hostimage, hostlab, netlab, until_sync
+from support.provisionbed import HOME, INSTALLS, LARGE, commands
+from support.wayout import way_out
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
 

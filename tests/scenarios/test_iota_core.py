@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from aiohttp import ClientSession
 
-from gateway import Gateway, calm_lab, ids
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, replaced
-from programs import needs_npm, told_by
+from support.gateway import Gateway, calm_lab, ids
+from support.programs import needs_npm, told_by
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_npm("@iota/core")]
 

@@ -10,10 +10,10 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from anvil import CHAIN_ID, Anvil, needs_anvil
-from gateway import AFFINE, QUICK, Gateway
-from programs import told_by
 from support import free_port
+from support.anvil import CHAIN_ID, Anvil, needs_anvil
+from support.gateway import AFFINE, QUICK, Gateway
+from support.programs import told_by
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

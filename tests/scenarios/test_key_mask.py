@@ -14,8 +14,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from gateway import QUICK, Gateway, quick_lab
 from support import PATIENCE
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 

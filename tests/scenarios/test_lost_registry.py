@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gateway import Declared, Gateway, flowing, ids, quick_lab, served_by, unharmed
+from support.gateway import Declared, Gateway, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 

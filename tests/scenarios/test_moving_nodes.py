@@ -7,8 +7,18 @@ import sqlite3
 
 import pytest
 
-from gateway import ONE_REQUEST, UNPROBED, Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
 from support import until
+from support.gateway import (
+    ONE_REQUEST,
+    UNPROBED,
+    Gateway,
+    counted_anew,
+    flowing,
+    ids,
+    quick_lab,
+    served_by,
+    unharmed,
+)
 
 pytestmark = pytest.mark.scenario
 

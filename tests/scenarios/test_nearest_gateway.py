@@ -14,10 +14,10 @@ import pytest
 from mmdb_writer import MMDBWriter
 from netaddr import IPSet
 
-from consul import ConsulAgent, consul_binary
-from gateway import QUICK, Gateway, run
 from nodegate.tools.lab.lab import Lab
 from support import free_port, until, until_sync
+from support.consul import ConsulAgent, consul_binary
+from support.gateway import QUICK, Gateway, run
 
 pytestmark = [
     pytest.mark.scenario,

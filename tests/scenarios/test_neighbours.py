@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from gateway import Gateway, flowing, ids, quick_lab, run, served_by, unharmed
 from support import free_port
+from support.gateway import Gateway, flowing, ids, quick_lab, run, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 

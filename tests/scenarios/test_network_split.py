@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from netlab import Host, Net, network
 from support import until_sync
+from support.netlab import Host, Net, network
 
 pytestmark = pytest.mark.scenario
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-from anvil import SENDER, SharedChain, needs_anvil
-from gateway import QUICK, Gateway, ids
+from support.anvil import SENDER, SharedChain, needs_anvil
+from support.gateway import QUICK, Gateway, ids
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

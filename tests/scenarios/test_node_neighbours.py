@@ -10,12 +10,12 @@ from typing import Any
 import httpx
 import pytest
 
-from gateway import NODEGATE, Gateway
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.hornet import HornetNode
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until
-from terminal import NEEDS_TMUX, Terminal
+from support.gateway import NODEGATE, Gateway
+from support.terminal import NEEDS_TMUX, Terminal
 
 pytestmark = pytest.mark.scenario
 

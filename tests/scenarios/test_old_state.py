@@ -5,10 +5,10 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from anvil import Peer, ask, needs_anvil
-from gateway import QUICK, Gateway, ids
-from programs import told_by
 from support import until
+from support.anvil import Peer, ask, needs_anvil
+from support.gateway import QUICK, Gateway, ids
+from support.programs import told_by
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from consul import ConsulAgent
-from gateway import QUICK, Gateway, declared, ids, quick_lab, run
 from support import until
+from support.consul import ConsulAgent
+from support.gateway import QUICK, Gateway, declared, ids, quick_lab, run
 
 pytestmark = pytest.mark.scenario
 

@@ -12,8 +12,8 @@ from uuid import uuid4
 import pytest
 
 from cloud.client import ended, make_servers
-from shared import Facts
 from support import PATIENCE, until_sync
+from support.shared import Facts
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200), pytest.mark.usefixtures("calm_cloud")]
 

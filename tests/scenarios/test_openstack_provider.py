@@ -9,8 +9,8 @@ from uuid import uuid4
 import pytest
 
 from cloud.client import cloud_of, ended, make_flavor, make_network
-from shared import Facts
 from support import until_sync
+from support.shared import Facts
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200), pytest.mark.usefixtures("calm_cloud")]
 

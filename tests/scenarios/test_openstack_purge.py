@@ -17,8 +17,8 @@ import pytest
 
 from cloud.client import cloud_of, ended
 from cloud.tenant import Size, fill, outside
-from shared import Facts
 from support import until_sync
+from support.shared import Facts
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800), pytest.mark.usefixtures("calm_cloud")]
 

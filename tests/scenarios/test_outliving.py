@@ -8,8 +8,18 @@ import sys
 
 import pytest
 
-from gateway import ONE_REQUEST, UNPROBED, Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
 from support import free_port, freeze, until
+from support.gateway import (
+    ONE_REQUEST,
+    UNPROBED,
+    Gateway,
+    counted_anew,
+    flowing,
+    ids,
+    quick_lab,
+    served_by,
+    unharmed,
+)
 
 pytestmark = pytest.mark.scenario
 

@@ -9,10 +9,10 @@ import re
 
 import pytest
 
-from dataplane_support import Node, Response
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from policy_rig import BEHIND, PolicyRig, rule
 from support import until
+from support.dataplane_support import Node, Response
+from support.policy_rig import BEHIND, PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 

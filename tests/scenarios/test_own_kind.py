@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession, web
 
-from gateway import QUICK, Gateway, run
 from support import free_port, until
+from support.gateway import QUICK, Gateway, run
 
 pytestmark = pytest.mark.scenario
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from gateway import Gateway, counted_anew, flowing, ids, quick_lab, unharmed
+from support.gateway import Gateway, counted_anew, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

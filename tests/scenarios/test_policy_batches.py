@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from dataplane_support import Request, Response, http
-from policy_rig import BEHIND, PolicyRig
 from support import until
+from support.dataplane_support import Request, Response, http
+from support.policy_rig import BEHIND, PolicyRig
 
 pytestmark = pytest.mark.scenario
 

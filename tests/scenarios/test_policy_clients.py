@@ -12,10 +12,10 @@ from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from web3 import AsyncHTTPProvider, AsyncWeb3
 
-from anvil import CHAIN_ID, Anvil, needs_anvil
-from gateway import Gateway, calm_lab, ids, quick_lab
-from programs import needs_npm, told_by
 from support import PATIENCE
+from support.anvil import CHAIN_ID, Anvil, needs_anvil
+from support.gateway import Gateway, calm_lab, ids, quick_lab
+from support.programs import needs_npm, told_by
 
 IRI = {"X-IOTA-API-Version": "1", "Content-Type": "application/json"}
 BROWSER = {"Origin": "https://wallet.example", "Access-Control-Request-Method": "POST"}

@@ -11,12 +11,12 @@ import socket
 
 import pytest
 
-from dataplane_support import http
 from guard.reference.clients import client_address
 from nodegate.core.policy.values import key_hash
 from nodegate.enforcement.dry_run import GuardRequest, guard
-from policy_rig import BEHIND, PolicyRig, rule
 from support import PATIENCE, free_port
+from support.dataplane_support import http
+from support.policy_rig import BEHIND, PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from dataplane_support import WEBSOCKET, Request, Response, Stream, call, http
 from nodegate.common.errors import BadDocument, Malformed, Refused
 from nodegate.common.model import Change, ChangeKind, Heights, Plan, Seconds
-from policy_rig import BEHIND, VERSION, PolicyRig, rule
 from support import until
+from support.dataplane_support import WEBSOCKET, Request, Response, Stream, call, http
+from support.policy_rig import BEHIND, VERSION, PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from dataplane_support import Response, http
-from haproxies import VERSIONS, haproxy
 from nodegate.core.policy.values import LONGEST_READ
-from policy_rig import PolicyRig, own_service, rule
 from support import PATIENCE
+from support.dataplane_support import Response, http
+from support.haproxies import VERSIONS, haproxy
+from support.policy_rig import PolicyRig, own_service, rule
 
 pytestmark = pytest.mark.scenario
 

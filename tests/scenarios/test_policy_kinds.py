@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from dataplane_support import Client, Node, Response, Rig, call, server
 from nodegate.common.model.lanes import backend_name
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
-from policy_rig import VERSION, rule
+from support.dataplane_support import Client, Node, Response, Rig, call, server
+from support.policy_rig import VERSION, rule
 
 pytestmark = pytest.mark.scenario
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from dataplane_support import Response, call, server
 from nodegate.common.model.lanes import backend_name
-from policy_rig import BEHIND, VERSION, PolicyRig, rule
+from support.dataplane_support import Response, call, server
+from support.policy_rig import BEHIND, VERSION, PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 

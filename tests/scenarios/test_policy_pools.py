@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from dataplane_support import WEBSOCKET, Client, Node, Request, Response, Rig, call, http, server
 from nodegate.common.documents import parse
 from nodegate.common.model.lanes import backend_name
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
-from policy_rig import VERSION, own_service, rule
 from support import until
+from support.dataplane_support import WEBSOCKET, Client, Node, Request, Response, Rig, call, http, server
+from support.policy_rig import VERSION, own_service, rule
 
 pytestmark = pytest.mark.scenario
 

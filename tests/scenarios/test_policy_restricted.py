@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from dataplane_support import Request, http
 from nodegate.core.policy.values import key_hash
-from policy_rig import PolicyRig, rule
+from support.dataplane_support import Request, http
+from support.policy_rig import PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 

@@ -8,12 +8,12 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Page
 
-from browser import THEMES, Tab, chromium, needs_chromium, tab
-from gateway import AFFINE, Gateway, quick_lab
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.server import NodeServer
-from portal_rig import MailServer, portal_toml, press, register
 from support import free_port, until
+from support.browser import THEMES, Tab, chromium, needs_chromium, tab
+from support.gateway import AFFINE, Gateway, quick_lab
+from support.portal_rig import MailServer, portal_toml, press, register
 
 pytestmark = [
     pytest.mark.scenario,

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from anvil import Anvil, needs_anvil
-from certificates import Authority
-from gateway import QUICK, Gateway, flowing, served_by, unharmed
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
-from programs import told_by
 from support import until
+from support.anvil import Anvil, needs_anvil
+from support.certificates import Authority
+from support.gateway import QUICK, Gateway, flowing, served_by, unharmed
+from support.programs import told_by
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

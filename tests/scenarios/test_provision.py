@@ -10,13 +10,14 @@ from typing import Any
 
 import pytest
 
-from acme import AcmeServer
-from consulpackage import consul_binary
-from gatewaypair import Pair, become_a_pair
 from nodegate.tools.host.provision.run import ROLE
 from nodegate.tools.host.provision.variables import GATEWAY
-from provisionbed import ADDRESS, HOME, NAME, Bed, bare_host, commands, documents, snapshot
-from publicnode import (
+from support import PATIENCE, until_sync
+from support.acme import AcmeServer
+from support.consulpackage import consul_binary
+from support.gatewaypair import Pair, become_a_pair
+from support.provisionbed import ADDRESS, HOME, NAME, Bed, bare_host, commands, documents, snapshot
+from support.publicnode import (
     SSH_PORT,
     a_bundle_has_the_nodes_own_words,
     node_and_gateway_run_unprivileged,
@@ -25,7 +26,6 @@ from publicnode import (
     ssh_has_moved_and_root_is_refused,
     traffic_outlives_nodegate,
 )  # fmt: skip
-from support import PATIENCE, until_sync
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(3600)]
 

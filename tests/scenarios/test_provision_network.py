@@ -13,16 +13,14 @@ from typing import Any
 import pytest
 from jinja2 import Environment, FileSystemLoader
 
-import hostlab
-import netlab
-from consulpackage import consul_binary
-from hostimage import base, overlay
 from nodegate.tools.host.provision.document import draft
 from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.run import ROLE
 from nodegate.tools.host.provision.variables import host_variables
-from support import until_sync
+from support import hostlab, netlab, until_sync
+from support.consulpackage import consul_binary
+from support.hostimage import base, overlay
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200)]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from gateway import Gateway, calm_lab, ids
-from programs import needs_pyota, told_by
+from support.gateway import Gateway, calm_lab, ids
+from support.programs import needs_pyota, told_by
 
 pytestmark = [pytest.mark.scenario, needs_pyota]
 

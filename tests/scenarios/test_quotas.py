@@ -8,11 +8,11 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
-from anvil import CHAIN_ID, SENDER, Anvil, needs_anvil
-from gateway import QUICK, Gateway, flowing, unharmed
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
-from programs import needs_npm, told_by
 from support import until
+from support.anvil import CHAIN_ID, SENDER, Anvil, needs_anvil
+from support.gateway import QUICK, Gateway, flowing, unharmed
+from support.programs import needs_npm, told_by
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil, needs_npm("ethers"), needs_npm("viem")]
 

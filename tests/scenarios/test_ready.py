@@ -7,8 +7,8 @@ import resource
 import psutil
 import pytest
 
-from gateway import AFFINE, QUICK, Gateway, flowing, ids, quick_lab, unharmed
 from support import until
+from support.gateway import AFFINE, QUICK, Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

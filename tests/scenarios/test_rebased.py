@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from gateway import AFFINE, QUICK, Gateway, calm_lab, declared, ids, quick_lab
-from grpcnode import EXECUTION, MESSAGES, SERVICE, GrpcNode, grpc
-from programs import needs_npm, running, told_by
 from support import PATIENCE
+from support.gateway import AFFINE, QUICK, Gateway, calm_lab, declared, ids, quick_lab
+from support.grpcnode import EXECUTION, MESSAGES, SERVICE, GrpcNode, grpc
+from support.programs import needs_npm, running, told_by
 
 pytestmark = pytest.mark.scenario
 

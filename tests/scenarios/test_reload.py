@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from gateway import Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
 from nodegate.tools.lab.load import Load, LoadOptions
 from support import free_port, until
+from support.gateway import Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from gateway import Gateway, flowing, ids, quick_lab, served_by, unharmed
 from nodegate.tools.lab.control import Control
+from support.gateway import Gateway, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 

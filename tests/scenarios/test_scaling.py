@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from gateway import QUICK, Gateway, flowing, quick_lab, unharmed
 from nodegate.tools.lab.control import Control
 from nodegate.tools.lab.lab import Lab
 from support import until
+from support.gateway import QUICK, Gateway, flowing, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from anvil import Anvil, needs_anvil
-from dataplane_support import Client, Node, Request, call, http, read_request
-from gateway import QUICK, Gateway
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES
-from policy_rig import PolicyRig, rule
 from support import until
+from support.anvil import Anvil, needs_anvil
+from support.dataplane_support import Client, Node, Request, call, http, read_request
+from support.gateway import QUICK, Gateway
+from support.policy_rig import PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 

@@ -14,16 +14,16 @@ from typing import Any
 import aiohttp
 import pytest
 
-from consul import ConsulAgent
-from dataplane_support import Node as DoubleNode
-from dataplane_support import Request, http
-from dnsquery import addresses, services
-from gateway import UNPROBED, Gateway, Said, ids, quick_lab
-from haproxy_peers import until_learned
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Node
 from nodegate.tools.lab.lab import Lab
 from support import PATIENCE, free_port, until
+from support.consul import ConsulAgent
+from support.dataplane_support import Node as DoubleNode
+from support.dataplane_support import Request, http
+from support.dnsquery import addresses, services
+from support.gateway import UNPROBED, Gateway, Said, ids, quick_lab
+from support.haproxy_peers import until_learned
 
 pytestmark = pytest.mark.scenario
 

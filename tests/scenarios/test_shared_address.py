@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from machines import CLIENTS, HostGateway, HostLab, Keepalived, flows, holder, watching
-from netlab import Net, network
+from support.machines import CLIENTS, HostGateway, HostLab, Keepalived, flows, holder, watching
+from support.netlab import Net, network
 
 pytestmark = pytest.mark.scenario
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from consul import ConsulAgent, consul_binary
-from gateway import AFFINE, Gateway, quick_lab
 from support import free_port, until
+from support.consul import ConsulAgent, consul_binary
+from support.gateway import AFFINE, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from gateway import QUICK, Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
 from nodegate.tools.lab.lab import Lab
+from support.gateway import QUICK, Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -7,8 +7,8 @@ import json
 import aiohttp
 import pytest
 
-from gateway import AFFINE, Gateway, ids, quick_lab
 from nodegate.tools.lab.lab import Lab
+from support.gateway import AFFINE, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 

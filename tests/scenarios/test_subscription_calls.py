@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, web
 
-from anvil import SENDER, Anvil, needs_anvil
-from gateway import AFFINE, Gateway, declared, quick_lab
 from support import PATIENCE
+from support.anvil import SENDER, Anvil, needs_anvil
+from support.gateway import AFFINE, Gateway, declared, quick_lab
 
 pytestmark = pytest.mark.scenario
 

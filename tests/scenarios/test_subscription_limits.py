@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, WSCloseCode, WSMsgType
 
-from anvil import SharedChain, needs_anvil
-from gateway import AFFINE, Gateway
 from nodegate.haproxy.config.paths import Paths
 from nodegate.relay.process import SubscriptionService
 from support import until
+from support.anvil import SharedChain, needs_anvil
+from support.gateway import AFFINE, Gateway
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

@@ -19,13 +19,13 @@ from aiohttp import ClientSession, WSCloseCode
 from web3 import AsyncWeb3, WebSocketProvider
 from websockets import ConnectionClosed
 
-from anvil import Anvil, SharedChain, needs_anvil
-from gateway import AFFINE, Gateway, ids
 from nodegate.haproxy.config.paths import Paths
 from nodegate.relay import process
 from nodegate.relay.process import SubscriptionService
-from programs import JS, NODE
 from support import until
+from support.anvil import Anvil, SharedChain, needs_anvil
+from support.gateway import AFFINE, Gateway, ids
+from support.programs import JS, NODE
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

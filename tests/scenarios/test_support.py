@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from gateway import Gateway, run
 from support import free_port
+from support.gateway import Gateway, run
 
 pytestmark = pytest.mark.scenario
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from anvil import Anvil, needs_anvil
-from dataplane_support import Client, Node
-from gateway import QUICK, Gateway, flowing, ids, quick_lab, served_by, unharmed
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from support import until
+from support.anvil import Anvil, needs_anvil
+from support.dataplane_support import Client, Node
+from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from gateway import QUICK, Gateway, flowing, ids, quick_lab, unharmed
 from support import PATIENCE, until
+from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 

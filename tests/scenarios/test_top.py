@@ -8,9 +8,9 @@ import subprocess
 
 import pytest
 
-from gateway import AFFINE, NODEGATE, Gateway, ids, quick_lab
 from support import until
-from terminal import NEEDS_TMUX, Terminal
+from support.gateway import AFFINE, NODEGATE, Gateway, ids, quick_lab
+from support.terminal import NEEDS_TMUX, Terminal
 
 pytestmark = pytest.mark.scenario
 

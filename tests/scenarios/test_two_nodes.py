@@ -5,9 +5,9 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from anvil import Anvil, needs_anvil
-from gateway import AFFINE, Gateway
 from support import until
+from support.anvil import Anvil, needs_anvil
+from support.gateway import AFFINE, Gateway
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 

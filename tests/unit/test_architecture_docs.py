@@ -14,8 +14,12 @@ SOURCE = ROOT / "src" / "nodegate"
 MAP = (ROOT / "docs" / "architecture.md").read_text("utf-8")
 LAW = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["importlinter"]["contracts"]
 (LAYERS,) = (contract["layers"] for contract in LAW if contract.get("containers") == ["nodegate"])
-(PURE,) = (contract["source_modules"] for contract in LAW if "asyncio" in contract.get("forbidden_modules", ()))
-FOLDERS = [name for layer in LAYERS[2:] for name in layer.split(" | ")]  # below `__main__` and the released aliases
+(PURE,) = (
+    contract["source_modules"] for contract in LAW if "asyncio" in contract.get("forbidden_modules", ())
+)
+FOLDERS = [
+    name for layer in LAYERS[2:] for name in layer.split(" | ")
+]  # below `__main__` and the released aliases
 PACKAGES = sorted(
     file.parent.relative_to(SOURCE).as_posix()
     for file in SOURCE.rglob("__init__.py")

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from daemon_double import DaemonDouble
 from nodegate.common.model import Intent, Node, Provider, Source
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
 from nodegate.core.views.models import NodeRow
@@ -27,6 +26,7 @@ from nodegate.nodes.registry.records.node import (
     write_record,
 )
 from nodegate.web.api.bodies import NodeChanges
+from support.daemon_double import DaemonDouble
 
 NODE = Node(
     id="eu-7",

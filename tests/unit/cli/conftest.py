@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from daemon_double import TOKEN, Command, DaemonDouble, Done, served
 from nodegate.cli import run
 from nodegate.cli.common.client import AdminClient
 from support import PATIENCE
+from support.daemon_double import TOKEN, Command, DaemonDouble, Done, served
 
 VARIABLES = ("NODEGATE_STATE", "NODEGATE_ADMIN", "NODEGATE_TOKEN", "XDG_STATE_HOME")
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from daemon_double import T0, Command, DaemonDouble
 from nodegate.common.model import Seconds
 from nodegate.common.settings import Settings
 from nodegate.context import GatewayContext
@@ -20,6 +19,7 @@ from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
+from support.daemon_double import T0, Command, DaemonDouble
 
 SETTINGS = Settings.model_validate(
     {

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from daemon_double import Command, DaemonDouble
 from nodegate.haproxy.runtime.cache import StoredAnswer
 from nodegate.haproxy.runtime.tables import MethodCount, Tables
+from support.daemon_double import Command, DaemonDouble
 
 
 def stored(method: str) -> StoredAnswer:

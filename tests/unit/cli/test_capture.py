@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from captures import Packet, daily, ethernet, pcap, pcapng
 from nodegate.cli import run
+from support.captures import Packet, daily, ethernet, pcap, pcapng
 
 DAY = daily(120, hung=4)
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command
 from nodegate.common.model import Instant
+from support.daemon_double import Command
 
 
 @pytest.mark.parametrize(

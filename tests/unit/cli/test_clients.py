@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from access_lines import raw, refused
-from daemon_double import T0, Command, DaemonDouble
 from nodegate.cli.common.options import parse_span
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Instant
 from nodegate.core.views.models import OpenCounts
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables
+from support.access_lines import raw, refused
+from support.daemon_double import T0, Command, DaemonDouble
 
 
 def counted(client: str, cost: int) -> ClientCount:

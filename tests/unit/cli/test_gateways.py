@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command, DaemonDouble
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
+from support.daemon_double import Command, DaemonDouble
 
 pytestmark = pytest.mark.usefixtures("state")
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from daemon_double import Command
 from nodegate.common.settings import load_settings
 from support import PATIENCE
+from support.daemon_double import Command
 
 
 @pytest.fixture

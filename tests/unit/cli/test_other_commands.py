@@ -12,7 +12,6 @@ import pytest
 import typer
 from typer.main import get_command
 
-from daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
 from nodegate import __version__
 from nodegate.cli import COMMANDS, _hide_secrets, application
 from nodegate.cli.common import options
@@ -20,6 +19,7 @@ from nodegate.cli.common.options import kinds, node_ids, pools
 from nodegate.common.model import Change, ChangeKind, Plan, Status, Withheld
 from nodegate.common.systemfile import arguments as process
 from support import PATIENCE, free_port, until_sync
+from support.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
 
 
 def test_the_plan_is_told_in_words(daemon: DaemonDouble, state: Path, command: Command):

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from daemon_double import Command, DaemonDouble
 from nodegate.common.errors import NotFound
 from nodegate.core.views.registrations import (
     MailsView,
@@ -17,6 +16,7 @@ from nodegate.core.views.registrations import (
     RegistrationsDocument,
     RegistrationsEnded,
 )
+from support.daemon_double import Command, DaemonDouble
 
 ROW = RegistrationRow(
     id="r1", state="waiting", email="o@example.org", url="http://192.0.2.1:14265", address="192.0.2.1", kind="iri",

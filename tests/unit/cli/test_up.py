@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon_double import Command, DaemonDouble, Done, a_server
 from nodegate.cli.common.options import DaemonOptions
 from nodegate.cli.up import _options_beside, free_place
 from nodegate.common.errors import Conflict
@@ -16,6 +15,7 @@ from nodegate.common.model import Change, ChangeKind, Plan
 from nodegate.common.settings import Settings
 from nodegate.gateway import wiring
 from support import free_port
+from support.daemon_double import Command, DaemonDouble, Done, a_server
 
 up = import_module("nodegate.cli.up")
 

@@ -11,7 +11,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, SecretStr
 
-from certificates import Authority
 from nodegate.common.redaction import (
     Redactor,
     declared_secrets,
@@ -22,6 +21,7 @@ from nodegate.common.redaction import (
     shown_arguments,
     with_parts,
 )
+from support.certificates import Authority
 
 SEED = "ABCDEFGHIJKLMNOPQRSTUVWXYZ9" * 3
 HEX = "4f" * 32

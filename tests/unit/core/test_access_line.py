@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from access_lines import START, line, raw, refused
 from nodegate.common.errors import Malformed
 from nodegate.core.access_line import document, parse_line
+from support.access_lines import START, line, raw, refused
 
 
 def test_a_served_request_is_read_whole():

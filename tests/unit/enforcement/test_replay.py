@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from access_lines import REFUSED, line
 from nodegate.common.documents import parse
 from nodegate.core.access_line import AccessLine
 from nodegate.core.policy.values import Policy, Price
 from nodegate.enforcement import replay as module
 from nodegate.enforcement.replay import Replay, converted
 from nodegate.nodes.kinds.policies import load_policy
+from support.access_lines import REFUSED, line
 
 TRYTES = {"method": "getTrytes", "class": "heavy", "lane": "heavy", "cost": 25}
 """A getTrytes of ten hashes: 5 + 2 * 10 units."""

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from daemon_double import T0, a_server, a_verdict, an_iri, running
 from nodegate.common.model import Instant, Inventory, Judgement, Seconds, ServerTraffic, Snapshot, Status
 from nodegate.monitoring.history import (
     HEIGHT,
@@ -21,6 +20,7 @@ from nodegate.monitoring.history import (
     merged,
 )
 from nodegate.monitoring.telemetry.events import Kind, event
+from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 
 def at(seconds: float) -> Instant:

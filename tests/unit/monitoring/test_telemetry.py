@@ -14,7 +14,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
-from daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 from nodegate.common.model import (
     Change,
     ChangeKind,
@@ -42,6 +41,7 @@ from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.monitoring.telemetry.state import Figures, Names
 from nodegate.relay.monitor import read_state
+from support.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 
 DOCS = Path(__file__).parents[3] / "docs" / "metrics.md"
 HELD = Withheld(

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command
 from nodegate.cli.demo import _curl, _document, _Lines, _Screen
 from nodegate.cli.demo.environment import DemoEvent, Subscribers, until
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Question
 from nodegate.tools.lab.load import LoadReport
+from support.daemon_double import Command
 
 GOOD = {"ok": 10, "failed": 0}
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command
 from nodegate.cli.lab.attack import outcome
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.attack_report import AttackReport, Campaign, Sent
 from nodegate.tools.lab.attacks import ATTACKS
 from nodegate.tools.lab.load import LoadReport
+from support.daemon_double import Command
 
 QUIET = LoadReport(ok=400, latencies=Counter({0.004: 400}))
 HARMED = LoadReport(failed=Counter(timeout=9))

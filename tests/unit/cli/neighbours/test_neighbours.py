@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command, Done
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.hornet import HornetNode, address_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port
+from support.daemon_double import Command, Done
 
 Ask = Callable[..., Awaitable[Done]]
 NEW = "tcp://new.example.net:15600"

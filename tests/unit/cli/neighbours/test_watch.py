@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from daemon_double import TOKEN, DaemonDouble, an_iri, served
 from nodegate.cli.common.connection import Target
 from nodegate.cli.common.output import Screen
 from nodegate.cli.neighbours.table import watched
@@ -14,6 +13,7 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.tools.host.neighbours.tracks import State, Track
 from nodegate.tools.host.neighbours.values import Neighbour
 from nodegate.tools.host.neighbours.watch import Seen
+from support.daemon_double import TOKEN, DaemonDouble, an_iri, served
 
 
 def track(

@@ -2,12 +2,12 @@ from __future__ import annotations
 
 import pytest
 
-from daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 from nodegate.cli.nodes.roll_rules import fallen, is_back, objection, select, well
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Failure, FailureKind, Instant, Intent, Observation, Reading, Seconds, Status
 from nodegate.core.views.models import NodeRow, NodesDocument
 from nodegate.core.views.nodes import node_detail, node_rows
+from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 
 def rows(**statuses: Status) -> tuple[NodeRow, ...]:

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from daemon_double import Command, Done
 from nodegate.common.errors import Unavailable
 from nodegate.tools.openstack.hostsfile import CloudServer
+from support.daemon_double import Command, Done
 
 OWN = "192.0.2.1 own\n"
 

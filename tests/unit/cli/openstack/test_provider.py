@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command
 from nodegate.cli.openstack.provider import _encoded
 from nodegate.tools.openstack.domains import Machine
 from nodegate.tools.openstack.instance import Template
+from support.daemon_double import Command
 
 SCRIPT = "#!/bin/sh\necho ü\n"
 

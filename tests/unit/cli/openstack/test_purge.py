@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command
 from nodegate.tools.openstack.purgeplan import Kind, PurgePlan, Resource
 from nodegate.tools.openstack.purging import Deletion, Result
+from support.daemon_double import Command
 
 OWN = SimpleNamespace(id="p", name="demo")
 

@@ -13,8 +13,6 @@ from typing import Any
 
 import pytest
 
-from access_lines import raw, refused
-from daemon_double import Command, DaemonDouble
 from nodegate.cli import load
 from nodegate.common.documents import parse
 from nodegate.common.model import Judgement, PoolView
@@ -23,6 +21,8 @@ from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 from support import free_port
+from support.access_lines import raw, refused
+from support.daemon_double import Command, DaemonDouble
 
 HONEST = [
     '{"command":"getNodeInfo"}',

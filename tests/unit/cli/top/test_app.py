@@ -12,7 +12,6 @@ import pytest
 from textual.pilot import Pilot
 from textual.widgets import DataTable, Input, Static, TabbedContent
 
-from daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
 from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.connection import Target
 from nodegate.cli.top.app import Top
@@ -24,6 +23,7 @@ from nodegate.core.views.models import NodesDocument, StatusDocument
 from nodegate.core.views.nodes import node_rows
 from nodegate.haproxy.runtime.tables import ClientCount, Tables
 from support import until
+from support.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
 
 
 class Flaky(AdminClient):

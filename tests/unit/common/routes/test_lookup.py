@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fabio_lookup import lookup, path_matches
 from nodegate.common.routes import IN_HOST, PlacedRoute, Rules, Variant, in_order, normal_host, to_regex
+from support.fabio_lookup import lookup, path_matches
 
 
 def table(*places: str) -> list[PlacedRoute]:

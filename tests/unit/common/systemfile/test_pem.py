@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from certificates import Authority
-from consulcerts import certificates
 from nodegate.common.systemfile.pem import check_plain, client_context, read_chain, read_pem
 from nodegate.common.systemfile.text import Unusable
+from support.certificates import Authority
+from support.consulcerts import certificates
 
 AUTHORITY = Authority()
 CHAIN = AUTHORITY.issue("a.example")

@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from fabio_rig import instance
 from nodegate.common.model import Instant, Judgement, Node, Status, Verdict
 from nodegate.common.settings import FabioSettings
 from nodegate.core.health import memory
@@ -14,7 +13,8 @@ from nodegate.core.health.memory import Memory, Seen, with_memory_rules
 from nodegate.core.health.rules import Finding, degraded
 from nodegate.nodes.catalog import Check
 from nodegate.nodes.fabio.nodes import nodes_of
-from planning import facts_of
+from support.fabio_rig import instance
+from support.planning import facts_of
 
 
 def verdict(status: Status, failures: int = 0) -> Verdict:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from daemon_double import a_server, an_iri
 from nodegate.common.model import (
     Failure,
     FailureKind,
@@ -20,7 +19,8 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import LONGEST_HISTORY, LaneShape
 from nodegate.common.model.runtime_maps import ISSUERS
 from nodegate.core.planner.features import able_nodes, with_issuers
-from planning import facts_of
+from support.daemon_double import a_server, an_iri
+from support.planning import facts_of
 
 LANE = "pool_main:indexer"
 FEATURES = {"main": {"indexer": LaneShape(concurrency=None, queue_timeout=None, feature="indexer/v1")}}

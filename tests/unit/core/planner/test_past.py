@@ -26,7 +26,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneShape
 from nodegate.core.planner.features import heights_of_pools, nodes_with_past
-from planning import facts_of
+from support.planning import facts_of
 
 LANE, HEAD = "pool_main:archive", 10_000
 LOST = Failure(kind=FailureKind.TIMEOUT, text="no answer")

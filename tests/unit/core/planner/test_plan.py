@@ -12,7 +12,7 @@ from nodegate.core.planner.plan import desired, endpoint
 from nodegate.enforcement.compiler import enforce
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.nodes.kinds.policies import load_policy
-from planning import a_shape
+from support.planning import a_shape
 
 Build = Callable[..., Any]
 

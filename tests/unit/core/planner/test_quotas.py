@@ -22,7 +22,7 @@ from nodegate.common.model import (
 )
 from nodegate.core.planner.quotas import granted, rounded, terms_entries, with_rests
 from nodegate.haproxy.config.providers.quotas import Term
-from planning import facts_of
+from support.planning import facts_of
 
 
 def at(text: str) -> Instant:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from fabio_rig import instance, shared
 from nodegate.common.model import Instant, Inventory, Judgement, Node
 from nodegate.common.routes import Route, Target
 from nodegate.common.settings import FabioSettings
 from nodegate.core.planner.sharing import Shared, share_out
 from nodegate.nodes.fabio.nodes import nodes_of
+from support.fabio_rig import instance, shared
 
 
 def plan(tags: dict[str, list[str]], down: list[str] | None = None) -> Shared:

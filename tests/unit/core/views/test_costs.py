@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from daemon_double import T0, an_iri
 from nodegate.common.model import Inventory, Provider, Snapshot, Usage
 from nodegate.core.views.costs import cost, costs_document
 from nodegate.core.views.formats import money
+from support.daemon_double import T0, an_iri
 
 DAY = int(T0 // 86_400)
 

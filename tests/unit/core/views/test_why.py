@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from access_lines import line, refused
 from nodegate.common.model.lanes import ARCHIVE_LANE, PAST
 from nodegate.core.access_line import parse_line
 from nodegate.core.views.why import explain, main_line, termination
+from support.access_lines import line, refused
 
 
 def test_a_served_request_says_who_what_where_and_how_long():

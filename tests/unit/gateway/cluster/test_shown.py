@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from daemon_double import Command, DaemonDouble, Done, served
 from nodegate.cli import run
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.status import cluster_view
+from support.daemon_double import Command, DaemonDouble, Done, served
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def command(
         out, err = capfd.readouterr()
         return Done(code, out, err)
 
-    from daemon_double import TOKEN as token  # noqa: N811 -- an argument here
+    from support.daemon_double import TOKEN as token  # noqa: N811 -- an argument here
 
     with served(daemon) as url:
         yield call

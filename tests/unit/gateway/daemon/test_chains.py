@@ -11,7 +11,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.health import judge
 from nodegate.gateway.daemon import chains
 from nodegate.gateway.daemon.chains import ChainMemory
-from planning import facts_of
+from support.planning import facts_of
 
 
 class Run:

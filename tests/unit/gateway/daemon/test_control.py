@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from contract.memory_registry import MemoryRegistry
-from daemon_double import DaemonDouble
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import (
     ChangeKind,
@@ -44,6 +43,7 @@ from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.static_config import Shape, make_shape
 from nodegate.monitoring.telemetry.events import Kind
+from support.daemon_double import DaemonDouble
 
 
 def node(name: str, **fields: Any) -> Node:

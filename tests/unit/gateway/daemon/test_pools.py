@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from daemon_double import T0, a_verdict, an_iri
 from nodegate.common.model import Instant, Inventory, Judgement, PoolView, Provider, Standing
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.pools import longest_interval, observation_ages, seen_pools
-from planning import facts_of
+from support.daemon_double import T0, a_verdict, an_iri
+from support.planning import facts_of
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,6 @@ import pytest
 
 from contract.memory_registry import MemoryRegistry
 from contract.registry_contract import FixedClock
-from daemon_double import DaemonDouble, a_server, a_verdict, running
 from nodegate.common.errors import BadDocument, Conflict
 from nodegate.common.model import Instant, Intent, Inventory, Judgement, Node, Snapshot, Status, Verdict
 from nodegate.common.settings import Settings
@@ -19,6 +18,7 @@ from nodegate.core.scaling.values import Own
 from nodegate.gateway.daemon.scaler import Scaler, blind
 from nodegate.gateway.daemon.scaling_command import Started
 from nodegate.monitoring.telemetry.events import Kind, Severity
+from support.daemon_double import DaemonDouble, a_server, a_verdict, running
 
 NOW = Instant(1000.0)
 URL = "http://192.0.2.9:14265"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from daemon_double import a_server, running
 from nodegate.common.model import Instant, Intent, Inventory, Node, ServerTraffic, Snapshot
 from nodegate.core.scaling import own_id
 from nodegate.gateway.daemon.scaler import counts_of, members_of
+from support.daemon_double import a_server, running
 
 OWN = own_id("main", "abc123")
 

@@ -5,11 +5,11 @@ from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
-from daemon_double import T0, DaemonDouble, running
 from nodegate.common.model import Instant, Snapshot
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.gateway.daemon.watch import SAMPLE, LogTail, Watch
 from nodegate.monitoring.alerting.facts import Facts
+from support.daemon_double import T0, DaemonDouble, running
 
 
 def line(total_ms: int, verdict: str = "served", **more: object) -> str:

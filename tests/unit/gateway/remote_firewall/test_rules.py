@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from daemon_double import T0, a_verdict, an_iri
 from nodegate.common.errors import Refused
 from nodegate.common.model import Inventory, Judgement, Snapshot
 from nodegate.common.settings import RemoteFirewallSettings
 from nodegate.gateway.remote_firewall.rules import Exempt, sender
 from nodegate.haproxy.runtime.tables import client_key
+from support.daemon_double import T0, a_verdict, an_iri
 
 NODES = (
     an_iri("own", url="http://10.0.0.5:9000"),

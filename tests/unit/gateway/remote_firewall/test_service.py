@@ -11,10 +11,10 @@ from contextlib import asynccontextmanager
 import httpx
 import pytest
 
-from daemon_double import T0, DaemonDouble, an_iri
 from nodegate.common.settings import Settings
 from nodegate.gateway.remote_firewall.service import RemoteFirewall, create_app
 from nodegate.haproxy.runtime.tables import Ban
+from support.daemon_double import T0, DaemonDouble, an_iri
 
 
 @asynccontextmanager

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from daemon_double import NoEvents, SetClock
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.state import StateDir
@@ -19,6 +18,7 @@ from nodegate.gateway.wiring.jobs import banner, until_signal, watch_access_log,
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from support import running, until
+from support.daemon_double import NoEvents, SetClock
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from guarded import guarded, policy
 from nodegate.common.errors import Unsafe
 from nodegate.common.model import Server, ServerState, Traffic
 from nodegate.common.settings import GatewaySettings, Settings
@@ -20,6 +19,7 @@ from nodegate.haproxy.config.gateway import Gateway
 from nodegate.haproxy.config.language.syntax import skeleton_digest, split_servers, to_text
 from nodegate.haproxy.config.paths import Paths
 from nodegate.nodes.kinds import adapters
+from support.guarded import guarded, policy
 
 PATHS = Paths(directory=Path("/state/haproxy"), ca_bundle=Path("/etc/ca.pem"))
 IRI = Traffic(method_key="command", idempotent=frozenset({"getNodeInfo"}))

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from guarded import gateway, guarded, policy
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.language.variables import Var
+from support.guarded import gateway, guarded, policy
 
 IRI, EVM = policy("iri"), policy("evm")
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from haproxy_double import HaproxyDouble
 from nodegate.common.errors import Refused
 from nodegate.common.model import PoolView
 from nodegate.haproxy.config.firewall.generations import SeenPool
 from nodegate.haproxy.runtime.cache import Cache, StoredAnswer
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from support.haproxy_double import HaproxyDouble
 
 
 @pytest.fixture

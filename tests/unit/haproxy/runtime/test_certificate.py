@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from certificates import Authority
 from nodegate.common.errors import BadDocument
 from nodegate.haproxy.runtime.certificate import read_certificate, system_authorities
+from support.certificates import Authority
 
 
 def test_a_certificate_with_its_key_is_read(tmp_path: Path) -> None:

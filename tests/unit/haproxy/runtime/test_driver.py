@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from guarded import guarded, policy
-from haproxy_double import HaproxyDouble
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.model import (
     Change,
@@ -28,6 +26,8 @@ from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.static_config import Shape
 from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.driver import HaproxyDriver
+from support.guarded import guarded, policy
+from support.haproxy_double import HaproxyDouble
 
 A = Server(backend="pool_main", name="a", address="192.0.2.1", port=1, weight=1, state=ServerState.READY)
 B = replace(A, name="b")

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from haproxy_double import HaproxyDouble
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Server, ServerState
 from nodegate.haproxy.runtime import exporter
 from nodegate.haproxy.runtime.exporter import Exporter, by_node
+from support.haproxy_double import HaproxyDouble
 
 
 def a_server(name: str, host: str | None, pool: str = "main") -> Server:

@@ -7,14 +7,14 @@ from dataclasses import replace
 
 import pytest
 
-from guarded import guarded, policy
-from haproxy_double import HaproxyDouble
 from nodegate.common.errors import Refused
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import Tables
+from support.guarded import guarded, policy
+from support.haproxy_double import HaproxyDouble
 
 GUARDED = guarded(policy("iri"))
 CLIENT = "192.0.2.1"

@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from certificates import Authority
-from haproxy_double import HaproxyDouble
 from nodegate.common.errors import BadDocument, Conflict, Refused, Unavailable, Unsafe
 from nodegate.common.model import Routing, Server, ServerState
 from nodegate.common.settings import Settings
@@ -25,6 +23,8 @@ from nodegate.haproxy.runtime.listeners import Listeners
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.store import Store, read_text
 from support import free_port
+from support.certificates import Authority
+from support.haproxy_double import HaproxyDouble
 
 
 class HeldListeners(Listeners):

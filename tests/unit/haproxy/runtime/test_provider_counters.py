@@ -6,12 +6,12 @@ import time
 
 import pytest
 
-from haproxy_double import HaproxyDouble
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Counted
 from nodegate.haproxy.config.providers.quotas import CALLS, METHODS, RESTS
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from support.haproxy_double import HaproxyDouble
 
 
 async def test_calls_are_read_with_those_refused_and_only_nodes_that_rest_have_an_end_of_it(

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from haproxy_double import HaproxyDouble
 from nodegate.common.model import (
     FailureKind,
     Instant,
@@ -20,6 +19,7 @@ from nodegate.common.model import (
 from nodegate.common.settings import Settings
 from nodegate.haproxy.runtime.release import Release
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from support.haproxy_double import HaproxyDouble
 
 T0 = Instant(1000.0)
 SETTINGS = Settings.model_validate({"pools": {"main": {"drain_timeout": 60}, "once": {"retries": 0}}})

@@ -14,7 +14,6 @@ import pytest
 from aiohttp import web
 from pydantic import SecretStr, ValidationError
 
-from daemon_double import T0
 from nodegate.common.errors import BadDocument, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.settings import ChannelSettings, Settings, load_settings
@@ -32,8 +31,9 @@ from nodegate.monitoring.alerting.notices import as_text, documents, for_slack, 
 from nodegate.monitoring.alerting.rules import Alert, Notice, Rule
 from nodegate.monitoring.outbox import TryLater
 from nodegate.monitoring.telemetry.events import Severity
-from portal_rig import MailServer
 from support import free_port, is_running, until
+from support.daemon_double import T0
+from support.portal_rig import MailServer
 
 Serve = Callable[[Callable[[web.Request], Awaitable[web.StreamResponse]]], Awaitable[str]]
 

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from daemon_double import T0, a_server, a_verdict, an_iri, running
 from nodegate.common.model import (
     Change,
     ChangeKind,
@@ -48,6 +47,7 @@ from nodegate.monitoring.alerting.facts import DAY, Facts
 from nodegate.monitoring.alerting.rules import Alert, Key, Rule, update_alerts
 from nodegate.monitoring.alerting.signals import signals
 from nodegate.monitoring.telemetry.events import Severity
+from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 RULES = standing_rules(AlertsSettings())
 NOW = Instant(T0 + 100)

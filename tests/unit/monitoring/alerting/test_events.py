@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from daemon_double import T0, a_server, a_verdict, an_iri, running
 from nodegate.common.model import (
     Change,
     ChangeKind,
@@ -31,6 +30,7 @@ from nodegate.monitoring.alerting.facts import DAY, Facts
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
 from nodegate.nodes.registry.embedded.losses import loss_of
+from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 
 def snapshot(*nodes: Node, verdicts: tuple[Verdict, ...] = (), **fields: Any) -> Snapshot:

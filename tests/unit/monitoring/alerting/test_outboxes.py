@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from daemon_double import SetClock
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.settings import ChannelSettings
@@ -17,6 +16,7 @@ from nodegate.monitoring.alerting.notices import Document
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.outbox import LONGEST_DELAY, POLL_EVERY, TryLater
+from support.daemon_double import SetClock
 
 
 class Receiver(Channel):

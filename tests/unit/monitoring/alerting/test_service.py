@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Instant, Seconds, Status
 from nodegate.common.settings import Settings
@@ -23,6 +22,7 @@ from nodegate.monitoring.alerting.sharing import Others
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 from support import until
+from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 
 class Lost(EventStore):

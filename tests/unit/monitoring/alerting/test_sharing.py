@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from daemon_double import T0
 from nodegate.common.model import Instant, Seconds
 from nodegate.monitoring.alerting import sharing
 from nodegate.monitoring.alerting.evaluation import Memory, evaluate
@@ -26,6 +25,7 @@ from nodegate.monitoring.alerting.sharing import (
     write_record,
 )
 from nodegate.monitoring.alerting.states import Signal
+from support.daemon_double import T0
 
 DOWN = Rule(name="down", on=("node-down",), hold=Seconds(60.0))
 NODE = Signal("node-down", "node/a", 1.0, "a is down", "main")

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from aiosmtpd.smtp import AuthResult, LoginPassword
 
-from certificates import Authority
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.settings import MailSettings
 from nodegate.monitoring.alerting.smtp import compose_mail, is_permanent, send
-from portal_rig import MailServer
 from support import free_port
+from support.certificates import Authority
+from support.portal_rig import MailServer
 
 MAIL = compose_mail(sender="a@example.org", to="b@example.org", subject="Grüße", text="Füße\n", name="Fleet")
 

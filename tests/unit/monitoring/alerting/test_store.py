@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from daemon_double import T0
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant, Seconds, Status
 from nodegate.monitoring.alerting.events import GONE, StateChange
 from nodegate.monitoring.alerting.rules import Alert, Silence
 from nodegate.monitoring.alerting.store import Delivery, EventStore, Query
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
+from support.daemon_double import T0
 
 
 def happened(

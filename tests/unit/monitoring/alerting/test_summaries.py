@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from daemon_double import T0, a_server, a_verdict, an_iri, running
 from nodegate.cli import load
 from nodegate.common.model import Instant, Inventory, Judgement, Snapshot, Status
 from nodegate.common.settings.alerts import OCCURRENCES, SIGNALS
@@ -23,6 +22,7 @@ from nodegate.monitoring.alerting.summaries import (
     summary,
 )
 from nodegate.monitoring.telemetry.events import Severity
+from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 MAIN = {"main": PoolState(nodes=5, serving=4, outcome=RequestCount(900, 0))}
 

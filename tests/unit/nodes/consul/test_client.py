@@ -14,13 +14,13 @@ from typing import Any
 import aiohttp
 import pytest
 
-from consul import ConsulAgent, ConsulError, certificates, consul_binary
-from consulservers import ConsulServers
 from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.systemfile.pem import client_context
 from nodegate.nodes.consul.client import Busy, ConsulClient, Unsent, failure_of, reason_of
 from support import free_port, until
+from support.consul import ConsulAgent, ConsulError, certificates, consul_binary
+from support.consulservers import ConsulServers
 
 Reply = tuple[int, str, dict[str, str]]
 

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from consul import ConsulAgent, consul_binary
 from nodegate.common.errors import Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.gateway.daemon.clock import SteadyClock
@@ -27,6 +26,7 @@ from nodegate.nodes.consul.damper import (
     refuse_blindness,
 )
 from nodegate.nodes.consul.watch import CatalogWatch
+from support.consul import ConsulAgent, consul_binary
 
 HOLD = Seconds(30.0)
 

@@ -10,12 +10,12 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import pytest
 from aiohttp import ClientSession, web
 
-from consul import ConsulAgent, consul_binary
-from consulservers import ConsulServers
 from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unavailable
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import ATTEMPTS, KeyValues
 from support import until
+from support.consul import ConsulAgent, consul_binary
+from support.consulservers import ConsulServers
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,6 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from aiohttp import web
 
-from consul import ConsulAgent, consul_binary
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Seconds
 from nodegate.gateway.daemon.clock import SteadyClock
@@ -24,6 +23,7 @@ from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.damper import Damper
 from nodegate.nodes.consul.watch import CatalogWatch
 from support import PATIENCE, until
+from support.consul import ConsulAgent, consul_binary
 
 
 @pytest.fixture(scope="module")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from fabio_rig import instance
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.fabio.commands import commands, rows
 from nodegate.nodes.fabio.nodes import nodes_of
+from support.fabio_rig import instance
 
 FOUND = nodes_of(
     [

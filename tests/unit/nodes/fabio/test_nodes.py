@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fabio_rig import instance
 from nodegate.common.model import Intent, Node
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.nodes import Earlier, nodes_of
 from nodegate.nodes.fabio.reading import concerns
 from nodegate.nodes.kinds import adapters
+from support.fabio_rig import instance
 
 
 def only(one: Instance, **options: Any) -> Node:

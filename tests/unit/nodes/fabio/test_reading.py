@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from fabio_rig import instance
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.reading import read_instance, scalar, standing_of
+from support.fabio_rig import instance
 
 
 def own(*statuses: str) -> list[Check]:

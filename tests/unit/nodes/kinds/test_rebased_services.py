@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from grpcnode import CHAIN, SERVICE, GrpcNode
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Failure, FailureKind, Instant, Node, Reading, Seconds
 from nodegate.common.settings import ProbeSettings
@@ -22,6 +21,7 @@ from nodegate.nodes.kinds.rebased_graphql import RebasedGraphql
 from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
 from nodegate.nodes.probe.once import probe_once
 from support import free_port
+from support.grpcnode import CHAIN, SERVICE, GrpcNode
 
 DATA = {
     "chainIdentifier": "6364aad5",

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 import yaml
 
-from listings import DOCKER, DockerEngine, docker_engine
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.registry.records.node import TextNodeDocument, new_node
 from nodegate.nodes.sources import docker
 from nodegate.nodes.sources.docker import DockerSource, Own, address_of
 from nodegate.nodes.sources.workload import Port, node_at, own_labels
+from support.listings import DOCKER, DockerEngine, docker_engine
 
 ROOT = Path(__file__).parents[4]
 CONTAINERS = {container["Names"][0]: container for container in DOCKER["list"]}

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from certificates import Authority
 from nodegate.common.errors import BadDocument
 from nodegate.tools.host import certificate
 from nodegate.tools.host.certificate import Place, install, request
+from support.certificates import Authority
 
 
 def place(folder: Path, gateway: str) -> Place:

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from gateway import run
 from nodegate.tools.lab.control import Control
 from nodegate.tools.lab.lab import Lab
+from support.gateway import run
 
 
 @pytest.fixture

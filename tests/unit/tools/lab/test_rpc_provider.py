@@ -11,9 +11,9 @@ from typing import Any
 import httpx
 import pytest
 
-from certificates import Authority
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.rpc_provider import Budget, LabProvider, Terms
+from support.certificates import Authority
 
 NOON = 1_700_000_000 // 86_400 * 86_400 + 43_200
 

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from netlab import Net, network
 from nodegate.common.errors import BadDocument
 from nodegate.tools.render import keepalived
 from nodegate.tools.render.keepalived import Vrrp, render_keepalived
 from support import PATIENCE, free_port
+from support.netlab import Net, network
 
 VRRP = Vrrp(
     addresses=("10.9.0.100/24",), interface="eth0", own="10.9.0.1", peers=("10.9.0.2", "10.9.0.3"),

@@ -6,8 +6,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from daemon_double import TOKEN, DaemonDouble
 from nodegate.web.api.app import create_app
+from support.daemon_double import TOKEN, DaemonDouble
 
 
 @pytest.fixture

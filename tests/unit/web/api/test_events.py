@@ -9,7 +9,6 @@ from typing import Any
 import httpx
 import pytest
 
-from daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
 from nodegate.common.model import Instant, Seconds, Status
 from nodegate.common.settings import Settings
 from nodegate.monitoring.alerting.channels import channels_of
@@ -18,6 +17,7 @@ from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.web.api.app import create_app
 from support import until
+from support.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
 
 CHANNELS = {
     "good": {"kind": "command", "command": ["true"]},

@@ -9,12 +9,12 @@ from typing import Any
 import httpx
 import pytest
 
-from access_lines import raw, refused
-from daemon_double import T0, DaemonDouble
 from nodegate.common.model import Instant
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, MethodCount, RuleCount, Tables
 from nodegate.web.api.app import create_app
+from support.access_lines import raw, refused
+from support.daemon_double import T0, DaemonDouble
 
 TIPS_CLOSED = 'kind = "iri"\n[methods.getTips]\ndeny = true\n'
 

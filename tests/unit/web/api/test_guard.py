@@ -6,10 +6,10 @@ import httpx
 import pytest
 from starlette.datastructures import Headers
 
-from daemon_double import METRICS_TOKEN, TOKEN, DaemonDouble, an_iri
 from nodegate.common.settings import GatewaySettings, Settings
 from nodegate.web.api.app import create_app
 from nodegate.web.api.guard import MAX_BODY, OPEN, client_of
+from support.daemon_double import METRICS_TOKEN, TOKEN, DaemonDouble, an_iri
 
 GUARDED = [
     ("GET", "/api/v1/nodes"),

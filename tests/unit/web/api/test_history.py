@@ -6,11 +6,11 @@ from dataclasses import replace
 import httpx
 import pytest
 
-from daemon_double import T0, TOKEN, DaemonDouble, a_verdict, an_iri
 from nodegate.common.model import Instant
 from nodegate.core.views.formats import iso
 from nodegate.monitoring.history import LATENCY, REQUESTS, History
 from nodegate.web.api.app import create_app
+from support.daemon_double import T0, TOKEN, DaemonDouble, a_verdict, an_iri
 
 P99 = f"{LATENCY}/p99"
 

@@ -10,7 +10,6 @@ from fastapi import FastAPI
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
 from nodegate.common.model import (
     Instant,
     Intent,
@@ -22,6 +21,7 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.web.api.app import create_app
+from support.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
 
 ROW = {
     "id",

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 import httpx
 import pytest
 
-from daemon_double import TOKEN, DaemonDouble
 from nodegate.web.api.app import create_app
-from portal_double import waiting_node
+from support.daemon_double import TOKEN, DaemonDouble
+from support.portal_double import waiting_node
 
 
 @pytest.fixture

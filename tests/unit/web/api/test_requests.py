@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from access_lines import line
-from daemon_double import MemoryPolicies
 from nodegate.web.api.requests import _policy_of
+from support.access_lines import line
+from support.daemon_double import MemoryPolicies
 
 [OF_KIND] = MemoryPolicies("iri").in_use()
 OWN = replace(OF_KIND, pools=("vip",), own=True)

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import httpx
 
-from daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 from nodegate import __version__
 from nodegate.common.model import Change, ChangeKind, Instant, Plan, Snapshot, Status, Withheld
 from nodegate.web.api.app import create_app
+from support.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 
 DOCS = Path(__file__).parents[4] / "docs" / "admin-api.md"
 

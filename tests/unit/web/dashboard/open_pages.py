@@ -14,8 +14,6 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from nicegui import Client
 
-from access_lines import raw, refused
-from daemon_double import T0, DaemonDouble, NoEvents, a_server, a_verdict, an_iri
 from nodegate.common.model import Change, ChangeKind, Instant, Intent, Plan, ServerTraffic, Status, Withheld
 from nodegate.core.access import Role
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
@@ -29,6 +27,8 @@ from nodegate.web.dashboard import files, site
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.dashboard.sessions import OWN
 from support import until
+from support.access_lines import raw, refused
+from support.daemon_double import T0, DaemonDouble, NoEvents, a_server, a_verdict, an_iri
 
 MANY = 120
 LATER = iso(Instant(T0 + 3600))

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 from nodegate.common.errors import BadDocument, Conflict, Malformed, NotFound, Refused
 from nodegate.common.model import Intent, ServerState
 from nodegate.common.model import Source as DeclaredBy
@@ -19,7 +18,8 @@ from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.hub import Hub
 from nodegate.web.dashboard.pages import add
 from nodegate.web.dashboard.sessions import Sessions
-from portal_double import waiting_node
+from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.portal_double import waiting_node
 
 
 class Rig:

@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
-from daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.web.dashboard import hub as hubs
 from nodegate.web.dashboard.hub import Hub, LiveData
 from nodegate.web.dashboard.sessions import Sessions
 from support import running, until
+from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 
 @pytest.fixture

@@ -5,13 +5,13 @@ from pathlib import Path
 import httpx
 import pytest
 
-from daemon_double import TOKEN, DaemonDouble
 from nodegate.common.settings import GatewaySettings, Settings
 from nodegate.core.access import Role
 from nodegate.web.api.app import create_app
 from nodegate.web.dashboard import mount
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.dashboard.passwords import Passwords
+from support.daemon_double import TOKEN, DaemonDouble
 
 
 def browser(daemon: DaemonDouble) -> httpx.AsyncClient:

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from daemon_double import T0, a_verdict, an_iri
 from nodegate.common.model import Instant, Intent, Inventory, Judgement, Seconds, Snapshot, Status
 from nodegate.common.settings import Settings
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.records import Registration, State
+from support.daemon_double import T0, a_verdict, an_iri
 
 MINE = Registration(
     id="r", email="ann@example.org", url="http://a.example:14265", address="192.0.2.1", counted_as="192.0.2.1",

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from guarded import guarded, policy
 from nodegate.haproxy.config.firewall.policies import (
     LIMITS,
     LONGEST_POOL,
@@ -17,6 +16,7 @@ from nodegate.haproxy.config.firewall.policies import (
     own_name,
     why_reload,
 )
+from support.guarded import guarded, policy
 
 IRI, EVM = policy("iri"), policy("evm")
 

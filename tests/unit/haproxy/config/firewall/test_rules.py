@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from guarded import gateway, guarded, policy
 from nodegate.common.model.lanes import LaneShape
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall import cache, counters, history, refusals, rules, tokens
@@ -13,6 +12,7 @@ from nodegate.haproxy.config.firewall.policies import WHOLE_REQUEST, Guarded
 from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
+from support.guarded import gateway, guarded, policy
 
 IRI, EVM = policy("iri"), policy("evm")
 ONE = gateway(guarded(IRI))

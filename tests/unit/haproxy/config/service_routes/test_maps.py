@@ -9,7 +9,6 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fabio_lookup import lookup
 from nodegate.common.routes import PlacedRoute, Redirect, Treatment, Variant
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
@@ -28,6 +27,7 @@ from nodegate.haproxy.config.service_routes.maps import (
     maps_of,
     services_of,
 )
+from support.fabio_lookup import lookup
 
 
 def route(place: str, pool: str, **treatment: Any) -> PlacedRoute:

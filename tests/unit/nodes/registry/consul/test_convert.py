@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from fabio_rig import instance
 from nodegate.common.model import Intent, Node, Provider, Source
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.registry.consul.convert import service_definitions, taken_over
+from support.fabio_rig import instance
 
 COMMANDS = """\
 route add shop /shop http://10.0.0.1:80/

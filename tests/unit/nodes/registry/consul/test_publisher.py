@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from consul import ConsulAgent, consul_binary
 from nodegate.common.model import Instant, Judgement, Node, Snapshot, Source, Status, Verdict
 from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
 from nodegate.nodes.consul.client import ConsulClient
@@ -17,6 +16,7 @@ from nodegate.nodes.registry.consul.nodes import NODES, StoredNode
 from nodegate.nodes.registry.consul.publisher import Publisher, longest_pause
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from support import until
+from support.consul import ConsulAgent, consul_binary
 
 SETTINGS = Settings.model_validate(
     {"gateway": {"listen": ["0.0.0.0:14267"]}, "cluster": {"address": "10.0.0.9"}}

@@ -13,7 +13,6 @@ from typing import Any
 import aiohttp
 import pytest
 
-from consul import ConsulAgent, consul_binary
 from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable
 from nodegate.common.model import (
     Intent,
@@ -35,6 +34,7 @@ from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.records import DataChange, RecordKeys
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from support import free_port, until
+from support.consul import ConsulAgent, consul_binary
 
 Open = Callable[..., ConsulRegistry]
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from certificates import Authority
 from nodegate.common.errors import Unavailable
 from nodegate.nodes.sources.kubernetes import api
+from support.certificates import Authority
 
 
 def test_a_pod_trusts_authorities_that_python_3_13_finds_too_old(

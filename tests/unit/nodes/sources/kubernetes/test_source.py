@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from listings import KUBERNETES, KubernetesApi, kubernetes_api
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.sources.kubernetes import api as client
 from nodegate.nodes.sources.kubernetes import source as module
 from nodegate.nodes.sources.kubernetes.source import KubernetesSource
 from support import free_port
+from support.listings import KUBERNETES, KubernetesApi, kubernetes_api
 
 
 @pytest.fixture

@@ -10,7 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from captures import (
+from nodegate.tools.host.capture import analysis as analysis_module
+from nodegate.tools.host.capture.analysis import Analysis
+from nodegate.tools.host.capture.pcapfile import CaptureReader
+from nodegate.tools.host.capture.report import Report, report_of
+from nodegate.tools.host.capture.tally import Book, Request
+from support.captures import (
     ACK,
     FIN,
     PSH,
@@ -26,11 +31,6 @@ from captures import (
     pcap,
     rpc,
 )
-from nodegate.tools.host.capture import analysis as analysis_module
-from nodegate.tools.host.capture.analysis import Analysis
-from nodegate.tools.host.capture.pcapfile import CaptureReader
-from nodegate.tools.host.capture.report import Report, report_of
-from nodegate.tools.host.capture.tally import Book, Request
 
 INFO = Call(command("getNodeInfo"))
 STALL = Call(command("getTransactionsToApprove", depth=3, reference="E" * 81), wait=None)

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from captures import rpc
 from nodegate.tools.host.capture.commands import MAX_EXCERPT, commands_of, excerpt, has_reference
+from support.captures import rpc
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from captures import daily, ip, pcap
 from nodegate.common.errors import Malformed, NotFound, Unavailable
 from nodegate.tools.host.capture.live import (
     ALL,
@@ -23,6 +22,7 @@ from nodegate.tools.host.capture.live import (
     port_filter,
 )
 from nodegate.tools.host.capture.pcapfile import Frame
+from support.captures import daily, ip, pcap
 
 
 def passes(program: list[Instruction], packet: bytes) -> bool:

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from certificates import Authority
 from nodegate.common.model import Instant
 from nodegate.haproxy.runtime.certificate import certificate_ends
 from nodegate.tools.host.doctor.facts import Expect, Facts, State
 from nodegate.tools.host.doctor.judge import judge_facts
 from nodegate.tools.host.rules import RULES, WANTED
-from recordedhost import GUARDED, NOW, judged, recorded, states
+from support.certificates import Authority
+from support.recordedhost import GUARDED, NOW, judged, recorded, states
 
 
 def test_a_bare_host_fails_what_hardening_would_mend() -> None:

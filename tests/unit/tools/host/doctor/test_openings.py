@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.tools.host.doctor.facts import Expect, State
-from recordedhost import GUARDED, judged, recorded, states
+from support.recordedhost import GUARDED, judged, recorded, states
 
 
 def test_a_guarded_host_passes_the_firewall_rules() -> None:

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from certificates import Authority
-from hostprogram import unfilled_jar
 from nodegate import __version__
 from nodegate.common.errors import BadDocument, NotFound, Unavailable
 from nodegate.common.systemfile.text import Unusable
@@ -19,6 +17,8 @@ from nodegate.tools.host.provision import run
 from nodegate.tools.host.provision.inputs import own_key, own_wheel, read_inputs
 from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.variables import host_variables
+from support.certificates import Authority
+from support.hostprogram import unfilled_jar
 
 BASE = """\
 [ssh]

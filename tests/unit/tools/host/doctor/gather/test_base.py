@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.tools.host.doctor.gather import base
 from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, pairs, run, show
-from toldhost import Told
+from support.toldhost import Told
 
 
 def test_a_command_says_something_or_why_it_does_not(told: Told, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from certificates import Authority
 from nodegate.tools.host.doctor.gather import gateway
 from nodegate.tools.host.doctor.gather.base import Unknown
-from toldhost import Told
+from support.certificates import Authority
+from support.toldhost import Told
 
 KEEPALIVED = """\
 vrrp_instance shared {

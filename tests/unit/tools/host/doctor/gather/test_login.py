@@ -11,7 +11,7 @@ import pytest
 
 from nodegate.tools.host.doctor.gather import login
 from nodegate.tools.host.doctor.gather.base import Unknown
-from toldhost import Told
+from support.toldhost import Told
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as what it tests does")
 

@@ -10,7 +10,7 @@ import pytest
 from nodegate.tools.host.doctor.gather import network
 from nodegate.tools.host.doctor.gather.base import Unknown
 from nodegate.tools.host.doctor.gather.network import LISTEN
-from toldhost import Told
+from support.toldhost import Told
 
 
 @pytest.mark.parametrize(

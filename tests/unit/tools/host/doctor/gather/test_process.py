@@ -13,7 +13,7 @@ import pytest
 from nodegate.tools.host.doctor.gather import process
 from nodegate.tools.host.doctor.gather.base import Unknown
 from support import until_sync
-from toldhost import Told
+from support.toldhost import Told
 
 
 def test_a_named_unit_is_the_node_else_who_listens_else_a_usual_name(told: Told) -> None:

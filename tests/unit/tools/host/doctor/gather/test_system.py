@@ -10,7 +10,7 @@ import pytest
 
 from nodegate.tools.host.doctor.gather import system
 from nodegate.tools.host.doctor.gather.base import Unknown
-from toldhost import Told
+from support.toldhost import Told
 
 APT = """\
 APT::Periodic::Unattended-Upgrade "{on}";

@@ -6,7 +6,7 @@ import shutil
 from functools import cache
 from pathlib import Path
 
-from debianpackages import unpacked
+from support.debianpackages import unpacked
 
 RELEASE = "bullseye"
 """The only Debian release that has a Consul; its 1.8.7 needs nothing but libc."""

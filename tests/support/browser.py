@@ -15,13 +15,13 @@ from playwright.async_api import Browser, BrowserContext, Error, Page, async_pla
 
 from support import PATIENCE, until
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 SCREENSHOTS = ROOT / ".cache" / "screenshots"
 """Pages are photographed once you have made this folder. Nothing is asserted of the pictures, and they take long."""
 AXE = ROOT / "tests" / "js" / "node_modules" / "axe-core" / "axe.min.js"
 CHROMIUM = shutil.which("chromium-headless-shell")
 """Chromium without its windows: it starts in a third of the time."""
-DEAF = ROOT / "tests" / "deafchromium.py"
+DEAF = ROOT / "tests" / "support" / "deafchromium.py"
 IN_TRANSITION = ".q-dialog[aria-modal=false], [class*=-enter-active], [class*=-leave-active]"
 """A dialog that is opening or closing: it is half transparent, or has lost its title already."""
 WIDE, PHONE = (1360, 900), (390, 844)

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from debianpackages import unpacked
 from nodegate.haproxy.runtime.binary import bundled_path
+from support.debianpackages import unpacked
 
 VERSIONS = {"wheel": "2.8", "debian-13": "3.0"}
 

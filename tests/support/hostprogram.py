@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-NODE = Path(__file__).parent / "java" / "LabNode.java"
+NODE = Path(__file__).parents[1] / "java" / "LabNode.java"
 OLDEST = "11"
 """The Java that IRI asks for."""
 

@@ -16,12 +16,12 @@ from typing import Any, Self
 
 import pytest
 
-from anvil import Anvil
 from support import PATIENCE
+from support.anvil import Anvil
 
 BINARY = shutil.which("geth") or shutil.which("geth", path=Path.home() / "go" / "bin")
 
-needs_geth = pytest.mark.skipif(BINARY is None, reason="geth is not installed: see tests/geth.py")
+needs_geth = pytest.mark.skipif(BINARY is None, reason="geth is not installed: see tests/support/geth.py")
 
 
 class Geth(Anvil):

@@ -19,8 +19,8 @@ from support import PATIENCE
 NODE = Path(ROOT_DIR) / "bin" / "node"
 """Node.js itself. What is called node in the environment starts it as a child, which outlives a kill."""
 
-JS = Path(__file__).parent / "js"
-PYTHON = Path(__file__).parent / "python"
+JS = Path(__file__).parents[1] / "js"
+PYTHON = Path(__file__).parents[1] / "python"
 
 
 def needs_npm(package: str) -> pytest.MarkDecorator:

@@ -27,9 +27,8 @@ from pathlib import Path
 
 import pytest
 
-import netlab
-from hostimage import SUITE, USER, base, overlay, run
-from support import PATIENCE, until_sync
+from support import PATIENCE, netlab, until_sync
+from support.hostimage import SUITE, USER, base, overlay, run
 
 TOOLS = ("mmdebstrap", "systemd-nspawn", "ssh", "ssh-keygen", "nsenter")
 ENVIRON = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}

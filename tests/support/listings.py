@@ -13,7 +13,7 @@ from typing import Any
 from aiohttp import web
 from dns import message, rcode, rdatatype, rrset
 
-RECORDED = Path(__file__).with_name("data") / "listings"
+RECORDED = Path(__file__).parents[1] / "data" / "listings"
 KUBERNETES: dict[str, Any] = json.loads((RECORDED / "kubernetes.json").read_text())
 DOCKER: dict[str, Any] = json.loads((RECORDED / "docker.json").read_text())
 _PATH = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"

@@ -22,12 +22,12 @@ from pathlib import Path
 from subprocess import Popen
 
 import support
-from certificates import Authority
-from consul import consul_binary
-from machines import CLIENTS, HostGateway, HostLab, Keepalived, Watching, flows, holder, watching
-from netlab import Host, Net, network
 from nodegate.tools.render.consul import ConsulHost, render_consul
 from support import until
+from support.certificates import Authority
+from support.consul import consul_binary
+from support.machines import CLIENTS, HostGateway, HostLab, Keepalived, Watching, flows, holder, watching
+from support.netlab import Host, Net, network
 
 PATIENCE = 2 * support.PATIENCE
 """Seconds within which all three must have heard of something; a machine with two cores runs 18 programs here."""

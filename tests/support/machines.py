@@ -18,10 +18,10 @@ from typing import Any, Self
 
 import aiohttp
 
-from gateway import QUICK, TRUSTING, UNPROBED, Gateway
-from netlab import Host, Net
 from nodegate.tools.render.keepalived import Vrrp, render_keepalived
 from support import is_running, until
+from support.gateway import QUICK, TRUSTING, UNPROBED, Gateway
+from support.netlab import Host, Net
 
 CLIENTS = 14267
 ADMIN = 9780

@@ -25,8 +25,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from hostimage import mirror
 from support import PATIENCE
+from support.hostimage import mirror
 
 PORTS = (80, 443)
 BLOCK = 1 << 16

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import httpx
 
-from daemon_double import T0, DaemonDouble, MemoryRegistry, SetClock
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant, Judgement, Snapshot, Status, Verdict
 from nodegate.common.settings import Settings
@@ -22,6 +21,7 @@ from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.queries import save
 from nodegate.web.portal.records import Registration, State
 from nodegate.web.portal.service import PortalService
+from support.daemon_double import T0, DaemonDouble, MemoryRegistry, SetClock
 
 OWNER = "owner@example.org"
 BASE = "http://portal.example:9790"

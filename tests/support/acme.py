@@ -16,10 +16,10 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from certificates import Authority
-from hostlab import Debian
-from netlab import Host
 from support import until_sync
+from support.certificates import Authority
+from support.hostlab import Debian
+from support.netlab import Host
 
 NAME = "acme.example.org"
 PORT, ROOTS = 14000, 15000

@@ -23,9 +23,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from consulcerts import Certificates, certificates
-from consulpackage import consul_binary
 from support import PATIENCE, free_port, freeze, until_sync
+from support.consulcerts import Certificates, certificates
+from support.consulpackage import consul_binary
 
 __all__ = [
     "Certificates", "ConsulAgent", "ConsulError", "Ports", "certificates", "consul_binary",

@@ -14,7 +14,7 @@ import pytest
 
 from support import PATIENCE, free_port, freeze, until
 
-_FOUNDRY = Path(__file__).parent / "js" / "node_modules" / "@foundry-rs"
+_FOUNDRY = Path(__file__).parents[1] / "js" / "node_modules" / "@foundry-rs"
 BINARY = _FOUNDRY / "anvil-linux-amd64" / "bin" / "anvil"
 
 needs_anvil = pytest.mark.skipif(

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from functools import cache
 from typing import IO
 
-import preloaded
+from support import preloaded
 
 
 class Started:

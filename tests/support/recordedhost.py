@@ -10,7 +10,7 @@ from nodegate.common.model import Instant
 from nodegate.tools.host.doctor.facts import Expect, Facts, State
 from nodegate.tools.host.doctor.judge import judge_facts
 
-DATA = Path(__file__).parent / "unit/tools/host/doctor/data"
+DATA = Path(__file__).parents[1] / "unit/tools/host/doctor/data"
 NOW = Instant(1_790_000_000.0)
 GUARDED = [
     {"chain": {"family": "inet", "table": "t", "name": "i", "type": "filter", "hook": "input", "prio": 0, "policy": "drop"}},

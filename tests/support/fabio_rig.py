@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from dataplane_support import Node, Request, Rig, http
 from nodegate.common.model import (
     ChangeKind,
     Instant,
@@ -24,6 +23,7 @@ from nodegate.gateway.daemon.pools import pools_of
 from nodegate.haproxy.config.firewall.policies import Guarded
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.nodes import Found, nodes_of
+from support.dataplane_support import Node, Request, Rig, http
 
 PASSING = (Check(id="own", name="own", status="passing", service_id="x"),)
 

@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from shared import locked
 from support import until_sync
+from support.shared import locked
 
 SUITE, NEXT = "bookworm", "trixie"
 """Debian 12 and 13."""

@@ -6,8 +6,8 @@ import http.client
 from contextlib import suppress
 from typing import Self
 
-from consul import ConsulAgent, ConsulError, Ports
 from support import until_sync
+from support.consul import ConsulAgent, ConsulError, Ports
 
 
 class ConsulServers:

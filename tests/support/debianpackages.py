@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from hostimage import CACHE, mirror
+from support.hostimage import CACHE, mirror
 
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 

@@ -21,8 +21,8 @@ import psutil
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
-from starting import Started, start
 from support import PATIENCE, free_port, is_running, remove_folder, until, until_sync
+from support.starting import Started, start
 
 QUICK = """
 [probe]

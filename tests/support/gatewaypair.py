@@ -9,11 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import hostlab
 from nodegate.tools.render.consul import ConsulHost, render_consul
-from provisionbed import HOME, Bed
-from publicnode import SSH_PORT
-from support import until_sync
+from support import hostlab, until_sync
+from support.provisionbed import HOME, Bed
+from support.publicnode import SSH_PORT
 
 USER = "carol"
 MAPPED = 8443

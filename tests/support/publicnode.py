@@ -7,8 +7,8 @@ import re
 import urllib.request
 
 from nodegate.tools.host.provision.variables import GATEWAY
-from provisionbed import Bed
 from support import PATIENCE, until_sync
+from support.provisionbed import Bed
 
 SSH_PORT, API, CLIENTS, ADMIN = 19522, 14265, 14267, 9780
 

@@ -10,7 +10,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any, Self
 
-from dataplane_support import Answer, Node, Response, Rig, call, server
 from nodegate.common.documents import parse
 from nodegate.common.model import Change, ChangeKind, Plan, Routing
 from nodegate.common.model.lanes import backend_name
@@ -22,6 +21,7 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from nodegate.relay.server import serve
 from support import until
+from support.dataplane_support import Answer, Node, Response, Rig, call, server
 
 BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
 """The tests come from the loopback: with this they can say which client they are."""
