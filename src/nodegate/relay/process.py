@@ -23,6 +23,9 @@ from nodegate.haproxy.runtime.watchdog import HangDetector
 
 MODULE = "nodegate.relay"
 
+KNOWN_MODULES = (MODULE, "nodegate.gateway.subscriptions")
+"""A relay of 0.3.0 or earlier, which may still run after an upgrade, has the second on its command line."""
+
 EVERY = 1.0
 """Seconds between two looks whether it runs and responds."""
 
@@ -64,7 +67,7 @@ class SubscriptionService:
             state = None if hang else await self.state()
             if hang:
                 restarted(hang)
-            if state is None or state["version"] != __version__:
+            if state is None or (state["version"], state.get("module")) != (__version__, MODULE):
                 await self._start(lazily=not hang)
             while True:
                 await asyncio.sleep(EVERY)
@@ -75,7 +78,7 @@ class SubscriptionService:
 
     async def stop(self) -> None:
         """End it; its clients are told, unless it hangs."""
-        pids = await asyncio.to_thread(find_processes, MODULE, self._paths.directory)
+        pids = await asyncio.to_thread(find_processes, KNOWN_MODULES, self._paths.directory)
         await end_processes(pids, [signal.SIGTERM, signal.SIGKILL], STOP_TIMEOUT)
 
     async def ask(self, path: str = "/") -> Any:
@@ -111,7 +114,7 @@ class SubscriptionService:
             while not (await asyncio.wait([probe], timeout=EVERY))[0]:
                 if detector is None:
                     detector = HangDetector(
-                        await asyncio.to_thread(find_processes, MODULE, self._paths.directory)
+                        await asyncio.to_thread(find_processes, KNOWN_MODULES, self._paths.directory)
                     )
                 if found := await asyncio.to_thread(detector.sample):
                     await end_processes(detector.pids, [signal.SIGKILL], KILL_TIMEOUT)

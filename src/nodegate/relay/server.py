@@ -120,7 +120,7 @@ class Server:
             for pool, follower in self._followers.items()
         }
         pools = {pool: {**counts.get(pool, {}), **heads.get(pool, {})} for pool in counts | heads}
-        return {"version": __version__, "pid": os.getpid(), "pools": pools}
+        return {"version": __version__, "module": __package__, "pid": os.getpid(), "pools": pools}
 
     def clients(self) -> list[dict[str, Any]]:
         """What each client has open."""

@@ -21,7 +21,7 @@ def alive(pid: int) -> bool:
     return Path(f"/proc/{pid}").exists()
 
 
-def find_processes(program: str, place: Path) -> list[int]:
+def find_processes(program: str | tuple[str, ...], place: Path) -> list[int]:
     """The processes with one argument that ends in `program`, and another that is the file or directory `place`. This finds
     also one that does not respond, or that an earlier nodegate started. Blocks."""
     found = []

@@ -13,9 +13,9 @@ from aiohttp import web
 from nodegate.haproxy.guard.verdict import NO_ID, Place, read
 from nodegate.relay.jsonrpc import OVER_BUDGET, member
 from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.reads import Reads
 from nodegate.relay.requests.responses import CHUNK_BYTES, NOT_ANSWERED, REQUEST_BYTES, Answer, failure
 from nodegate.relay.requests.sender import ANSWER_HEADERS, Sender
-from nodegate.relay.subscriptions.reads import Reads
 
 TRIES = 4
 """How many times as many requests are sent at most as nodes are wanted: HAProxy may pick the same one again."""

@@ -17,10 +17,10 @@ from typing import Any
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.reads import Reads
 from nodegate.relay.subscriptions.chain import KEPT, Block, Chain, read_block
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
-from nodegate.relay.subscriptions.reads import Reads
 from nodegate.relay.subscriptions.topics import Topic, is_log
 
 log = logging.getLogger("nodegate.subscriptions")

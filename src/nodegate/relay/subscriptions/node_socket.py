@@ -14,9 +14,9 @@ import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.jsonrpc import member, to_bytes
+from nodegate.relay.reads import URL, Reads
 from nodegate.relay.subscriptions.chain import Block, read_block
 from nodegate.relay.subscriptions.feed import Feed
-from nodegate.relay.subscriptions.reads import URL, Reads
 from nodegate.relay.subscriptions.topics import FROM_NODES, HEADS, PENDING, Topic
 
 log = logging.getLogger("nodegate.subscriptions")

@@ -8,10 +8,10 @@ import pytest
 from aiohttp import web
 
 from nodegate.haproxy.config.relay.headers import CLIENT, NODE
+from nodegate.relay.reads import Reads
 from nodegate.relay.subscriptions import node_socket
 from nodegate.relay.subscriptions.feed import Feed, Filter
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
-from nodegate.relay.subscriptions.reads import Reads
 from nodegate.relay.subscriptions.topics import HEADS, PENDING, Topic
 from support import PATIENCE, until
 
