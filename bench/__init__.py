@@ -1,5 +1,4 @@
-"""Figures of nodegate, measured: `python -m bench [NAME …]`.
+"""Benchmarks of nodegate: `python -m bench [NAME …]`.
 
-Nothing here asserts on time. A figure that misses its aim is said and shown; only a benchmark that cannot run
-makes the exit code other than 0.
+A missed target is reported but does not fail the run; only a benchmark that cannot run gives a non-zero exit code.
 """

@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.table import Table
 
 from bench import machine
-from bench.figures import Figure, Grid, Outcome, shown
+from bench.figures import Figure, Grid, Outcome, format_number
 from bench.options import Options
 
 RESULTS = Path(__file__).parent / "results"
@@ -27,49 +27,47 @@ RESULTS = Path(__file__).parent / "results"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Benchmark:
-    """A module with an async `run() -> Outcome`, and what it measures in words."""
+    """A module with an async `run() -> Outcome`, and its title."""
 
     module: str
     title: str
-    asked: bool = False
-    """Runs only when it is named: it takes long, or installs what the others don't need."""
-    compares: str = ""
-    """The function that is called in place of `run`, with the options of the command line."""
+    opt_in: bool = False
+    """Runs only when named, because it is slow or installs extra software."""
+    entry_point: str = ""
+    """A function to call instead of `run`, with the command-line options."""
 
     async def run(self, options: Options) -> Outcome:
-        """Imported late: one that lacks something must not stop the others."""
+        """Import lazily, so that one benchmark's missing dependency does not stop the others."""
         module = importlib.import_module(f"bench.{self.module}")
-        run: Callable[..., Awaitable[Outcome]] = getattr(module, self.compares or "run")
-        return await (run(options) if self.compares else run())
+        run: Callable[..., Awaitable[Outcome]] = getattr(module, self.entry_point or "run")
+        return await (run(options) if self.entry_point else run())
 
 
 BENCHMARKS = {
-    "pass": Benchmark(module="passes", title="decide over 10,000 nodes"),
-    "growth": Benchmark(module="growth", title="a gateway with ever more nodes, and with ever more pools"),
+    "pass": Benchmark(module="passes", title="reconcile 10,000 nodes"),
+    "growth": Benchmark(module="growth", title="scaling with the number of nodes and pools"),
     "hotadd": Benchmark(module="hotadd", title="add 10,000 nodes to a running HAProxy under traffic"),
     "failover": Benchmark(module="failover", title="kill 2 of 5 nodes under 50 connections, freeze 1"),
-    "peers": Benchmark(module="peers", title="nodegate beside other proxies", compares="run"),
-    "firewall": Benchmark(module="firewall", title="what each part of the gateway costs", compares="iri"),
-    "jsonrpc": Benchmark(module="firewall", title="the same for EVM nodes", compares="evm"),
-    "rebased": Benchmark(module="firewall", title="the same for IOTA Rebased", compares="rebased"),
-    "instructions": Benchmark(module="instructions", title="instructions of HAProxy for a request"),
+    "peers": Benchmark(module="peers", title="nodegate beside other proxies", entry_point="run"),
+    "firewall": Benchmark(module="firewall", title="what each part of the gateway costs", entry_point="iri"),
+    "jsonrpc": Benchmark(module="firewall", title="the same for EVM nodes", entry_point="evm"),
+    "rebased": Benchmark(module="firewall", title="the same for IOTA Rebased", entry_point="rebased"),
+    "instructions": Benchmark(module="instructions", title="HAProxy instructions per request"),
     "programs": Benchmark(
-        module="programs", title="programs that ask for a lot at once, and wallets beside them"
+        module="programs", title="bursts from client libraries, and their effect on wallets"
     ),
-    "cache": Benchmark(module="cache", title="400 clients get answers without a node"),
-    "affinity": Benchmark(module="affinity", title="clients stay with one node: the price, and the spread"),
-    "subscriptions": Benchmark(
-        module="subscriptions", title="10,000 clients hear of each block", compares="run"
+    "cache": Benchmark(module="cache", title="response cache correctness with 400 clients"),
+    "affinity": Benchmark(module="affinity", title="sticky sessions: CPU cost and load distribution"),
+    "subscriptions": Benchmark(module="subscriptions", title="10,000 block subscribers", entry_point="run"),
+    "grpc": Benchmark(
+        module="grpc", title="gRPC: 1,000 streams and 2,000 calls per second", entry_point="run"
     ),
-    "grpc": Benchmark(module="grpc", title="1,000 streams and 2,000 calls a second by gRPC", compares="run"),
-    "dashboard": Benchmark(module="dashboard", title="20 people look at 1,000 nodes"),
-    "provision": Benchmark(module="provision", title="make a bare host a node host, twice"),
-    "purge": Benchmark(module="purge", title="sweep a tenant of 440 things on a real Neutron", asked=True),
-    "cluster": Benchmark(module="cluster", title="Consul says so: until clients notice, and 5,000 services"),
-    "address": Benchmark(module="address", title="a shared address moves to the other gateway"),
-    "capture": Benchmark(
-        module="capture", title="read a capture, whole and with losses; look at 4,000 sockets"
-    ),
+    "dashboard": Benchmark(module="dashboard", title="20 dashboard viewers with 1,000 nodes"),
+    "provision": Benchmark(module="provision", title="provision a bare host, twice"),
+    "purge": Benchmark(module="purge", title="purge 440 resources on a real Neutron", opt_in=True),
+    "cluster": Benchmark(module="cluster", title="Consul: change propagation, and 5,000 services"),
+    "address": Benchmark(module="address", title="virtual IP failover between two gateways"),
+    "capture": Benchmark(module="capture", title="analyse complete and lossy captures; scan 4,000 sockets"),
     "doctor": Benchmark(module="doctor", title="audit Debian hosts over SSH"),
     "probing": Benchmark(module="probing", title="probe 10,000 nodes every 10 s for a minute"),
 }
@@ -78,7 +76,7 @@ FORMER_NAMES = {"overhead": "firewall"}
 
 
 def main() -> int:
-    """The exit code: 1 when a benchmark could not run, whatever the figures are."""
+    """Return 1 if a benchmark could not run, regardless of the figures."""
     chosen, options = _arguments()
     console = Console(width=None if sys.stdout.isatty() else 130)
     facts = machine.facts()
@@ -97,8 +95,8 @@ def main() -> int:
             table.add_section()
             continue
         _write(name, benchmark, facts, outcome, seconds=time.monotonic() - began)
-        for place, figure in enumerate(outcome.figures):
-            table.add_row("" if place else name, *_row(figure))
+        for index, figure in enumerate(outcome.figures):
+            table.add_row("" if index else name, *_row(figure))
         table.add_section()
         for grid in outcome.tables:
             console.print(_side_by_side(grid))
@@ -117,7 +115,7 @@ def _arguments() -> tuple[list[str], Options]:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="fewer rounds where proxies are compared, a tenth of the subscribers",
+        help="fewer rounds in proxy comparisons, and a tenth of the subscribers",
     )
     parser.add_argument(
         "--with",
@@ -125,19 +123,19 @@ def _arguments() -> tuple[list[str], Options]:
         default=[],
         dest="peers",
         metavar="NAME=COMMAND",
-        help="one more proxy for `peers`",
+        help="an additional proxy for `peers`",
     )
-    given = parser.parse_args()
-    names = list(dict.fromkeys(FORMER_NAMES.get(name, name) for name in given.names))
+    arguments = parser.parse_args()
+    names = list(dict.fromkeys(FORMER_NAMES.get(name, name) for name in arguments.names))
     if unknown := [name for name in names if name not in BENCHMARKS]:
         parser.error(f"unknown: {', '.join(unknown)}; there are {', '.join(BENCHMARKS)}")
-    peers = dict(each.partition("=")[::2] for each in given.peers)
+    peers = dict(each.partition("=")[::2] for each in arguments.peers)
     if not all(name.strip() and command.strip() for name, command in peers.items()):
         parser.error("--with needs NAME=COMMAND")
-    chosen = names or [name for name, benchmark in BENCHMARKS.items() if not benchmark.asked]
+    chosen = names or [name for name, benchmark in BENCHMARKS.items() if not benchmark.opt_in]
     if peers and "peers" not in chosen:
-        parser.error("--with adds a proxy to the benchmark peers, which is not named")
-    return chosen, Options(quick=given.quick, peers=peers)
+        parser.error("--with adds a proxy to the `peers` benchmark, which is not selected")
+    return chosen, Options(quick=arguments.quick, peers=peers)
 
 
 def _side_by_side(grid: Grid) -> Table:
@@ -152,27 +150,27 @@ def _side_by_side(grid: Grid) -> Table:
 def _table(facts: dict[str, object]) -> Table:
     title = f"nodegate {facts['nodegate']}, HAProxy {facts['haproxy']}, Python {facts['python']}, {facts['cores']} cores"
     table = Table(title=title, title_justify="left", header_style="bold")
-    for name in ("benchmark", "what", "figure", "aim", "against a peer"):
-        table.add_column(name, justify="right" if name in {"figure", "aim"} else "left")
+    for name in ("benchmark", "what", "figure", "target", "against a peer"):
+        table.add_column(name, justify="right" if name in {"figure", "target"} else "left")
     return table
 
 
 def _row(figure: Figure) -> tuple[str, str, str, str]:
     colour = {True: "[green]", False: "[yellow]", None: ""}[figure.met]
-    value = figure.note if figure.value is None else shown(figure.value, figure.unit)
+    value = figure.note if figure.value is None else format_number(figure.value, figure.unit)
     note = f" [dim]({figure.note})[/dim]" if figure.note and figure.value is not None else ""
     return (
         figure.what + note,
         f"{colour}{value}{' missed' if figure.met is False else ''}",
-        _aim(figure),
-        f"{shown(figure.ratio)} times {figure.peer}" if figure.ratio is not None else "",
+        _format_target(figure),
+        f"{format_number(figure.ratio)} times {figure.peer}" if figure.ratio is not None else "",
     )
 
 
-def _aim(figure: Figure) -> str:
+def _format_target(figure: Figure) -> str:
     if figure.at_most is not None:
-        return f"≤ {shown(figure.at_most, figure.unit)}" if figure.at_most else "0"
-    return f"≥ {shown(figure.at_least, figure.unit)}" if figure.at_least is not None else ""
+        return f"≤ {format_number(figure.at_most, figure.unit)}" if figure.at_most else "0"
+    return f"≥ {format_number(figure.at_least, figure.unit)}" if figure.at_least is not None else ""
 
 
 def _write(

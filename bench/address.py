@@ -1,6 +1,6 @@
-"""A shared address: how long clients that know nothing else go without an answer when a gateway dies.
+"""Virtual IP failover: the outage that clients see when a gateway dies.
 
-Two gateways with keepalived in network namespaces, with the files that `nodegate render keepalived` writes; a
+Two gateways run keepalived in network namespaces, configured by `nodegate render keepalived`. A client sends a
 request on a new connection every 20 ms.
 """
 
@@ -24,17 +24,17 @@ from bench.testbed import (
     flows,
     holder,
     network,
-    said,
+    skip_as_missing,
     watching,
 )
 
-LIMIT = 2.0
+MAX_OUTAGE_SECONDS = 2.0
 
 
 async def run() -> Outcome:
-    """The figures, or the reason why they cannot be had here."""
+    """The figures, or the reason why they cannot be measured here."""
     try:
-        with said():
+        with skip_as_missing():
             return await _measure()
     except Missing as error:
         return Outcome(figures=(Figure(what="shared address", value=None, note=str(error)),))
@@ -46,14 +46,14 @@ async def _measure() -> Outcome:
     with network(2, needs=("keepalived",)) as net:
         async with AsyncExitStack() as stack:
             folder = Path(stack.enter_context(scratch()))
-            gateways = [await _machine(stack, net, place, folder) for place in range(2)]
+            gateways = [await _machine(stack, net, index, folder) for index in range(2)]
             parts = [
-                stack.enter_context(Keepalived(net, host, priority=150 - 10 * place))
-                for place, host in enumerate(net.hosts)
+                stack.enter_context(Keepalived(net, host, priority=150 - 10 * index))
+                for index, host in enumerate(net.hosts)
             ]
             await holder(parts)
             url = f"http://{net.shared}:{CLIENTS}"
-            for what, die, mend in _DEATHS:
+            for what, die, recover in _FAILURES:
                 holding = await holder(parts)
                 gateway = gateways[parts.index(holding)]
                 async with watching(url) as seen:
@@ -64,19 +64,19 @@ async def _measure() -> Outcome:
                     await flows(seen, 50)
                     figures += _figures(what, seen)
                     details[what] = {"longest_s": round(seen.longest, 3), "failed": seen.kinds()}
-                await mend(holding, gateway)
+                await recover(holding, gateway)
     return Outcome(figures=tuple(figures), details=details)
 
 
 def _figures(what: str, seen: Watching) -> tuple[Figure, ...]:
     return (
-        Figure(what=f"{what}: without an answer", value=seen.longest, unit="s", at_most=LIMIT),
+        Figure(what=f"{what}: outage", value=seen.longest, unit="s", at_most=MAX_OUTAGE_SECONDS),
         Figure(what=f"{what}: failed requests at 50/s", value=float(len(seen.failed))),
     )
 
 
-async def _machine(stack: AsyncExitStack, net: Net, place: int, folder: Path) -> HostGateway:
-    host = net.hosts[place]
+async def _machine(stack: AsyncExitStack, net: Net, index: int, folder: Path) -> HostGateway:
+    host = net.hosts[index]
     lab = HostLab(host, 2, folder)
     await lab.ready()
     gateway = await stack.enter_async_context(HostGateway(host, net.address))
@@ -106,7 +106,7 @@ async def _start(holding: Keepalived, gateway: HostGateway) -> None:
 
 
 Step = Callable[[Keepalived, HostGateway], Awaitable[None]]
-_DEATHS: tuple[tuple[str, Step, Step], ...] = (
+_FAILURES: tuple[tuple[str, Step, Step], ...] = (
     ("the host's cable is pulled", _cut, _heal),
     ("nodegate and HAProxy are killed", _kill, _start),
 )

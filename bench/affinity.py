@@ -1,4 +1,4 @@
-"""What it costs a request that clients stay with one node each, and how evenly they are spread over the nodes."""
+"""Sticky sessions: the CPU cost of affinity per request, and how evenly it spreads clients over the nodes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from bench.clients import Clients
-from bench.compare import GENEROUS
+from bench.compare import GENEROUS_POLICY
 from bench.environment import scratch
 from bench.figures import Figure, Outcome, median
 from bench.hammer import hammer, tool
@@ -21,21 +21,21 @@ SECONDS = 2.0
 CONNECTIONS = 16
 """Few enough for one client to stay with its node."""
 CLIENTS, RATE, SPREAD_SECONDS = 200, 400.0, 10.0
-EVEN = 1.3
-PRICE = 1.05
-"""Less cannot be told from what the machine does besides."""
+MAX_IMBALANCE = 1.3
+MAX_CPU_RATIO = 1.05
+"""Smaller differences are lost in the machine's noise."""
 
 
 async def run() -> Outcome:
     """Raises NodegateError when a gateway does not start, or a request fails."""
     async with AsyncExitStack() as stack:
-        place = stack.enter_context(scratch())
+        workdir = stack.enter_context(scratch())
         lab = await stack.enter_async_context(await LabProcess.start(NODES))
-        policy = place / "generous.toml"
-        policy.write_text(f'kind = "iri"\n{GENEROUS}')
+        policy = workdir / "generous.toml"
+        policy.write_text(f'kind = "iri"\n{GENEROUS_POLICY}')
         gateways = {
             affinity: await stack.enter_async_context(
-                Daemon(place / str(affinity), _settings(policy, lab.nodes, affinity=affinity))
+                Daemon(workdir / str(affinity), _settings(policy, lab.nodes, affinity=affinity))
             )
             for affinity in (True, False)
         }
@@ -44,7 +44,7 @@ async def run() -> Outcome:
         cpu: dict[bool, list[float]] = {True: [], False: []}
         for _ in range(ROUNDS):
             for affinity, daemon in gateways.items():
-                cpu[affinity].append(await _cpu(daemon, place))
+                cpu[affinity].append(await _cpu(daemon, workdir))
         async with Clients(gateways[True].url, connections=CLIENTS, rate=RATE) as clients:
             spread = (await clients.during(SPREAD_SECONDS))["by_node"]
     return _outcome(cpu, spread)
@@ -59,11 +59,13 @@ async def _all_up(daemon: Daemon) -> bool:
     return [pool["up"] for pool in (await daemon.status())["pools"]] == [NODES]
 
 
-async def _cpu(daemon: Daemon, place: Path) -> float:
+async def _cpu(daemon: Daemon, workdir: Path) -> float:
     """HAProxy's CPU seconds for one request."""
     pid = await daemon.haproxy_pid()
     before = Usage.of(pid)
-    found = await hammer(daemon.url, [GET_NODE_INFO], connections=CONNECTIONS, seconds=SECONDS, place=place)
+    found = await hammer(
+        daemon.url, [GET_NODE_INFO], connections=CONNECTIONS, seconds=SECONDS, workdir=workdir
+    )
     return (Usage.of(pid).cpu - before.cpu) / found.requests
 
 
@@ -73,12 +75,12 @@ def _outcome(cpu: dict[bool, list[float]], spread: dict[str, int]) -> Outcome:
     return Outcome(
         figures=(
             Figure(
-                what="CPU of a getNodeInfo", value=with_it, unit="µs", at_most=PRICE * without,
+                what="CPU of a getNodeInfo", value=with_it, unit="µs", at_most=MAX_CPU_RATIO * without,
                 ratio=with_it / without, peer="the same without affinity", note=f"{CONNECTIONS} connections, {tool()}",
             ),
             Figure(
                 what=f"the busiest of {NODES} nodes, {CLIENTS} clients", value=max(spread.values()) / even,
-                unit="even shares", at_most=EVEN,
+                unit="even shares", at_most=MAX_IMBALANCE,
             ),
         ),
         details={"cpu_us": {str(key): [value * 1e6 for value in each] for key, each in cpu.items()}, "requests": spread},

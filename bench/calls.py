@@ -1,4 +1,4 @@
-"""What clients ask, as their libraries write it."""
+"""Typical client requests, serialised as their libraries do."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 
 WALLETS = 100
-"""Wallets that ask, each with an address of its own."""
-CONTRACTS = tuple("0x" + f"{place:02x}" * 20 for place in (0xA1, 0xA2, 0xA3))
+"""Number of wallets, each with its own address."""
+CONTRACTS = tuple("0x" + f"{byte:02x}" * 20 for byte in (0xA1, 0xA2, 0xA3))
 LATEST_BLOCK = ("eth_getBlockByNumber", "latest", False)
 
 
-def written(calls: Iterable[Sequence[object]], *, empty: bool = False) -> tuple[bytes, ...]:
-    """Calls, each a method and its parameters, as viem writes them. Where there are no parameters it leaves the member
-    out; with `empty` it is there, as @iota/iota-sdk has it."""
+def serialise(calls: Iterable[Sequence[object]], *, empty: bool = False) -> tuple[bytes, ...]:
+    """Serialise (method, *params) calls as viem does, omitting empty `params`; with `empty` they are kept, as in
+    @iota/iota-sdk."""
     return tuple(
         _json(
             {"jsonrpc": "2.0", "id": number, "method": method}
@@ -25,13 +25,13 @@ def written(calls: Iterable[Sequence[object]], *, empty: bool = False) -> tuple[
 
 
 def wallets() -> tuple[bytes, ...]:
-    """What viem 2 sends for wallets that show their balance, two tokens and the fee anew after each block: it looks for
-    a new block three times, as it does on a chain with a block every 12 s."""
-    return written(chain.from_iterable(_view(_address(wallet)) for wallet in range(WALLETS)))
+    """viem 2's requests for wallets that refresh their balance, two tokens and the fee after each block. It polls three
+    times per block, as it does with a block time of 12 s."""
+    return serialise(chain.from_iterable(_view(_address(wallet)) for wallet in range(WALLETS)))
 
 
 def batches(*, accounts: int = 1) -> tuple[bytes, ...]:
-    """Batches as ethers 6 writes them: for each of the accounts its balance and that of its three tokens, in five calls."""
+    """ethers 6 batches with five calls per account, for its balance and three token balances."""
     return tuple(
         batch(
             chain.from_iterable(_funds(_address(first + each)) for each in range(accounts)), first=first * 5
@@ -41,7 +41,7 @@ def batches(*, accounts: int = 1) -> tuple[bytes, ...]:
 
 
 def batch(calls: Iterable[tuple[str, Sequence[object]]], *, first: int = 0) -> bytes:
-    """Calls, each a method and its parameters, in one batch as ethers 6 writes it; `first` is the id of the first one."""
+    """Serialise (method, params) calls as one ethers 6 batch, with ids from `first`."""
     return _json(
         [
             {"method": method, "params": params, "id": number, "jsonrpc": "2.0"}

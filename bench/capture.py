@@ -1,4 +1,4 @@
-"""What `nodegate capture` reads a second, what it says at lost packets, and what a look at 4,000 sockets costs."""
+"""`nodegate capture`: throughput and accuracy under packet loss; and the cost of scanning 4,000 sockets."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from bench.figures import Figure, Outcome
 
 REQUESTS = 20_000
 HUNG = 50
-CHUNK = 1 << 18
+CHUNK_BYTES = 1 << 18
 SOCKETS = 4000
-LEFT = 1000
+HALF_CLOSED = 1000
 ROUNDS = 5
 
 
 async def run() -> Outcome:
-    """Everything is in memory and on the loopback; times are those of the CPU."""
+    """Runs in memory and on the loopback; times are CPU times."""
     return await asyncio.to_thread(_measure)
 
 
@@ -39,8 +39,8 @@ def _measure() -> Outcome:
                at_least=20_000, note=f"{len(packets):,} packets, {len(whole) / 1e6:.0f} MB"),
     ]  # fmt: skip
     for share in (0.001, 0.01, 0.05):
-        dice = random.Random(11)
-        kept: list[Packet] = [packet for packet in packets if dice.random() >= share]
+        rng = random.Random(11)
+        kept: list[Packet] = [packet for packet in packets if rng.random() >= share]
         _, unanswered, hung = _read(pcap(kept))
         figures += [
             Figure(what=f"false \"never answered\", {share:.1%} of packets lost", value=unanswered - hung, at_most=0),
@@ -50,15 +50,15 @@ def _measure() -> Outcome:
 
 
 def _read(data: bytes) -> tuple[float, int, int]:
-    """CPU seconds, requests said to be unanswered, and those of them that really are."""
+    """CPU seconds, requests reported as unanswered, and those among them that really are."""
     from nodegate.tools.host.capture.analysis import Analysis
     from nodegate.tools.host.capture.pcapfile import CaptureReader
     from nodegate.tools.host.capture.report import report_of
 
     began = time.process_time()
     analysis, reader = Analysis([14265]), CaptureReader()
-    for place in range(0, len(data), CHUNK):
-        analysis.add(reader.feed(data[place : place + CHUNK]))
+    for offset in range(0, len(data), CHUNK_BYTES):
+        analysis.add(reader.feed(data[offset : offset + CHUNK_BYTES]))
     reader.finish()
     analysis.finish()
     found = report_of(analysis, after=0.0, top=10)
@@ -83,28 +83,28 @@ def _sockets() -> Iterator[Figure]:
         finally:
             gauge.close()
     note = f"{reading.sockets.established:,} established, {reading.sockets.close_wait:,} CLOSE_WAIT"
-    yield Figure(what=f"a look at {SOCKETS:,} sockets", value=min(wall), unit="ms", at_most=10, note=note)
+    yield Figure(what=f"scan of {SOCKETS:,} sockets", value=min(wall), unit="ms", at_most=10, note=note)
     yield Figure(what="its CPU, median", value=statistics.median(cpu), unit="ms")
 
 
 @contextmanager
 def _connections() -> Iterator[int]:
-    """Connections of which a part was left by the client."""
+    """Open connections, some of them closed by the client."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 2 * SOCKETS + 1000), hard))
-    held = []
+    sockets = []
     try:
         server = socket.create_server(("127.0.0.1", 0), backlog=SOCKETS)
-        held.append(server)
+        sockets.append(server)
         for number in range(SOCKETS):
             client = socket.create_connection(server.getsockname())
-            held.append(server.accept()[0])
-            if number < LEFT:
+            sockets.append(server.accept()[0])
+            if number < HALF_CLOSED:
                 client.close()
             else:
-                held.append(client)
+                sockets.append(client)
         yield server.getsockname()[1]
     finally:
-        for each in held:
+        for each in sockets:
             each.close()
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

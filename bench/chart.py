@@ -1,4 +1,4 @@
-"""Bars beside each other as SVG, for the docs: a row for each proxy, a panel for each thing that was measured."""
+"""SVG bar charts for the docs: one row per proxy, one panel per measurement."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from html import escape
 from pathlib import Path
 
-_NAMES, _PANEL, _ROW, _TOP = 146, 120, 26, 56
+_NAMES_WIDTH, _PANEL_WIDTH, _ROW_HEIGHT, _TOP = 146, 120, 26, 56
 _MARGIN = 30
-_LONGEST = 66
-"""Pixels of the longest bar, which leaves room for its number."""
+_MAX_BAR_PIXELS = 66
+"""Width of the longest bar, leaving space for its label."""
 
 _STYLE = """
     text { fill: #1f2328; font-size: 13px; }
@@ -27,7 +27,7 @@ _STYLE = """
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Panel:
-    """Bars by proxy, None for one that was not measured. Neighbours with the same `scale` can be compared."""
+    """Bars by proxy (None: not measured). Adjacent panels with the same `scale` are comparable."""
 
     title: str
     scale: str
@@ -35,10 +35,10 @@ class Panel:
 
 
 def write(file: Path, label: str, panels: Sequence[Panel], *, mine: str) -> None:
-    """Write the chart. Proxies whose name begins with `mine` stand out; `label` says in words what is shown."""
+    """Write the chart, highlighting proxies whose name starts with `mine`. `label` is its alt text."""
     names = list(panels[0].bars)
-    width, height = _NAMES + _PANEL * len(panels) + _MARGIN, _TOP + _ROW * len(names) + 8
-    most = {
+    width, height = _NAMES_WIDTH + _PANEL_WIDTH * len(panels) + _MARGIN, _TOP + _ROW_HEIGHT * len(names) + 8
+    maxima = {
         panel.scale: max(
             bar or 0 for each in panels if each.scale == panel.scale for bar in each.bars.values()
         )
@@ -48,12 +48,14 @@ def write(file: Path, label: str, panels: Sequence[Panel], *, mine: str) -> None
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
         f'font-family="system-ui, sans-serif" role="img" aria-label="{escape(label)}">',
         f"  <style>{_STYLE}  </style>",
-        *(_text(0, _TOP + _ROW * row + 17, name) for row, name in enumerate(names)),
+        *(_text(0, _TOP + _ROW_HEIGHT * row + 17, name) for row, name in enumerate(names)),
     ]
-    for place, panel in enumerate(panels):
-        if place == 0 or panel.scale != panels[place - 1].scale:
-            parts.append(_text(_NAMES + _PANEL * place, 16, panel.scale, "small"))
-        parts += _panel(panel, _NAMES + _PANEL * place, _LONGEST / (most[panel.scale] or 1), mine)
+    for index, panel in enumerate(panels):
+        if index == 0 or panel.scale != panels[index - 1].scale:
+            parts.append(_text(_NAMES_WIDTH + _PANEL_WIDTH * index, 16, panel.scale, "small"))
+        parts += _panel(
+            panel, _NAMES_WIDTH + _PANEL_WIDTH * index, _MAX_BAR_PIXELS / (maxima[panel.scale] or 1), mine
+        )
     file.parent.mkdir(exist_ok=True)
     file.write_text("\n".join([*parts, "</svg>", ""]), encoding="utf-8")
 
@@ -61,14 +63,14 @@ def write(file: Path, label: str, panels: Sequence[Panel], *, mine: str) -> None
 def _panel(panel: Panel, left: int, unit: float, mine: str) -> Iterator[str]:
     yield _text(left, 40, panel.title)
     for row, (name, bar) in enumerate(panel.bars.items()):
-        top = _TOP + _ROW * row
+        top = _TOP + _ROW_HEIGHT * row
         if bar is None:
             yield _text(left, top + 17, "not measured", "small")
             continue
         style = "bar mine" if name.startswith(mine) else "bar"
         yield f'  <rect class="{style}" x="{left}" y="{top + 4}" width="{max(1, bar * unit):.1f}" height="18" rx="2"/>'
         yield _text(left + round(bar * unit) + 5, top + 17, f"{bar:.1f}")
-    bottom = _TOP + _ROW * len(panel.bars)
+    bottom = _TOP + _ROW_HEIGHT * len(panel.bars)
     yield f'  <path class="one" d="M{left + unit:.1f} {_TOP}V{bottom}"/>'
 
 

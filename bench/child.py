@@ -1,5 +1,4 @@
-"""A part of a benchmark in a process of its own, so that it neither waits for what measures nor makes it wait. It is asked by
-lines on its standard input, and answers each with a line."""
+"""Child processes that isolate part of a benchmark from the measuring code. The protocol is one line each way."""
 
 from __future__ import annotations
 
@@ -9,8 +8,8 @@ import sys
 from bench.environment import clean_environment
 from nodegate.common.errors import Unavailable
 
-LONGEST_ANSWER = 16 * 1024 * 1024
-"""Bytes: a report names every node that answered."""
+MAX_LINE_BYTES = 16 * 1024 * 1024
+"""Large, because a report names every node that responded."""
 
 
 class Child:
@@ -21,37 +20,36 @@ class Child:
         self._process: asyncio.subprocess.Process | None = None
 
     async def start(self) -> None:
-        """Start it; it may not answer yet."""
+        """Start the process without waiting for it to be ready."""
         self._process = await asyncio.create_subprocess_exec(
-            *self._command, limit=LONGEST_ANSWER, env=clean_environment(),
+            *self._command, limit=MAX_LINE_BYTES, env=clean_environment(),
             stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
         )  # fmt: skip
 
-    async def ask(self, question: str = "") -> str:
-        """Its answer. Raises Unavailable when it has ended."""
+    async def request(self, line: str = "") -> str:
+        """Send a line and return the response. Raises Unavailable if the child has exited."""
         assert self._process is not None
         assert self._process.stdin is not None
-        self._process.stdin.write(f"{question}\n".encode())
-        return await self.told()
+        self._process.stdin.write(f"{line}\n".encode())
+        return await self.read_line()
 
-    async def told(self) -> str:
-        """The next line that it says. Raises Unavailable when it has ended."""
+    async def read_line(self) -> str:
+        """Read the next line. Raises Unavailable if the child has exited."""
         assert self._process is not None
         assert self._process.stdout is not None
         line = await self._process.stdout.readline()
         if not line:
-            raise Unavailable(f"{self._command[2]} has ended too early")
+            raise Unavailable(f"{self._command[2]} exited too early")
         return line.decode()
 
     async def finish(self) -> str:
-        """Let it come to its end; returns what it says until then."""
+        """Close its stdin, wait for it to exit, and return its remaining output."""
         assert self._process is not None
-        # Without an input, Python 3.11 leaves the child's open.
+        # Without an input, Python 3.11 leaves the child's stdin open.
         out, _ = await self._process.communicate(b"")
         return out.decode()
 
     async def kill(self) -> None:
-        """End it at once, if it still runs."""
         assert self._process is not None
         if self._process.returncode is None:
             self._process.kill()

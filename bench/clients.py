@@ -1,5 +1,5 @@
-"""A stream of client requests in a child process, so that it neither waits for what measures nor makes it
-wait. Each line on the child's standard input ends a phase: the child answers with that phase's report."""
+"""A load generator in a child process, isolated from the measuring code. Each line on the child's stdin ends a
+phase, and the child responds with that phase's report."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from bench.child import Child
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.load import Load, LoadOptions
 
-LONGEST = Seconds(600.0)
-"""Seconds after which the child ends by itself, should it be forgotten."""
+MAX_DURATION = Seconds(600.0)
+"""An orphaned child exits after this long."""
 
 
 class Clients:
@@ -29,28 +29,25 @@ class Clients:
 
     async def __aenter__(self) -> Self:
         await self._child.start()
-        await self.phase()  # the answer says that it runs
+        await self.phase()  # the response confirms that it is running
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._child.kill()
 
     async def phase(self) -> dict[str, Any]:
-        """What came of the requests since the last call, as `nodegate lab load --json` prints it.
-
-        Raises Unavailable when the child has ended.
-        """
-        document: dict[str, Any] = json.loads(await self._child.ask())
+        """The report since the last call, as in `nodegate lab load --json`. Raises Unavailable if the child exited."""
+        document: dict[str, Any] = json.loads(await self._child.request())
         return document
 
     async def during(self, seconds: float) -> dict[str, Any]:
-        """The report of a phase of so many seconds that begins now."""
+        """The report of the next `seconds`."""
         await self.phase()
         await asyncio.sleep(seconds)
         return await self.phase()
 
     async def settle(self) -> dict[str, Any]:
-        """End the stream: nothing more is sent, answers under way are waited for. The last phase's report."""
+        """Stop sending, wait for in-flight requests, and return the last phase's report."""
         document: dict[str, Any] = json.loads(await self._child.finish())
         return document
 
@@ -77,7 +74,9 @@ def main() -> None:
     parser.add_argument("--rate", type=float)
     given = parser.parse_args()
     uvloop.run(
-        _serve(LoadOptions(url=given.url, connections=given.connections, rate=given.rate, duration=LONGEST))
+        _serve(
+            LoadOptions(url=given.url, connections=given.connections, rate=given.rate, duration=MAX_DURATION)
+        )
     )
 
 

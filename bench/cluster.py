@@ -1,7 +1,7 @@
-"""Consul says that a node is bad, is new, or is one of thousands: how long until clients notice, and do they?
+"""Consul propagation: how soon clients notice a failed or new node, also among thousands of services.
 
-A real Consul agent, gateways as child processes on the loopback, nodes as processes of their own. The peer's
-figures are those of Fabio 1.7.3 on a machine of the same size, measured in the same way.
+Uses a real Consul agent, with gateways and nodes as child processes on the loopback. The peer figures are those of
+Fabio 1.7.3, measured in the same way on a machine of the same size.
 """
 
 from __future__ import annotations
@@ -18,88 +18,86 @@ from functools import partial
 from typing import Any
 
 from bench import blocks, pods
-from bench.consulscene import BODY, Asking, port_of, register, scene
+from bench.consulscene import BODY, Pollers, port_of, register, scene
 from bench.figures import Figure, Outcome
 from bench.rig import Usage, until
-from bench.testbed import ConsulAgent, Missing, said
+from bench.testbed import ConsulAgent, Missing, skip_as_missing
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.load import Load, LoadOptions
 
 FILLERS = (0, 100, 400)
 FABIO_MS = {0: 3.0, 100: 179.0, 400: 632.0}
-TURNS = 10
-QUIET = 1.0
-"""Seconds of quiet before and after a change that is measured by itself."""
-SILENCE = 0.2
-"""Seconds without an answer after which a node has gone."""
+ROUNDS = 10
+QUIET_SECONDS = 1.0
+"""Idle time before and after a change that is measured in isolation."""
+SILENCE_SECONDS = 0.2
+"""A node counts as removed after this long without a response."""
 GATEWAYS = 3
 ADDITIONS = 5
 RATE = 200.0
 AFTER_SECONDS = 6.0
 SETTLE_SECONDS = 5.0
-BULK = 5_000
-PER_TRANSACTION = 32
-"""Services in one transaction, which takes 64 operations at most."""
-FAR = "far-away"
+BULK_SERVICES = 5_000
+SERVICES_PER_TRANSACTION = 32
+"""A Consul transaction allows at most 64 operations."""
+EXTERNAL_NODE = "far-away"
 POOL = "bulk"
 MEGABYTE = 1_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measurement:
-    """One part of the benchmark; `limit` are the seconds after which it is given up."""
+    """One part of the benchmark, with a `timeout` in seconds."""
 
     what: str
-    limit: float
+    timeout: float
     run: Callable[[], Awaitable[Outcome]]
 
 
 async def run() -> Outcome:
-    """The figures; the details have every single measurement. One that does not end is given up, and the others are
-    made."""
+    """Run all measurements, skipping any that time out. The details hold every sample."""
     figures: list[Figure] = []
     details: dict[str, Any] = {}
     for each in MEASUREMENTS:
         try:
-            with said():
-                async with asyncio.timeout(each.limit):
+            with skip_as_missing():
+                async with asyncio.timeout(each.timeout):
                     found = await each.run()
         except Missing as error:
             return Outcome(figures=(Figure(what="Consul", value=None, note=str(error)),))
         except TimeoutError:
-            found = _without(each.what, f"not measured within {each.limit:g} s")
+            found = _unmeasured(each.what, f"not measured within {each.timeout:g} s")
         except (NodegateError, OSError) as error:
-            found = _without(each.what, str(error))
+            found = _unmeasured(each.what, str(error))
         figures += found.figures
         details |= found.details
     return Outcome(figures=tuple(figures), details=details)
 
 
-def _without(what: str, why: str) -> Outcome:
+def _unmeasured(what: str, why: str) -> Outcome:
     return Outcome(figures=(Figure(what=what, value=None, note=why),))
 
 
 async def _reaction(fillers: int) -> Outcome:
-    """From the check turning critical to the last answer of that node: after quiet, and flapping as fast as it
-    takes effect."""
+    """Time from a check turning critical to that node's last response: in isolation, and flapping continuously."""
     async with scene(3) as (consul, labs, (daemon,)):
         for number, lab in enumerate(labs, start=1):
             register(consul, f"n{number}", lab)
         for number in range(fillers):
             check = {"CheckID": f"f{number}", "TTL": "600s", "Status": "passing"}
             consul.register(f"filler-{number}", f"f{number}", Port=1, Check=check)
-        async with Asking(daemon.url) as clients:
+        async with Pollers(daemon.url) as clients:
             for node in ("n1", "n2", "n3"):
-                await clients.answers(node)
-            await asyncio.sleep(SETTLE_SECONDS)  # what was registered just now has been read
-            quiet = [await _turn(consul, clients, QUIET) for _ in range(TURNS)]
-            flapping = [await _turn(consul, clients, 0.0) for _ in range(TURNS)]
+                await clients.wait_for_response(node)
+            await asyncio.sleep(SETTLE_SECONDS)  # let the gateway read the new registrations
+            quiet = [await _round(consul, clients, QUIET_SECONDS) for _ in range(ROUNDS)]
+            flapping = [await _round(consul, clients, 0.0) for _ in range(ROUNDS)]
     services = fillers + 1
     p50 = statistics.median(quiet) * 1000
     return Outcome(
         figures=(
-            Figure(what=f"check critical to the last answer, {services} services, p50", value=p50, unit="ms",
+            Figure(what=f"check critical to the last response, {services} services, p50", value=p50, unit="ms",
                    at_most=50, ratio=p50 / FABIO_MS[fillers], peer="Fabio"),
             Figure(what=f"the same, flapping without a pause, {services} services, p50",
                    value=statistics.median(flapping) * 1000, unit="ms"),
@@ -111,40 +109,40 @@ async def _reaction(fillers: int) -> Outcome:
     )  # fmt: skip
 
 
-async def _turn(consul: ConsulAgent, clients: Asking, quiet: float) -> float:
-    """One check critical and back; seconds from critical to the last answer."""
+async def _round(consul: ConsulAgent, clients: Pollers, quiet: float) -> float:
+    """Set a check critical and back; return the seconds from critical to the last response."""
     await asyncio.sleep(quiet)
     began = time.monotonic()
     await asyncio.to_thread(consul.say, "n1-ttl", "critical")
-    last = await clients.silent("n1", began, for_=SILENCE)
+    last = await clients.wait_for_silence("n1", began, for_=SILENCE_SECONDS)
     await asyncio.sleep(quiet)
     back = time.monotonic()
     await asyncio.to_thread(consul.say, "n1-ttl", "passing")
-    await clients.answers("n1", back)
+    await clients.wait_for_response("n1", back)
     return last - began
 
 
 async def _registration() -> Outcome:
-    """From a registration with a passing check to the first answer through each of three gateways."""
+    """Time from registering a passing service to its first response through each of three gateways."""
     async with scene(2, GATEWAYS) as (consul, labs, daemons), AsyncExitStack() as stack:
         register(consul, "n1", labs[0])
-        clients = [await stack.enter_async_context(Asking(daemon.url, 2)) for daemon in daemons]
+        clients = [await stack.enter_async_context(Pollers(daemon.url, 2)) for daemon in daemons]
         for each in clients:
-            await each.answers("n1")
-        took = []
+            await each.wait_for_response("n1")
+        durations = []
         for turn in range(ADDITIONS):
             name, began = f"new{turn}", time.monotonic()
             await asyncio.to_thread(register, consul, name, labs[1])
-            await asyncio.gather(*(each.answers(name, began) for each in clients))
-            took.append(max(each.first[name] for each in clients) - began)
+            await asyncio.gather(*(each.wait_for_response(name, began) for each in clients))
+            durations.append(max(each.first[name] for each in clients) - began)
             await asyncio.to_thread(consul.deregister, name)
-            await asyncio.sleep(QUIET)
+            await asyncio.sleep(QUIET_SECONDS)
     return Outcome(
         figures=(
-            Figure(what=f"registered to routable on {GATEWAYS} gateways, slowest of {ADDITIONS}", value=max(took),
+            Figure(what=f"registered to routable on {GATEWAYS} gateways, slowest of {ADDITIONS}", value=max(durations),
                    unit="s", at_most=1.0),
         ),
-        details={"registration_s": [round(each, 3) for each in took]},
+        details={"registration_s": [round(each, 3) for each in durations]},
     )  # fmt: skip
 
 
@@ -155,9 +153,9 @@ async def _death() -> Outcome:
             check = {"CheckID": f"n{number}-tcp", "TCP": lab.nodes[0].url.removeprefix("http://"), "Interval": "1s",
                      "Timeout": "1s", "Status": "passing"}  # fmt: skip
             register(consul, f"n{number}", lab, check)
-        async with Asking(daemon.url, 1) as clients:
+        async with Pollers(daemon.url, 1) as clients:
             for node in ("n1", "n2", "n3"):
-                await clients.answers(node)
+                await clients.wait_for_response(node)
         load = Load(
             LoadOptions(url=daemon.url, rate=RATE, connections=20, bodies=(BODY,), timeout=Seconds(5.0))
         )
@@ -180,35 +178,39 @@ async def _bulk() -> Outcome:
     # One simulated node stands for all 5,000, and must not be what is measured.
     async with scene(1, interval=30.0) as (consul, labs, (daemon,)):
         add = partial(_add_services, consul, port_of(labs[0]))
-        consul.put("/v1/catalog/register", {"Node": FAR, "Address": "127.0.0.1"})
+        consul.put("/v1/catalog/register", {"Node": EXTERNAL_NODE, "Address": "127.0.0.1"})
         began = time.monotonic()
-        await asyncio.to_thread(add, 0, BULK)
-        await until(partial(daemon.serves, POOL, BULK), what="all services serve", within=90.0, every=0.5)
+        await asyncio.to_thread(add, 0, BULK_SERVICES)
+        await until(
+            partial(daemon.serves, POOL, BULK_SERVICES), what="all services serve", timeout=90.0, interval=0.5
+        )
         whole = time.monotonic() - began
         await asyncio.sleep(SETTLE_SECONDS)
         memory = Usage.of(daemon.pid).memory
-        took = []
+        durations = []
         for extra in range(ADDITIONS):
             began = time.monotonic()
-            await asyncio.to_thread(add, BULK + extra, 1)
-            await until(partial(daemon.serves, POOL, BULK + extra + 1), what="one more", every=0.05)
-            took.append(time.monotonic() - began)
-            await asyncio.sleep(QUIET)
+            await asyncio.to_thread(add, BULK_SERVICES + extra, 1)
+            await until(
+                partial(daemon.serves, POOL, BULK_SERVICES + extra + 1), what="one more", interval=0.05
+            )
+            durations.append(time.monotonic() - began)
+            await asyncio.sleep(QUIET_SECONDS)
     return Outcome(
         figures=(
-            Figure(what=f"memory with {BULK:,} services", value=memory / MEGABYTE, unit="MB", at_most=400),
-            Figure(what=f"{BULK:,} services registered at once serve", value=whole, unit="s"),
-            Figure(what=f"one more service among {BULK:,} serves, median", value=statistics.median(took), unit="s",
+            Figure(what=f"memory with {BULK_SERVICES:,} services", value=memory / MEGABYTE, unit="MB", at_most=400),
+            Figure(what=f"{BULK_SERVICES:,} services registered at once serve", value=whole, unit="s"),
+            Figure(what=f"one more service among {BULK_SERVICES:,} serves, median", value=statistics.median(durations), unit="s",
                    at_most=2.0),
         ),
-        details={"bulk_s": [round(each, 3) for each in took]},
+        details={"bulk_s": [round(each, 3) for each in durations]},
     )  # fmt: skip
 
 
 def _add_services(consul: ConsulAgent, port: int, first: int, count: int) -> None:
-    """In transactions of Consul's catalogue: an agent takes them one by one, a few hundred a second at best."""
-    for start in range(first, first + count, PER_TRANSACTION):
-        numbers = range(start, min(first + count, start + PER_TRANSACTION))
+    """Register through catalogue transactions: the agent API handles only a few hundred per second."""
+    for start in range(first, first + count, SERVICES_PER_TRANSACTION):
+        numbers = range(start, min(first + count, start + SERVICES_PER_TRANSACTION))
         consul.put("/v1/txn", [operation for number in numbers for operation in _operations(number, port)])
 
 
@@ -217,24 +219,32 @@ def _operations(number: int, port: int) -> list[dict[str, Any]]:
     name = f"b{number}"
     meta = {"nodegate-kind": "iri", "nodegate-pool": POOL}
     service = {"ID": name, "Service": f"service-{number}", "Address": "127.0.0.1", "Port": port, "Meta": meta}
-    check = {"Node": FAR, "CheckID": f"{name}-c", "Name": "c", "Status": "passing", "ServiceID": name}
+    check = {
+        "Node": EXTERNAL_NODE,
+        "CheckID": f"{name}-c",
+        "Name": "c",
+        "Status": "passing",
+        "ServiceID": name,
+    }
     return [
-        {"Service": {"Verb": "set", "Node": FAR, "Service": service}},
+        {"Service": {"Verb": "set", "Node": EXTERNAL_NODE, "Service": service}},
         {"Check": {"Verb": "set", "Check": check}},
     ]
 
 
 MEASUREMENTS = (
     *(
-        Measurement(what=f"reaction with {fillers + 1} services", limit=75.0, run=partial(_reaction, fillers))
+        Measurement(
+            what=f"reaction with {fillers + 1} services", timeout=75.0, run=partial(_reaction, fillers)
+        )
         for fillers in FILLERS
     ),
-    Measurement(what="registration on several gateways", limit=60.0, run=_registration),
-    Measurement(what="a node is killed", limit=45.0, run=_death),
+    Measurement(what="registration on several gateways", timeout=60.0, run=_registration),
+    Measurement(what="a node is killed", timeout=45.0, run=_death),
     *(
-        Measurement(what="a node blocks a client", limit=60.0, run=partial(blocks.measure, peers=peers))
+        Measurement(what="a node blocks a client", timeout=60.0, run=partial(blocks.measure, peers=peers))
         for peers in (True, False)
     ),
-    Measurement(what=f"{BULK:,} services", limit=150.0, run=_bulk),
-    Measurement(what=f"{pods.PODS:,} pods", limit=300.0, run=pods.run),
+    Measurement(what=f"{BULK_SERVICES:,} services", timeout=150.0, run=_bulk),
+    Measurement(what=f"{pods.PODS:,} pods", timeout=300.0, run=pods.run),
 )

@@ -1,5 +1,4 @@
-"""Sends the same calls to several proxies in front of one node, in turns, so that other work on the machine hits all
-alike."""
+"""Proxy comparison: sends the same calls to several proxies in front of one node, interleaved to even out noise."""
 
 from __future__ import annotations
 
@@ -21,9 +20,9 @@ from nodegate.common.errors import NodegateError, Unavailable
 SECONDS, IDLE_SECONDS = 1.0, 3.0
 HEADERS = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
 UNCACHED = {"Cache-Control": "no-cache"}
-TO_A_NODE = 1.5
-"""How many times plain HAProxy's CPU a request that goes to a node may cost."""
-GENEROUS = """
+MAX_UNCACHED_CPU_RATIO = 1.5
+"""Target for the CPU of an uncached request, as a multiple of plain HAProxy's."""
+GENEROUS_POLICY = """
 [client]
 max_connections = 100000
 max_concurrent = 100000
@@ -35,42 +34,43 @@ concurrency = 1000
 [classes.heavy]
 concurrency = 1000
 """
-"""The shipped policy with numbers that one client alone does not reach. Nothing of it is left out: trusted
-clients would skip a part."""
+"""The shipped policy with limits too high for one client to reach. Trusting the client would skip some checks."""
 
 
 async def compare(
-    node: Node, targets: Sequence[Target], columns: Sequence[Calls], *, rounds: int, place: Path
+    node: Node, targets: Sequence[Target], columns: Sequence[Calls], *, rounds: int, workdir: Path
 ) -> Comparison:
-    """Each proxy gets each of the calls in each round. One that does not answer them is left out, with the reason; raises
-    Unavailable when plain HAProxy does not."""
+    """Send each set of calls to each proxy in each round. A proxy that fails is skipped and the reason recorded; raises
+    Unavailable if plain HAProxy fails."""
     found = Comparison(PLAIN.name)
     idle = await _idle({each.pid for target in targets for each in target.running.values()})
     for turn in range(rounds):
         for calls in columns:
             for target in targets:
-                if (calls.name, target.name) in found.faults:
+                if (calls.name, target.name) in found.errors:
                     continue
                 try:
                     if not turn:
-                        await _try_one(calls, target)
-                    found.add(calls.name, target.name, await _turn(node, calls, target, place, idle))
+                        await _smoke_test(calls, target)
+                    found.add(calls.name, target.name, await _sample(node, calls, target, workdir, idle))
                 except NodegateError as error:
                     if target.name == found.base:
                         raise
-                    found.faults[calls.name, target.name] = str(error)
+                    found.errors[calls.name, target.name] = str(error)
     return found
 
 
 async def _idle(pids: Iterable[int]) -> dict[int, float]:
-    """How many cores each process and its children need while nobody asks. That is no cost of a request: the fewer a busy
-    machine lets through, the larger it would seem."""
+    """Idle CPU of each process tree, in cores. It is subtracted, or it would inflate the cost per request when a busy
+    machine lowers the throughput."""
     before = {pid: Usage.of_family(pid) for pid in pids}
     await asyncio.sleep(IDLE_SECONDS)
     return {pid: Usage.of_family(pid).cores_since(usage) for pid, usage in before.items()}
 
 
-async def _turn(node: Node, calls: Calls, target: Target, place: Path, idle: Mapping[int, float]) -> Sample:
+async def _sample(
+    node: Node, calls: Calls, target: Target, workdir: Path, idle: Mapping[int, float]
+) -> Sample:
     running, headers = target.of(calls.kind), HEADERS | dict(target.headers)
     await node.restart(delay=calls.delay)
     before = Usage.of_family(running.pid)
@@ -79,7 +79,7 @@ async def _turn(node: Node, calls: Calls, target: Target, place: Path, idle: Map
         calls.bodies,
         connections=calls.connections,
         seconds=SECONDS,
-        place=place,
+        workdir=workdir,
         headers=headers,
     )
     after = Usage.of_family(running.pid)
@@ -87,38 +87,38 @@ async def _turn(node: Node, calls: Calls, target: Target, place: Path, idle: Map
         cpu=(after.cores_since(before) - idle[running.pid]) * (after.at - before.at) / done.requests,
         per_second=done.requests / done.seconds,
         p50=done.p50,
-        # Each connection has one more request under way when the time is up.
+        # Each connection still has one request in flight when the time is up.
         node_calls=await node.restart(delay=0) / (done.requests + calls.connections),
     )
 
 
-async def _try_one(calls: Calls, target: Target) -> None:
-    """Raises Unavailable when the first of the calls gets no result: errors are cheaper, and would be measured."""
+async def _smoke_test(calls: Calls, target: Target) -> None:
+    """Raise Unavailable if the first call fails: errors are cheaper, and would distort the measurement."""
     headers = HEADERS | dict(target.headers)
     try:
         async with (
             aiohttp.ClientSession(headers=headers) as session,
             session.post(target.of(calls.kind).url, data=calls.bodies[0]) as response,
         ):
-            answer = json.loads(await response.read())
+            body = json.loads(await response.read())
     except (aiohttp.ClientError, ValueError) as error:
-        raise Unavailable(f"no answer: {error}") from error
-    answers = answer if isinstance(answer, list) else [answer]
-    if response.status != 200 or any("error" in each for each in answers):
-        raise Unavailable(f"status {response.status}: {json.dumps(answer)[:80]}")
+        raise Unavailable(f"no response: {error}") from error
+    results = body if isinstance(body, list) else [body]
+    if response.status != 200 or any("error" in each for each in results):
+        raise Unavailable(f"status {response.status}: {json.dumps(body)[:80]}")
 
 
-async def proxy(stack: AsyncExitStack, peer: Peer, node: Node, place: Path) -> Target:
-    """A peer that runs. Raises NotFound when it is not installed, Unavailable when it does not start."""
-    started = await stack.enter_async_context(Proxy(peer, node.port, place))
+async def proxy(stack: AsyncExitStack, peer: Peer, node: Node, workdir: Path) -> Target:
+    """Start a peer. Raises NotFound if it is not installed, Unavailable if it does not start."""
+    started = await stack.enter_async_context(Proxy(peer, node.port, workdir))
     return Target(name=peer.name, running={"": Running(url=started.url, pid=started.pid)})
 
 
 async def gateway(
-    stack: AsyncExitStack, node: Node, kind: str, place: Path, *, guarded: bool = True
+    stack: AsyncExitStack, node: Node, kind: str, workdir: Path, *, guarded: bool = True
 ) -> Running:
-    """A nodegate that serves, with or without the shipped policy. Raises Unavailable when it does not start."""
-    started = await daemon(stack, node, kind, place, guarded=guarded)
+    """Start nodegate, with or without the shipped policy. Raises Unavailable if it does not start."""
+    started = await daemon(stack, node, kind, workdir, guarded=guarded)
     return Running(url=started.url, pid=started.pid)
 
 
@@ -126,14 +126,14 @@ async def daemon(
     stack: AsyncExitStack,
     node: Node,
     kind: str,
-    place: Path,
+    workdir: Path,
     *,
     guarded: bool = True,
     haproxy: Path | None = None,
 ) -> Daemon:
-    """The same, to be asked for more; with `haproxy` in place of the HAProxy that it would find."""
-    settings = _settings(node, kind, place if guarded else None, haproxy)
-    started = await stack.enter_async_context(Daemon(place, settings))
+    """Like `gateway`, but returns the Daemon. `haproxy` overrides the HAProxy binary."""
+    settings = _settings(node, kind, workdir if guarded else None, haproxy)
+    started = await stack.enter_async_context(Daemon(workdir, settings))
 
     async def serves() -> bool:
         return any(pool["up"] for pool in (await started.status())["pools"])
@@ -142,13 +142,13 @@ async def daemon(
     return started
 
 
-def _settings(node: Node, kind: str, policy_place: Path | None, haproxy: Path | None) -> str:
-    """Settings with the shipped policy, which is written to `policy_place`; with none when that is None."""
+def _settings(node: Node, kind: str, policy_dir: Path | None, haproxy: Path | None) -> str:
+    """Settings with the shipped policy, written to `policy_dir`; without a policy if that is None."""
     policy = "off"
-    if policy_place is not None:
-        policy_place.mkdir(exist_ok=True)
-        file = policy_place / "generous.toml"
-        file.write_text(f'kind = "{kind}"\n{GENEROUS}')
+    if policy_dir is not None:
+        policy_dir.mkdir(exist_ok=True)
+        file = policy_dir / "generous.toml"
+        file.write_text(f'kind = "{kind}"\n{GENEROUS_POLICY}')
         policy = str(file)
     program = "" if haproxy is None else f'haproxy = "{haproxy}"\n'
     return (

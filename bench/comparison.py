@@ -1,4 +1,4 @@
-"""What was measured of several proxies in front of one node, as figures and tables."""
+"""Results of a proxy comparison, as figures and tables."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from bench.figures import Figure, Grid, Spread, shown
+from bench.figures import Figure, Grid, Spread, format_number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Calls:
-    """What is asked of nodes of one kind, in turns. Each answer of the node takes `delay` seconds."""
+    """Requests for nodes of one kind, sent in turn. The node responds after `delay` seconds."""
 
     name: str
     kind: str
@@ -22,7 +22,7 @@ class Calls:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Running:
-    """A proxy that runs: where it takes requests, and its first process."""
+    """A running proxy: its URL and main process."""
 
     url: str
     pid: int
@@ -30,21 +30,21 @@ class Running:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """A proxy that is measured. One that needs to know the kind of node runs once for each, others run under ""."""
+    """A proxy under test. `running` has one instance per node kind, or a single one under ""."""
 
     name: str
     running: Mapping[str, Running]
     headers: Mapping[str, str] = field(default_factory=dict)
 
     def of(self, kind: str) -> Running:
-        """The one for nodes of this kind."""
+        """The instance for this node kind."""
         return self.running.get(kind) or self.running[""]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """One turn: CPU seconds of all processes of the proxy for one request, without what they need when nobody asks;
-    requests a second; the median latency in seconds; how many requests reached the node for each that was answered."""
+    """One round: CPU seconds per request over all the proxy's processes, minus idle CPU; requests per second; median
+    latency in seconds; and node requests per client request."""
 
     cpu: float
     per_second: float
@@ -56,50 +56,45 @@ Value = Callable[[Sample], float]
 
 
 def cpu(sample: Sample) -> float:
-    """CPU seconds of a request."""
     return sample.cpu
 
 
 def rate(sample: Sample) -> float:
-    """Requests a second."""
     return sample.per_second
 
 
 def node_calls(sample: Sample) -> float:
-    """Requests to the node for each that was answered."""
     return sample.node_calls
 
 
 def latency(sample: Sample) -> float:
-    """Median latency in seconds."""
     return sample.p50
 
 
 class Comparison:
-    """All samples, by calls and proxy. Where there are none, `faults` says why. All are compared with `base`."""
+    """All samples by calls and proxy, compared with `base`. `errors` explains missing ones."""
 
     def __init__(self, base: str) -> None:
         self.base = base
-        self.faults: dict[tuple[str, str], str] = {}
+        self.errors: dict[tuple[str, str], str] = {}
         self._samples: dict[tuple[str, str], list[Sample]] = {}
 
     def add(self, calls: str, name: str, sample: Sample) -> None:
-        """Add one turn."""
         self._samples.setdefault((calls, name), []).append(sample)
 
     def of(self, calls: str, name: str, value: Value) -> Spread | None:
-        """A value in all turns; None where a proxy could not be measured."""
+        """A value across all rounds; None if the proxy could not be measured."""
         samples = self._good(calls, name)
         return Spread.of(map(value, samples)) if samples else None
 
     def times(self, calls: str, name: str, value: Value, *, base: str = "") -> Spread | None:
-        """How many times that of the base the value is, turn by turn."""
+        """The value as a multiple of the base's, round by round."""
         pairs = zip(self._good(calls, name), self._good(calls, base or self.base), strict=False)
         ratios = [value(one) / value(other) for one, other in pairs]
         return Spread.of(ratios) if ratios else None
 
     def cost(self, calls: str, name: str, *, at_most: float | None = None) -> Figure:
-        """The CPU of a request, with an aim."""
+        """The CPU per request as a figure, with an optional target."""
         times = self.times(calls, name, cpu)
         what, unit = f"CPU of {calls}: {name}", f"times {self.base}"
         return Figure(what=what, value=times.median if times else None, unit=unit, at_most=at_most)
@@ -110,22 +105,24 @@ class Comparison:
         def cell(calls: str, name: str) -> str:
             used = self.of(calls, name, cpu)
             if used is None:
-                return self.faults[calls, name]
+                return self.errors[calls, name]
             return (
-                f"{shown(used.median * 1e6)} µs" if name == self.base else str(self.times(calls, name, cpu))
+                f"{format_number(used.median * 1e6)} µs"
+                if name == self.base
+                else str(self.times(calls, name, cpu))
             )
 
         rows = tuple((name, *(cell(calls, name) for calls in columns)) for name in names)
         return Grid(title=f"CPU of a request, times that of {self.base}", columns=("", *columns), rows=rows)
 
     def rates(self, names: Iterable[str], columns: Sequence[str]) -> Grid:
-        """The requests a second through each proxy, and how many of the last kind reached the node."""
+        """Requests per second through each proxy, and node calls per request for the last column."""
 
         def cells(name: str) -> Iterator[str]:
             for calls in columns:
-                yield str(self.of(calls, name, rate) or self.faults[calls, name])
-            asked = self.of(columns[-1], name, node_calls)
-            yield f"{asked.median:.2f}" if asked else ""
+                yield str(self.of(calls, name, rate) or self.errors[calls, name])
+            forwarded = self.of(columns[-1], name, node_calls)
+            yield f"{forwarded.median:.2f}" if forwarded else ""
 
         rows = tuple((name, *cells(name)) for name in names)
         return Grid(title="Requests a second", columns=("", *columns, "node calls a request"), rows=rows)
@@ -133,15 +130,14 @@ class Comparison:
     def latencies(self, names: Sequence[str], calls: str) -> Grid:
         """The median latency through each proxy."""
         found = [self.of(calls, name, latency) for name in names]
-        cells = tuple(f"{shown(each.median * 1e3)} ms" if each else "" for each in found)
+        cells = tuple(f"{format_number(each.median * 1e3)} ms" if each else "" for each in found)
         return Grid(title=f"Latency of {calls}", columns=tuple(names), rows=(cells,))
 
     def document(self) -> list[dict[str, Any]]:
-        """For JSON."""
         return [
             {"calls": calls, "proxy": name, "turns": [asdict(sample) for sample in samples]}
             for (calls, name), samples in self._samples.items()
         ]
 
     def _good(self, calls: str, name: str) -> Sequence[Sample]:
-        return () if (calls, name) in self.faults else self._samples.get((calls, name), ())
+        return () if (calls, name) in self.errors else self._samples.get((calls, name), ())

@@ -1,4 +1,4 @@
-"""A real Consul agent, nodes in processes of their own, gateways, and clients that remember who answered when."""
+"""Consul test setup: a real agent, node processes, gateways, and clients that record which node responded when."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from typing import Any
 import aiohttp
 
 from bench.environment import free_port, scratch
-from bench.rig import TRUSTING, Daemon, until
+from bench.rig import TRUSTING_POLICY, Daemon, until
 from bench.testbed import ConsulAgent
 from nodegate.tools.lab.remote import LabProcess
 
-PAUSE = 0.01
-"""Seconds between two requests of a connection: the clients must not take the CPU from what is measured."""
-PATIENCE = aiohttp.ClientTimeout(total=10.0)
-"""For one request; a gateway that does not answer must not hold the benchmark up."""
+POLL_INTERVAL = 0.01
+"""Seconds between a connection's requests, so that clients do not starve the gateway of CPU."""
+REQUEST_TIMEOUT = aiohttp.ClientTimeout(total=10.0)
+"""An unresponsive gateway must not block the benchmark."""
 BODY = b'{"command":"getNodeInfo"}'
 HEADERS = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
 SETTINGS = """\
@@ -42,15 +42,19 @@ panic_threshold = 1.0
 kind = "iri"
 max_lag = 1000
 """
-"""Each node is a network of its own, so their heights are not the same."""
+"""Each node has its own chain, so their heights differ."""
 
 
 @asynccontextmanager
 async def scene(
-    nodes: int, gateways: int = 1, interval: float = 2.0, settings: str = SETTINGS, policy: str = TRUSTING
+    nodes: int,
+    gateways: int = 1,
+    interval: float = 2.0,
+    settings: str = SETTINGS,
+    policy: str = TRUSTING_POLICY,
 ) -> AsyncIterator[tuple[ConsulAgent, list[LabProcess], list[Daemon]]]:
-    """An agent, lab nodes in processes of their own, and gateways that know none of them yet. `settings` may have free
-    ports as {peers} and {blocks}."""
+    """Start an agent, lab nodes and gateways, with no node registered yet. {peers} and {blocks} in `settings` are
+    replaced by free ports."""
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(scratch()))
         consul = stack.enter_context(ConsulAgent())
@@ -82,8 +86,8 @@ def register(consul: ConsulAgent, name: str, lab: LabProcess, check: dict[str, A
     )  # fmt: skip
 
 
-class Asking:
-    """A few connections that ask again and again; remembers when each node answered first and last."""
+class Pollers:
+    """Clients that poll the gateway and record each node's first and last response time."""
 
     def __init__(self, url: str, connections: int = 6) -> None:
         self._url, self._connections = url, connections
@@ -91,8 +95,8 @@ class Asking:
         self.first: dict[str, float] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def __aenter__(self) -> Asking:
-        self._tasks = [asyncio.create_task(self._ask()) for _ in range(self._connections)]
+    async def __aenter__(self) -> Pollers:
+        self._tasks = [asyncio.create_task(self._poll()) for _ in range(self._connections)]
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -102,35 +106,37 @@ class Asking:
             with suppress(asyncio.CancelledError):
                 await task
 
-    async def _ask(self) -> None:
-        async with aiohttp.ClientSession(trust_env=False, headers=HEADERS, timeout=PATIENCE) as session:
+    async def _poll(self) -> None:
+        async with aiohttp.ClientSession(
+            trust_env=False, headers=HEADERS, timeout=REQUEST_TIMEOUT
+        ) as session:
             while True:
                 try:
                     async with session.post(self._url, data=BODY) as response:
                         await response.read()
                         node = response.headers.get("X-Nodegate-Node", "")
                 except (aiohttp.ClientError, TimeoutError):
-                    await asyncio.sleep(PAUSE)
+                    await asyncio.sleep(POLL_INTERVAL)
                     continue
                 now = time.monotonic()
                 self.first.setdefault(node, now)
                 self.last[node] = now
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(POLL_INTERVAL)
 
-    async def answers(self, node: str, since: float = 0.0) -> float:
-        """When `node` answered after `since`, once it did. Raises Unavailable when it does not."""
+    async def wait_for_response(self, node: str, since: float = 0.0) -> float:
+        """Wait for a response from `node` after `since` and return its time. Raises Unavailable on timeout."""
 
         async def has() -> float:
             return self.last.get(node, 0.0) if self.last.get(node, 0.0) > since else 0.0
 
-        return await until(has, what=f"{node} answers", every=0.001)
+        return await until(has, what=f"{node} responds", interval=0.001)
 
-    async def silent(self, node: str, since: float, *, for_: float) -> float:
-        """When `node` answered last, once it has not answered for a while; `since` when it did not at all. Raises
-        Unavailable when it goes on answering."""
+    async def wait_for_silence(self, node: str, since: float, *, for_: float) -> float:
+        """Wait until `node` has been silent for `for_` seconds; return its last response time, or `since` if later.
+        Raises Unavailable on timeout."""
 
         async def is_silent() -> bool:
             return time.monotonic() - max(since, self.last.get(node, 0.0)) >= for_
 
-        await until(is_silent, what=f"{node} does not answer any more", within=30.0, every=0.005)
+        await until(is_silent, what=f"{node} stops responding", timeout=30.0, interval=0.005)
         return max(since, self.last.get(node, 0.0))

@@ -1,5 +1,4 @@
-"""1,000 nodes and 20 people who look at them: what the dashboard costs the daemon, how fast a first view is, how
-much is sent, and whether clients of the gateway notice."""
+"""Dashboard with 1,000 nodes and 20 viewers: daemon CPU, first page load, bytes sent, and the effect on clients."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from bench.environment import scratch
 from bench.figures import Figure, Outcome, median
 from bench.fleet import declare
 from bench.hammer import hammer
-from bench.rig import TRUSTING, Daemon, Usage, until
+from bench.rig import TRUSTING_POLICY, Daemon, Usage, until
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Node
 from nodegate.tools.lab.load import GET_NODE_INFO
@@ -34,16 +33,16 @@ NODES = 1000
 VIEWERS = 20
 PATHS = ("/ui/", "/ui/nodes", "/ui/clients", "/ui/policy")
 INTERVAL = 10.0
-SETTLE = 4.0
-"""Seconds between the opening or closing of pages and a measurement: it is of dashboards that are open."""
-GONE = 40.0
-"""Seconds after which a page that lost its viewer is forgotten; until then the daemon looks for it."""
+SETTLE_SECONDS = 4.0
+"""Wait after opening or closing pages, to measure the steady state."""
+PAGE_EXPIRY_SECONDS = 40.0
+"""The daemon keeps a disconnected page for up to this long."""
 SECONDS = 10.0
 CPU_ROUNDS = 3
 LOAD_SECONDS = 3.0
 ROUNDS = 10
 VIEWS = 3
-START_WITHIN = 120.0
+START_TIMEOUT = 120.0
 SETTINGS = f'[probe]\ninterval = {INTERVAL}\n[pools.main]\nkind = "iri"\npolicy = "policy.toml"\n'
 _QUERY = re.compile(r"query: (\{[^\n]*\}),")
 
@@ -55,44 +54,46 @@ async def run() -> Outcome:
             await declare(
                 directory / "s", [Node(id=node.id, url=node.url, kind=node.kind) for node in lab.nodes]
             )
-            (directory / "policy.toml").write_text(TRUSTING, encoding="utf-8")
+            (directory / "policy.toml").write_text(TRUSTING_POLICY, encoding="utf-8")
             async with Daemon(directory, SETTINGS) as daemon:
-                await until(lambda: _all_up(daemon), what="all nodes are up", within=START_WITHIN, every=0.5)
+                await until(
+                    lambda: _all_up(daemon), what="all nodes are up", timeout=START_TIMEOUT, interval=0.5
+                )
                 return await _measure(daemon)
 
 
 async def _measure(daemon: Daemon) -> Outcome:
-    await asyncio.sleep(SETTLE)
+    await asyncio.sleep(SETTLE_SECONDS)
     views, sizes = await _first_views(daemon)
     received = [0]
     pushed: list[float] = []
 
     async def watched_cores() -> float:
-        await asyncio.sleep(SETTLE)
+        await asyncio.sleep(SETTLE_SECONDS)
         before = received[0]
         cores = await _cores(daemon)
         pushed.append((received[0] - before) / SECONDS / VIEWERS)
         return cores
 
     async def lone_cores() -> float:
-        await asyncio.sleep(GONE)
+        await asyncio.sleep(PAGE_EXPIRY_SECONDS)
         return await _cores(daemon)
 
-    cores = await _in_turns(daemon, received, lone_cores, watched_cores, CPU_ROUNDS)
-    looking: list[float] = []
+    cores = await _alternate(daemon, received, lone_cores, watched_cores, CPU_ROUNDS)
+    viewer_cores: list[float] = []
 
     async def quiet_throughput() -> float:
-        await asyncio.sleep(SETTLE)
+        await asyncio.sleep(SETTLE_SECONDS)
         return await _throughput(daemon)
 
     async def watched_throughput() -> float:
-        await asyncio.sleep(SETTLE)
+        await asyncio.sleep(SETTLE_SECONDS)
         before, began = time.process_time(), time.monotonic()
         found = await _throughput(daemon)
-        looking.append((time.process_time() - before) / (time.monotonic() - began))
+        viewer_cores.append((time.process_time() - before) / (time.monotonic() - began))
         return found
 
-    rounds = await _in_turns(daemon, received, quiet_throughput, watched_throughput, ROUNDS)
+    rounds = await _alternate(daemon, received, quiet_throughput, watched_throughput, ROUNDS)
     extra = [max(0.0, watched - alone) for alone, watched in cores]
     alone, watched = (median(side) for side in zip(*cores, strict=True))
     ratios = [busy / quiet for quiet, busy in rounds]
@@ -104,15 +105,15 @@ async def _measure(daemon: Daemon) -> Outcome:
                 note=f"{alone:.2f} without them, {watched:.2f} with them",
             ),
             Figure(
-                what="first view after the login, NiceGUI loaded, in a Chromium without anything yet", value=median(views),
+                what="first view after login, NiceGUI loaded, cold Chromium cache", value=median(views),
                 unit="s", at_most=1.5, note=f"{min(views):.2f} to {max(views):.2f} s for {VIEWS}; the daemon's first: {views[0]:.2f} s",
             ),
             Figure(what="largest page after the first, all transfers", value=max(sizes) / 1e6, unit="MB", at_most=1.0),
             Figure(what="sent to one viewer", value=median(pushed) / 1000, unit="kB/s"),
             Figure(
-                what="requests per second through the gateway while 20 look", value=median(busy for _, busy in rounds),
-                ratio=median(ratios), peer="nobody looks", note=f"{min(ratios):.2f} to {max(ratios):.2f} in {ROUNDS} rounds; "
-                f"the viewers here took {median(looking):.2f} cores of the machine that clients, HAProxy and nodes filled",
+                what="requests per second through the gateway with 20 viewers", value=median(busy for _, busy in rounds),
+                ratio=median(ratios), peer="no viewers", note=f"{min(ratios):.2f} to {max(ratios):.2f} in {ROUNDS} rounds; "
+                f"the viewers used {median(viewer_cores):.2f} cores of a machine saturated by clients, HAProxy and nodes",
             ),
             Figure(what="memory of the nodegate process", value=memory / 1e6, unit="MB"),
         ),
@@ -122,11 +123,10 @@ async def _measure(daemon: Daemon) -> Outcome:
     )  # fmt: skip
 
 
-async def _in_turns(
+async def _alternate(
     daemon: Daemon, received: list[int], quiet: Measure, busy: Measure, rounds: int
 ) -> list[tuple[float, float]]:
-    """Pairs of `quiet`, with nobody there, and `busy`, with all viewers. Every second pair is the other way round, so
-    that whatever else the machine does meets both."""
+    """Measure pairs of `quiet` (no viewers) and `busy` (all viewers), alternating their order to even out noise."""
     found = []
     for number in range(rounds):
         before = await quiet() if number % 2 == 0 else None
@@ -148,16 +148,15 @@ async def _cores(daemon: Daemon) -> float:
 
 
 async def _throughput(daemon: Daemon) -> float:
-    """Requests per second with 20 connections; the clients are a process of their own, as the viewers are here."""
+    """Requests per second with 20 connections; the clients run in a separate process from the viewers."""
     found = await hammer(
-        daemon.url, [GET_NODE_INFO], connections=20, seconds=LOAD_SECONDS, place=daemon.state.parent
+        daemon.url, [GET_NODE_INFO], connections=20, seconds=LOAD_SECONDS, workdir=daemon.state.parent
     )
     return found.requests / found.seconds
 
 
 async def _first_views(daemon: Daemon) -> tuple[list[float], list[float]]:
-    """Seconds from the login to a page with its rows, for browsers that have nothing yet, and the bytes of each page
-    after the first ones."""
+    """Seconds from login to a rendered table with a cold browser cache, and each page's bytes with a warm one."""
     from playwright.async_api import async_playwright
 
     views = []
@@ -174,7 +173,7 @@ async def _first_views(daemon: Daemon) -> tuple[list[float], list[float]]:
         sizes: list[float] = []
         session.on("Network.loadingFinished", lambda event: sizes.append(event["encodedDataLength"]))
         after = []
-        for path in (*PATHS, *PATHS):  # the first time for what only they need
+        for path in (*PATHS, *PATHS):  # the first round warms the cache
             sizes.clear()
             await page.goto(daemon.admin_url + path)
             await page.get_by_role("heading", level=1).wait_for()
@@ -188,7 +187,7 @@ async def _first_view(daemon: Daemon, page: Page) -> float:
     token = (daemon.state / "token").read_text().strip()
     await page.goto(f"{daemon.admin_url}/ui/login?next=/ui/nodes")
     await page.get_by_label("Password or admin token").fill(token)
-    await asyncio.sleep(3)  # somebody types; NiceGUI is loaded meanwhile
+    await asyncio.sleep(3)  # typing time, during which NiceGUI loads
     began = time.monotonic()
     await page.get_by_role("button", name="Log in").click()
     await page.locator("tbody tr").first.wait_for()
@@ -197,7 +196,7 @@ async def _first_view(daemon: Daemon, page: Page) -> float:
 
 @asynccontextmanager
 async def _viewers(daemon: Daemon, received: list[int]) -> AsyncIterator[None]:
-    """People with a page open each: what a browser does of it, without drawing."""
+    """Simulate viewers with one open page each: a browser's traffic, without rendering."""
     async with AsyncExitStack() as stack:
         http = await stack.enter_async_context(
             aiohttp.ClientSession(
@@ -205,8 +204,8 @@ async def _viewers(daemon: Daemon, received: list[int]) -> AsyncIterator[None]:
             )
         )
         token = (daemon.state / "token").read_text().strip()
-        async with http.post(f"{daemon.admin_url}/ui/login", data={"password": token}) as answer:
-            assert answer.status == 200
+        async with http.post(f"{daemon.admin_url}/ui/login", data={"password": token}) as response:
+            assert response.status == 200
         tasks = [
             asyncio.create_task(_watch(http, daemon.admin_url, PATHS[number % len(PATHS)], received))
             for number in range(VIEWERS)
@@ -223,17 +222,17 @@ async def _viewers(daemon: Daemon, received: list[int]) -> AsyncIterator[None]:
 
 
 async def _watch(http: aiohttp.ClientSession, url: str, path: str, received: list[int]) -> None:
-    async with http.get(url + path) as answer:
-        found = _QUERY.search(await answer.text())
+    async with http.get(url + path) as response:
+        found = _QUERY.search(await response.text())
     assert found is not None
     query: dict[str, Any] = ast.literal_eval(found[1])  # JavaScript defines True and None
     query |= {"EIO": "4", "transport": "websocket", "tab_id": str(uuid4()), "document_id": str(uuid4())}
     params = {name: json.dumps(value).strip('"') for name, value in query.items()}
-    place = f"{url.replace('http', 'ws')}/ui/_nicegui_ws/socket.io/"
+    socket_url = f"{url.replace('http', 'ws')}/ui/_nicegui_ws/socket.io/"
     # Browsers never open a WebSocket on a connection that has carried something else.
     async with (
         aiohttp.ClientSession(headers=http.headers, cookie_jar=http.cookie_jar) as fresh,
-        fresh.ws_connect(place, params=params, max_msg_size=0) as socket,
+        fresh.ws_connect(socket_url, params=params, max_msg_size=0) as socket,
     ):
         await socket.receive_str()
         await socket.send_str("40")

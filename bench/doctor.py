@@ -18,8 +18,8 @@ from bench.figures import Figure, Outcome
 
 HOSTS = 4
 ROUNDS = 5
-AIM = 5.0
-"""Seconds for one host."""
+TARGET_SECONDS = 5.0
+"""For one host."""
 
 
 async def run() -> Outcome:
@@ -33,7 +33,9 @@ def _measure() -> Outcome:
 
     if why := hostlab.why_not():
         return Outcome(
-            figures=(Figure(what="audit of one host", value=None, unit="s", at_most=AIM, note=why),)
+            figures=(
+                Figure(what="audit of one host", value=None, unit="s", at_most=TARGET_SECONDS, note=why),
+            )
         )
     with tempfile.TemporaryDirectory() as folder, netlab.network(HOSTS) as net, ExitStack() as stack:
         hosts = [stack.enter_context(hostlab.host(host, Path(folder))) for host in net.hosts]
@@ -41,7 +43,10 @@ def _measure() -> Outcome:
         several = [_audit(hosts) for _ in range(ROUNDS)]
     figures = (
         Figure(
-            what="audit of one host over SSH, with root", value=statistics.median(one), unit="s", at_most=AIM
+            what="audit of one host over SSH, with root",
+            value=statistics.median(one),
+            unit="s",
+            at_most=TARGET_SECONDS,
         ),
         Figure(what=f"audit of {HOSTS} hosts at once", value=statistics.median(several), unit="s"),
     )
@@ -52,10 +57,10 @@ def _audit(hosts: list[Any]) -> float:
     """Seconds from the start of the command to its end."""
     options = ["StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR"]
     options += [f"IdentityFile={host.key}" for host in hosts]
-    words = [word for option in options for word in ("--ssh-option", option)]
+    arguments = [word for option in options for word in ("--ssh-option", option)]
     began = time.perf_counter()
     done = subprocess.run(
-        [sys.executable, "-m", "nodegate", "doctor", "--sudo", "--json", *words, *(f"ops@{host.address}" for host in hosts)],
+        [sys.executable, "-m", "nodegate", "doctor", "--sudo", "--json", *arguments, *(f"ops@{host.address}" for host in hosts)],
         capture_output=True, text=True, check=False, timeout=120,
     )  # fmt: skip
     seconds = time.perf_counter() - began

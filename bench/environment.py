@@ -1,4 +1,4 @@
-"""What child processes inherit, and where they may work."""
+"""Environment, ports and working directories for child processes."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ TESTS = Path(__file__).parents[1] / "tests"
 
 
 def use_tests() -> None:
-    """Let the tests' own beds be imported: benchmarks start the same components."""
+    """Make the test helpers importable: benchmarks start the same components."""
     if str(TESTS) not in sys.path:
         sys.path.append(str(TESTS))
 
 
 def clean_environment() -> dict[str, str]:
-    """Without NODEGATE_*: a benchmark must not meet the user's real gateway."""
+    """The environment without NODEGATE_*, so that a benchmark cannot reach the user's real gateway."""
     return {name: value for name, value in os.environ.items() if not name.startswith("NODEGATE_")}
 
 
 def free_port() -> int:
-    """A port on the loopback that nobody uses now, and that neither a test nor an outgoing connection is given."""
+    """A free loopback port that will not be assigned to a test or an outgoing connection."""
     use_tests()
     from support import free_port as reserved
 
@@ -34,7 +34,7 @@ def free_port() -> int:
 
 @contextmanager
 def scratch() -> Iterator[Path]:
-    """A directory that is gone afterwards; its name is short, since sockets lie in it."""
+    """A temporary directory, with a short path because it holds Unix sockets."""
     path = Path(tempfile.mkdtemp(prefix="ngb-"))
     try:
         yield path

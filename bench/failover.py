@@ -1,7 +1,6 @@
-"""Two of five nodes killed under 50 connections, then one frozen: does a client notice, and how long do requests still go
-there?
+"""Failover: kill two of five nodes under 50 connections, then freeze one; measure failures and time to ejection.
 
-Each node is a process of its own. It dies by SIGKILL or freezes by SIGSTOP, with requests under way.
+Each node is a separate process, killed by SIGKILL or frozen by SIGSTOP with requests in flight.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ from typing import Any
 from bench.clients import Clients
 from bench.environment import scratch
 from bench.figures import Figure, Outcome
-from bench.rig import TRUSTING, Daemon, until
-from nodegate.haproxy.config.backend.servers import read_traits
-from nodegate.haproxy.protocol.wire import accepted
+from bench.rig import TRUSTING_POLICY, Daemon, until
+from nodegate.haproxy.config.backend.servers import parse_traits
+from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.remote import LabProcess
 
@@ -32,19 +31,19 @@ KILLED = 2
 CONNECTIONS = 50
 BEFORE_SECONDS = 4.0
 AFTER_SECONDS = 8.0
-LOOK_EVERY = 0.02
-LIMIT = 1.0
-FROZEN_LIMIT = 3.0
+POLL_INTERVAL = 0.02
+MAX_EJECTION_SECONDS = 1.0
+MAX_FROZEN_SECONDS = 3.0
 SHOW_SERVERS = "show stat pool_main 4 -1"
 READY = {"UP", "no check"}
 REFUSED = ("econ", "wretr", "wredis")
-"""HAProxy's counters of connections tried in vain: a request was given up, tried again there, or elsewhere."""
+"""HAProxy's counters of failed connection attempts: errors, retries and redispatches."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Look:
-    """What HAProxy said of one server at that moment (monotonic seconds): refused connections, answers that
-    did not come, and times chosen since its start, and whether it is in rotation."""
+class Snapshot:
+    """One server's HAProxy counters at a monotonic time: refused connections, aborted responses, times chosen, and
+    whether it is in rotation."""
 
     at: float
     refused: int
@@ -55,10 +54,9 @@ class Look:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Death:
-    """One killed node, in seconds since the kill: when HAProxy first met a refused connection (the look
-    before it showed), when the server was out of rotation, and when it was chosen for the last time (the
-    look that showed it). `refused` are the connections that were tried in vain, `cut` the requests whose
-    answers died with the node; others answered all of them."""
+    """One killed node. Times are seconds since the kill: the `first` refused connection (the poll before it showed),
+    `out` of rotation, and `last` chosen (the poll that showed it). `refused` counts failed connection attempts, `cut`
+    responses lost with the node; other nodes served all of those requests."""
 
     first: float
     out: float
@@ -68,30 +66,30 @@ class Death:
 
     @property
     def seconds(self) -> float:
-        """From the first refused connection until nothing more was sent there: at most this."""
+        """Upper bound on the time from the first refused connection until traffic stopped."""
         return max(self.out, self.last) - self.first
 
 
 @dataclass(slots=True)
 class Watch:
-    """Looks at HAProxy's servers again and again."""
+    """Polls HAProxy's server statistics."""
 
     runtime: RuntimeSocket
-    looks: dict[str, list[Look]] = field(default_factory=dict)
+    snapshots: dict[str, list[Snapshot]] = field(default_factory=dict)
 
     async def run(self) -> None:
         """Until cancelled."""
         while True:
-            await self.look()
-            await asyncio.sleep(LOOK_EVERY)
+            await self.poll()
+            await asyncio.sleep(POLL_INTERVAL)
 
-    async def look(self) -> Mapping[str, Look]:
-        """All servers now; kept in `looks`, too."""
+    async def poll(self) -> Mapping[str, Snapshot]:
+        """Poll all servers once, and record the result in `snapshots`."""
         began = time.monotonic()
         (reply,) = await self.runtime.send([SHOW_SERVERS])
-        lines = accepted(reply).removeprefix("# ").splitlines()
+        lines = check_reply(reply).removeprefix("# ").splitlines()
         now = {
-            read_traits(row["cookie"]).node_id or row["svname"]: Look(
+            parse_traits(row["cookie"]).node_id or row["svname"]: Snapshot(
                 at=began,
                 refused=sum(int(row[column]) for column in REFUSED),
                 cut=int(row["eresp"]),
@@ -101,13 +99,13 @@ class Watch:
             for row in csv.DictReader(lines)
         }
         for name, seen in now.items():
-            self.looks.setdefault(name, []).append(seen)
+            self.snapshots.setdefault(name, []).append(seen)
         return now
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Story:
-    """What clients noticed `before` and `after` nodes were hit, and what became of these nodes."""
+class Scenario:
+    """Client reports `before` and `after` the signal, and the timeline of each affected node."""
 
     before: dict[str, Any]
     after: dict[str, Any]
@@ -116,10 +114,12 @@ class Story:
 
 async def run() -> Outcome:
     """Raises NodegateError when gateway or nodes do not start."""
-    return _outcome(killed=await _story(KILLED, signal.SIGKILL), frozen=await _story(1, signal.SIGSTOP))
+    return _outcome(
+        killed=await _run_scenario(KILLED, signal.SIGKILL), frozen=await _run_scenario(1, signal.SIGSTOP)
+    )
 
 
-async def _story(count: int, hit: signal.Signals) -> Story:
+async def _run_scenario(count: int, hit: signal.Signals) -> Scenario:
     """Five nodes serve, and `count` of them get the signal."""
     async with AsyncExitStack() as stack:
         labs = await asyncio.gather(*(LabProcess.start(1) for _ in range(NODES)))
@@ -142,30 +142,32 @@ async def _story(count: int, hit: signal.Signals) -> Story:
         if hit is signal.SIGSTOP:
             for lab in labs[:count]:
                 os.kill(lab.pid, signal.SIGCONT)  # it could not end otherwise
-    deaths = tuple(_death(watch.looks[f"n{place}"], hit_at) for place in range(count))
-    return Story(before=before, after=after, deaths=deaths)
+    deaths = tuple(_death(watch.snapshots[f"n{index}"], hit_at) for index in range(count))
+    return Scenario(before=before, after=after, deaths=deaths)
 
 
 def _settings(directory: Path, labs: Sequence[LabProcess]) -> str:
     policy = directory / "policy.toml"
-    policy.write_text(TRUSTING, encoding="utf-8")
+    policy.write_text(TRUSTING_POLICY, encoding="utf-8")
     return f'[pools.main]\npolicy = "{policy}"\n' + "".join(
-        f'[[nodes]]\nid = "n{place}"\nkind = "iri"\nurl = "{lab.nodes[0].url}"\n'
-        for place, lab in enumerate(labs)
+        f'[[nodes]]\nid = "n{index}"\nkind = "iri"\nurl = "{lab.nodes[0].url}"\n'
+        for index, lab in enumerate(labs)
     )
 
 
 async def _all_ready(watch: Watch) -> bool:
-    seen = await watch.look()
-    return len(seen) == NODES and all(look.ready for look in seen.values())
+    seen = await watch.poll()
+    return len(seen) == NODES and all(snapshot.ready for snapshot in seen.values())
 
 
-def _death(looks: Sequence[Look], killed_at: float) -> Death:
-    """What the looks since the kill say of one killed node."""
-    before = max((look for look in looks if look.at <= killed_at), key=lambda look: look.at)
-    since = [before, *(look for look in looks if look.at > killed_at)]
+def _death(snapshots: Sequence[Snapshot], killed_at: float) -> Death:
+    """Derive a killed node's timeline from its snapshots."""
+    before = max(
+        (snapshot for snapshot in snapshots if snapshot.at <= killed_at), key=lambda snapshot: snapshot.at
+    )
+    since = [before, *(snapshot for snapshot in snapshots if snapshot.at > killed_at)]
     first = last = since[0]
-    out: Look | None = None
+    out: Snapshot | None = None
     for old, new in pairwise(since):
         if first is since[0] and new.refused > old.refused:
             first = old
@@ -184,40 +186,40 @@ def _death(looks: Sequence[Look], killed_at: float) -> Death:
     )
 
 
-def _outcome(*, killed: Story, frozen: Story) -> Outcome:
+def _outcome(*, killed: Scenario, frozen: Scenario) -> Outcome:
     deaths = killed.deaths
     return Outcome(
         figures=(
             _failures("2 of 5 nodes killed", killed),
             Figure(
                 what="first refused connection to out of rotation, the slower one",
-                value=max(death.seconds for death in deaths), unit="s", at_most=LIMIT,
-                note=f"at most; looked at every {LOOK_EVERY * 1000:g} ms",
+                value=max(death.seconds for death in deaths), unit="s", at_most=MAX_EJECTION_SECONDS,
+                note=f"at most; polled every {POLL_INTERVAL * 1000:g} ms",
             ),
             Figure(
-                what="requests that the dead nodes cost a second try",
+                what="requests that failed over from the dead nodes",
                 value=sum(death.refused + death.cut for death in deaths),
                 note=f"{sum(death.refused for death in deaths)} refused, {sum(death.cut for death in deaths)} cut off",
             ),
             _slowest(killed),
             _failures("1 of 5 nodes frozen", frozen),
             Figure(
-                what="frozen to out of rotation", value=frozen.deaths[0].out, unit="s", at_most=FROZEN_LIMIT,
+                what="frozen to out of rotation", value=frozen.deaths[0].out, unit="s", at_most=MAX_FROZEN_SECONDS,
             ),
-            _slowest(frozen, at_most=FROZEN_LIMIT * 1000),
+            _slowest(frozen, at_most=MAX_FROZEN_SECONDS * 1000),
         ),
         details={"killed": asdict(killed), "frozen": asdict(frozen)},
     )  # fmt: skip
 
 
-def _failures(what: str, story: Story) -> Figure:
+def _failures(what: str, story: Scenario) -> Figure:
     total = story.after["ok"] + story.after["failed"]
     return Figure(
         what=f"{what}: failed requests", value=story.after["failed"], at_most=0, note=f"of {total:,}"
     )
 
 
-def _slowest(story: Story, at_most: float | None = None) -> Figure:
+def _slowest(story: Scenario, at_most: float | None = None) -> Figure:
     note = f"before: {story.before['latency_ms']['max']:.0f} ms"
     return Figure(
         what="slowest request", value=story.after["latency_ms"]["max"], unit="ms", at_most=at_most, note=note

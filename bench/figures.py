@@ -1,4 +1,4 @@
-"""What a benchmark returns: figures with their aims, the same for the table and for the JSON file."""
+"""Benchmark results: figures with their targets, for both the table and the JSON file."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from typing import Any
 class Figure:
     """One measured number.
 
-    `value` is None when it could not be measured here, and `note` says why. `at_most` and `at_least` are the
-    aim, None for a figure that is only shown. `ratio` is the value divided by that of `peer`, measured in the
-    same run.
+    `value` is None if it could not be measured here, and `note` gives the reason. `at_most` and `at_least` are the
+    optional target. `ratio` is the value divided by that of `peer`, measured in the same run.
     """
 
     what: str
@@ -29,7 +28,7 @@ class Figure:
 
     @property
     def met(self) -> bool | None:
-        """Whether the aim is met; None when there is no aim, or no value."""
+        """True if the target is met; None without a target or a value."""
         if self.value is None or (self.at_most is None and self.at_least is None):
             return None
         return (self.at_most is None or self.value <= self.at_most) and (
@@ -37,7 +36,6 @@ class Figure:
         )
 
     def document(self) -> dict[str, Any]:
-        """For JSON."""
         return {**asdict(self), "met": self.met}
 
 
@@ -46,23 +44,25 @@ class Spread:
     """A value that was measured several times."""
 
     median: float
-    least: float
-    most: float
+    minimum: float
+    maximum: float
 
     @classmethod
     def of(cls, values: Iterable[float]) -> Spread:
-        """Of at least one value."""
+        """Needs at least one value."""
         found = list(values)
-        return cls(median=statistics.median(found), least=min(found), most=max(found))
+        return cls(median=statistics.median(found), minimum=min(found), maximum=max(found))
 
     def __str__(self) -> str:
-        least, most = (f"{each:.1f}" if each < 100 else shown(each) for each in (self.least, self.most))
-        return f"{shown(self.median)} ({least}-{most})"
+        least, most = (
+            f"{each:.1f}" if each < 100 else format_number(each) for each in (self.minimum, self.maximum)
+        )
+        return f"{format_number(self.median)} ({least}-{most})"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grid:
-    """Figures side by side: a row of texts for each thing that was measured."""
+    """A results table: one row of strings per subject."""
 
     title: str
     columns: tuple[str, ...]
@@ -71,16 +71,15 @@ class Grid:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """All figures of one benchmark, tables that show them side by side, and what else it saw (`details`, for the JSON
-    file alone)."""
+    """The figures and tables of one benchmark, plus `details` for the JSON file only."""
 
     figures: tuple[Figure, ...]
     tables: tuple[Grid, ...] = ()
     details: Mapping[str, Any] = field(default_factory=dict)
 
 
-def shown(value: float, unit: str = "") -> str:
-    """A number in three digits, with its unit."""
+def format_number(value: float, unit: str = "") -> str:
+    """Format a number with three significant digits and its unit."""
     if value == 0:
         text = "0"
     elif abs(value) >= 100 or float(value).is_integer():
@@ -91,11 +90,11 @@ def shown(value: float, unit: str = "") -> str:
 
 
 def median(values: Iterable[float]) -> float:
-    """The middle one; of an even number the upper of the two."""
+    """The median; the upper one for an even count."""
     ordered = sorted(values)
     return ordered[len(ordered) // 2]
 
 
 def ratio(value: float | None, of: float | None) -> float | None:
-    """How many times `of` the value is, None when that cannot be said."""
+    """`value / of`, or None if that is undefined."""
     return None if value is None or not of else value / of

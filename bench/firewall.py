@@ -1,5 +1,5 @@
-"""What each part of the gateway costs a request that goes to a node: nodegate with the shipped policy and with none,
-beside the same HAProxy as nothing but a proxy, and with what one would have it do in front of nodes."""
+"""Gateway overhead per uncached request: nodegate with and without the shipped policy, against the same HAProxy as a
+plain proxy and with typical production settings."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import json
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 
-from bench.calls import wallets, written
-from bench.compare import TO_A_NODE, UNCACHED, compare, gateway, proxy
+from bench.calls import serialise, wallets
+from bench.compare import MAX_UNCACHED_CPU_RATIO, UNCACHED, compare, gateway, proxy
 from bench.comparison import Calls, Target
 from bench.environment import scratch
 from bench.figures import Outcome
 from bench.node import Node
 from bench.options import Options
-from bench.proxies import DUTIFUL, PLAIN
+from bench.proxies import PLAIN, PRODUCTION
 from nodegate.tools.lab.lab import Kind
 
 ADDRESS = "NODEGATE9BENCH".ljust(81, "9")
@@ -32,7 +32,7 @@ REBASED = (
     ("iotax_getBalance", OWNER, None),
     ("iota_getObject", OWNER, {"showContent": True, "showOwner": True}),
 )
-"""What applications ask all the time."""
+"""Typical application requests."""
 
 
 async def iri(options: Options) -> Outcome:
@@ -47,7 +47,7 @@ async def evm(options: Options) -> Outcome:
 
 async def rebased(options: Options) -> Outcome:
     """Raises NodegateError when something does not start."""
-    return await _measure("rebased", REBASED[0][0], written(REBASED, empty=True), options)
+    return await _measure("rebased", REBASED[0][0], serialise(REBASED, empty=True), options)
 
 
 async def _measure(kind: Kind, simplest: str, bodies: Sequence[bytes], options: Options) -> Outcome:
@@ -56,16 +56,18 @@ async def _measure(kind: Kind, simplest: str, bodies: Sequence[bytes], options: 
         Calls(name="several methods", kind=kind, bodies=bodies),
     )
     async with AsyncExitStack() as stack:
-        place = stack.enter_context(scratch())
+        workdir = stack.enter_context(scratch())
         node = await stack.enter_async_context(Node(kind))
-        targets = [await proxy(stack, peer, node, place) for peer in (PLAIN, DUTIFUL)]
+        targets = [await proxy(stack, peer, node, workdir) for peer in (PLAIN, PRODUCTION)]
         for name, guarded in (("nodegate with no policy", False), ("nodegate", True)):
-            running = await gateway(stack, node, kind, place / name.replace(" ", "-"), guarded=guarded)
+            running = await gateway(stack, node, kind, workdir / name.replace(" ", "-"), guarded=guarded)
             targets.append(Target(name=name, running={kind: running}, headers=UNCACHED))
-        found = await compare(node, targets, columns, rounds=options.rounds, place=place)
-    names, asked = [target.name for target in targets], [calls.name for calls in columns]
+        found = await compare(node, targets, columns, rounds=options.rounds, workdir=workdir)
+    names, column_names = [target.name for target in targets], [calls.name for calls in columns]
     return Outcome(
-        figures=tuple(found.cost(calls, "nodegate", at_most=TO_A_NODE) for calls in asked),
-        tables=(found.costs(names, asked), found.rates(names, asked)),
+        figures=tuple(
+            found.cost(calls, "nodegate", at_most=MAX_UNCACHED_CPU_RATIO) for calls in column_names
+        ),
+        tables=(found.costs(names, column_names), found.rates(names, column_names)),
         details={"turns": found.document()},
     )

@@ -1,4 +1,4 @@
-"""Nodes that a gateway knows from its start."""
+"""Pre-populates a gateway's registry."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""How the gateway's own work grows with its nodes and its pools: `nodegate up` with registry, admin API and HAProxy.
+"""Scaling of the control plane with nodes and pools: `nodegate up` with registry, admin API and HAProxy.
 
-The nodes are hardly ever probed, so that the passes are measured and not the probes.
+Probes are rare, so that reconciliation is what is measured.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NODES = (100, 1_000, 10_000)
 POOLS = (10, 100, 1_000)
 ADDED = 20
 QUIET_SECONDS = 6.0
-START_WITHIN = 180.0
+START_TIMEOUT = 180.0
 SETTINGS = """\
 [probe]
 interval = 600
@@ -33,13 +33,13 @@ backoff_max = 600
 [health]
 max_age = 3600
 """
-PASSES = "nodegate_pass_duration_seconds_count"
+RECONCILE_COUNT = "nodegate_pass_duration_seconds_count"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cost:
-    """What nodegate needs at one size: CPU milliseconds for a pass without changes, with all that is done until the next one,
-    and for each node that is added; memory in MB; CPU seconds from the start until all nodes serve."""
+    """Cost at one size: CPU milliseconds per idle reconciliation cycle and per added node; memory in MB; CPU seconds
+    from startup until all nodes serve."""
 
     quiet: float
     adding: float
@@ -48,7 +48,7 @@ class Cost:
 
 
 STEPS = {
-    "quiet": ("CPU of a quiet pass", "ms"),
+    "quiet": ("CPU of an idle reconciliation", "ms"),
     "adding": ("CPU of adding one node", "ms"),
     "memory": ("memory", "MB"),
     "start": ("CPU of a start", "s"),
@@ -72,13 +72,13 @@ async def _cost(count: int, *, pools: int) -> Cost:
     """The cost of a gateway with `count` nodes, spread over the pools."""
     arguments = ("--addresses", "--interval", "600")
     async with await LabProcess.start(count + ADDED, arguments=arguments) as lab:
-        nodes = [_node(each, f"p{place % pools}") for place, each in enumerate(lab.nodes)]
+        nodes = [_node(each, f"p{index % pools}") for index, each in enumerate(lab.nodes)]
         with scratch() as directory:
             await declare(directory / "s", nodes[:count])
             async with Daemon(directory, SETTINGS) as daemon:
                 await _until_serving(daemon, count)
                 started = Usage.of(daemon.pid)
-                quiet = await _quiet_pass(daemon)
+                quiet = await _idle_reconcile_cpu(daemon)
                 before = Usage.of(daemon.pid)
                 await _add(daemon, nodes[count:])
                 await _until_serving(daemon, len(nodes))
@@ -99,30 +99,30 @@ async def _until_serving(daemon: Daemon, count: int) -> None:
     async def serving() -> bool:
         return sum(pool["serving"] or 0 for pool in (await daemon.status())["pools"]) >= count
 
-    await until(serving, what=f"{count:,} nodes serve", within=START_WITHIN, every=0.5)
+    await until(serving, what=f"{count:,} nodes serve", timeout=START_TIMEOUT, interval=0.5)
 
 
-async def _quiet_pass(daemon: Daemon) -> float:
-    """CPU seconds of nodegate for each pass while nothing changes."""
-    passes, before = (await daemon.metrics())[PASSES], Usage.of(daemon.pid)
+async def _idle_reconcile_cpu(daemon: Daemon) -> float:
+    """nodegate's CPU seconds per reconciliation while nothing changes."""
+    passes, before = (await daemon.metrics())[RECONCILE_COUNT], Usage.of(daemon.pid)
     await asyncio.sleep(QUIET_SECONDS)
     after = Usage.of(daemon.pid)
-    return (after.cpu - before.cpu) / ((await daemon.metrics())[PASSES] - passes)
+    return (after.cpu - before.cpu) / ((await daemon.metrics())[RECONCILE_COUNT] - passes)
 
 
 async def _add(daemon: Daemon, nodes: Sequence[Node]) -> None:
-    """Add the nodes one after the other, as a script of commands does. Raises Unavailable when one is refused."""
+    """Add the nodes one by one, as a script would. Raises Unavailable if one is refused."""
     headers = {"Authorization": f"Bearer {(daemon.state / 'token').read_text().strip()}"}
     async with aiohttp.ClientSession(headers=headers) as session:
         for node in nodes:
             document = {"id": node.id, "url": node.url, "kind": node.kind, "pool": node.pool}
-            async with session.post(f"{daemon.admin_url}/api/v1/nodes", json=document) as answer:
-                if answer.status != 201:
-                    raise Unavailable(f"{node.id} is refused: {await answer.text()}")
+            async with session.post(f"{daemon.admin_url}/api/v1/nodes", json=document) as response:
+                if response.status != 201:
+                    raise Unavailable(f"{node.id} is refused: {await response.text()}")
 
 
 def _figures(of: str, costs: Mapping[int, Cost]) -> list[Figure]:
-    """Each step by size; none may grow faster than the number."""
+    """Each metric by size; the target is at most linear growth."""
     figures = []
     for step, (what, unit) in STEPS.items():
         values = {count: float(getattr(cost, step)) for count, cost in costs.items()}

@@ -1,5 +1,5 @@
-"""Programs with gRPC: streams of checkpoints stay open beside calls, through nodegate and through plain HAProxy. Then the node of
-most streams dies, and the same calls come by gRPC-Web."""
+"""gRPC: checkpoint streams and unary calls through nodegate and through plain HAProxy. Then the node with the most
+streams dies, and the calls are repeated over gRPC-Web."""
 
 from __future__ import annotations
 
@@ -20,18 +20,15 @@ from bench.proxies import PLAIN_GRPC, Proxy
 from bench.rig import Daemon, Usage, until
 from nodegate.common.model import Seconds
 from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import SubscriptionService
+from nodegate.relay.process import RelayProcess
 from nodegate.tools.lab.lab import Lab, LabOptions
 
 STREAMS, CALLS = 1000, 2000
-"""Open at once, and calls a second."""
-ON_A_CONNECTION = 40
-TURNS = 50
-"""Bundles of calls in a second."""
-MEASURED = 8.0
-"""Seconds."""
-SINGLE = 300
-"""Calls one after the other."""
+"""Concurrent streams, and calls per second."""
+STREAMS_PER_CONNECTION = 40
+BURSTS_PER_SECOND = 50
+MEASURED_SECONDS = 8.0
+SEQUENTIAL_CALLS = 300
 LEDGER = "/iota.grpc.v1.ledger_service.LedgerService"
 SETTINGS = """\
 [pools.main]
@@ -46,57 +43,57 @@ trusted = ["127.0.0.0/8"]
 
 
 async def run(options: Options) -> Outcome:
-    """With `quick` a tenth of all. Raises NodegateError when a gateway does not start."""
+    """`quick` uses a tenth of the load. Raises NodegateError if a gateway does not start."""
     streams, calls = (STREAMS // 10, CALLS // 10) if options.quick else (STREAMS, CALLS)
     async with AsyncExitStack() as stack:
         lab = await stack.enter_async_context(Lab(LabOptions(interval=Seconds(1.0), spread=Seconds(0.0))))
         nodes = await lab.start(3, "rebased-grpc")
-        place = stack.enter_context(scratch())
-        plain = await stack.enter_async_context(Proxy(PLAIN_GRPC, nodes[0].port, place))
+        workdir = stack.enter_context(scratch())
+        plain = await stack.enter_async_context(Proxy(PLAIN_GRPC, nodes[0].port, workdir))
         async with Clients(plain.url, streams) as clients:
-            usual = await clients.cost(calls, plain.pid)
-        (place / "policy.toml").write_text(POLICY)
+            baseline = await clients.cost(calls, plain.pid)
+        (workdir / "policy.toml").write_text(POLICY)
         declared = "".join(
             f'[[nodes]]\nid = "{node.id}"\nkind = "rebased-grpc"\nurl = "{node.url}"\n' for node in nodes
         )
-        daemon = await stack.enter_async_context(Daemon(place, SETTINGS + declared))
+        daemon = await stack.enter_async_context(Daemon(workdir, SETTINGS + declared))
         await until(lambda: daemon.serves("main", len(nodes)), what="all nodes serve")
         async with Clients(daemon.url, streams) as clients:
-            service = await SubscriptionService(
-                Paths(directory=daemon.state / "haproxy"), lambda: True
-            ).state()
-            assert service is not None
-            ours = await clients.cost(calls, await daemon.haproxy_pid(), service["pid"])
+            relay = await RelayProcess(Paths(directory=daemon.state / "haproxy"), lambda: True).state()
+            assert relay is not None
+            ours = await clients.cost(calls, await daemon.haproxy_pid(), relay["pid"])
             late = await clients.ended(lambda: lab.fault(nodes[0].id, "refuse"))
             await lab.heal(nodes[0].id)
         added = await _web(daemon.url) - await _single(daemon.url)
     size = f"{streams:,} streams, {ours['calls']:,.0f} calls and {ours['messages']:,.0f} checkpoints a second"
     return Outcome(
         figures=(
-            Figure(what="CPU of HAProxy and the service", value=ours["cores"], unit="cores", note=size),
-            Figure(what="the same beside plain HAProxy", value=ratio(ours["cores"], usual["cores"]), unit="times", at_most=1.5,
-                   note=f"which had {usual['calls']:,.0f} calls and {usual['messages']:,.0f} checkpoints a second"),
+            Figure(what="CPU of HAProxy and the relay", value=ours["cores"], unit="cores", note=size),
+            Figure(what="the same beside plain HAProxy", value=ratio(ours["cores"], baseline["cores"]), unit="times", at_most=1.5,
+                   note=f"which had {baseline['calls']:,.0f} calls and {baseline['messages']:,.0f} checkpoints a second"),
             Figure(what="until the last stream of a dead node has ended", value=late, unit="s", at_most=2),
             Figure(what="what gRPC-Web adds to a call, median", value=added * 1000, unit="ms", at_most=1),
         ),
-        details={"plain": usual, "nodegate": ours},
+        details={"plain": baseline, "nodegate": ours},
     )  # fmt: skip
 
 
 class Clients:
-    """Programs with open streams, as an async context manager."""
+    """gRPC clients with open streams, as an async context manager."""
 
     def __init__(self, url: str, streams: int) -> None:
-        self._channels = [_channel(url) for _ in range(-(-streams // ON_A_CONNECTION))]
+        self._channels = [_channel(url) for _ in range(-(-streams // STREAMS_PER_CONNECTION))]
         self._streams = streams
         self._tasks: list[asyncio.Task[None]] = []
         self.messages = self.begun = 0
         self.ends: list[float] = []
 
     async def __aenter__(self) -> Clients:
-        for place in range(self._streams):
-            self._tasks.append(asyncio.create_task(self._follow(self._channels[place // ON_A_CONNECTION])))
-        await until(self._all_begun, what="all streams have begun", within=60)
+        for index in range(self._streams):
+            self._tasks.append(
+                asyncio.create_task(self._follow(self._channels[index // STREAMS_PER_CONNECTION]))
+            )
+        await until(self._all_begun, what="all streams have begun", timeout=60)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -118,19 +115,19 @@ class Clients:
         self.ends.append(time.monotonic())
 
     async def cost(self, calls: int, *pids: int) -> dict[str, float]:
-        """CPU seconds a second of these processes while so many calls come in each, and what really came."""
+        """CPU cores used by these processes at `calls` per second, and the rates actually achieved."""
         before, messages, done = Usage.of(*pids), self.messages, 0
 
-        async def call(place: int) -> None:
+        async def call(index: int) -> None:
             nonlocal done
-            ask = self._channels[place % len(self._channels)].unary_unary(f"{LEDGER}/GetServiceInfo")
+            send = self._channels[index % len(self._channels)].unary_unary(f"{LEDGER}/GetServiceInfo")
             with suppress(grpc.aio.AioRpcError):
-                await ask(b"", timeout=10)
+                await send(b"", timeout=10)
                 done += 1
 
-        for _ in range(int(MEASURED * TURNS)):
-            bundle = asyncio.gather(*(call(place) for place in range(calls // TURNS)))
-            await asyncio.gather(bundle, asyncio.sleep(1 / TURNS))
+        for _ in range(int(MEASURED_SECONDS * BURSTS_PER_SECOND)):
+            bundle = asyncio.gather(*(call(index) for index in range(calls // BURSTS_PER_SECOND)))
+            await asyncio.gather(bundle, asyncio.sleep(1 / BURSTS_PER_SECOND))
         after = Usage.of(*pids)
         seconds = after.at - before.at
         return {
@@ -153,27 +150,27 @@ def _channel(url: str) -> Any:
 
 
 async def _single(url: str) -> float:
-    """Seconds that a call takes, median."""
+    """Median latency of a call, in seconds."""
     async with _channel(url) as channel:
-        ask = channel.unary_unary(f"{LEDGER}/GetServiceInfo")
-        return await _median(lambda: ask(b"", timeout=10))
+        send = channel.unary_unary(f"{LEDGER}/GetServiceInfo")
+        return await _median(lambda: send(b"", timeout=10))
 
 
 async def _web(url: str) -> float:
     """The same by gRPC-Web."""
     async with aiohttp.ClientSession(headers={"content-type": "application/grpc-web+proto"}) as session:
 
-        async def ask() -> None:
+        async def send() -> None:
             async with session.post(f"{url}{LEDGER}/GetServiceInfo", data=bytes(5)) as response:
                 assert b"grpc-status: 0" in await response.read()
 
-        return await _median(ask)
+        return await _median(send)
 
 
-async def _median(ask: Callable[[], Awaitable[object]]) -> float:
+async def _median(send: Callable[[], Awaitable[object]]) -> float:
     found = []
-    for _ in range(SINGLE):
+    for _ in range(SEQUENTIAL_CALLS):
         began = time.perf_counter()
-        await ask()
+        await send()
         found.append(time.perf_counter() - began)
     return statistics.median(found)

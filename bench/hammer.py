@@ -1,4 +1,4 @@
-"""As many requests as a proxy takes: `wrk` when it is installed, else the lab's own clients."""
+"""Maximum-throughput load: `wrk` if it is installed, otherwise the lab's load generator."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from nodegate.common.model import Seconds
 from nodegate.tools.lab.load import IRI_HEADERS, Load, LoadOptions
 
 SCRIPT = """
-local requests, place = {{ {bodies} }}, 0
+local requests, index = {{ {bodies} }}, 0
 init = function()
   for i, body in ipairs(requests) do requests[i] = wrk.format("POST", "/", {{ {headers} }}, body) end
 end
 request = function()
-  place = place % #requests + 1
-  return requests[place]
+  index = index % #requests + 1
+  return requests[index]
 end
 done = function(summary, latency)
   local errors = summary.errors
@@ -33,8 +33,8 @@ end
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hammered:
-    """Good answers, seconds, failed requests, and latencies in seconds."""
+class LoadResult:
+    """Successful requests, duration, failed requests, and latencies in seconds."""
 
     requests: int
     seconds: float
@@ -44,7 +44,7 @@ class Hammered:
 
 
 def tool() -> str:
-    """What hammers here."""
+    """The name of the load generator in use."""
     return "wrk" if shutil.which("wrk") else "nodegate lab load"
 
 
@@ -54,16 +54,16 @@ async def hammer(
     *,
     connections: int,
     seconds: float,
-    place: Path,
+    workdir: Path,
     headers: Mapping[str, str] = IRI_HEADERS,
-) -> Hammered:
-    """Requests from `connections` clients for so long. Raises Unavailable when one failed: refusals and
-    errors are cheaper than answers, and would be measured in their place."""
+) -> LoadResult:
+    """Send requests on `connections` connections for `seconds`. Raises Unavailable if any failed: errors are cheaper
+    than real responses, and would distort the measurement."""
     binary = shutil.which("wrk")
     if binary is None:
         found = await _with_lab(url, bodies, connections, seconds, headers)
     else:
-        found = await _with_wrk(binary, url, bodies, connections, seconds, place, headers)
+        found = await _with_wrk(binary, url, bodies, connections, seconds, workdir, headers)
     if found.failed or not found.requests:
         raise Unavailable(f"{url}: {found.failed} of {found.requests + found.failed} requests failed")
     return found
@@ -71,7 +71,7 @@ async def hammer(
 
 async def _with_lab(
     url: str, bodies: Sequence[bytes], connections: int, seconds: float, headers: Mapping[str, str]
-) -> Hammered:
+) -> LoadResult:
     load = Load(
         LoadOptions(
             url=url,
@@ -84,7 +84,7 @@ async def _with_lab(
     )
     await load.start()
     report = await load.wait()
-    return Hammered(
+    return LoadResult(
         requests=report.ok, seconds=report.seconds, failed=report.failures,
         p50=report.percentile(0.5) or 0.0, p99=report.p99 or 0.0,
     )  # fmt: skip
@@ -96,10 +96,10 @@ async def _with_wrk(
     bodies: Sequence[bytes],
     connections: int,
     seconds: float,
-    place: Path,
+    workdir: Path,
     headers: Mapping[str, str],
-) -> Hammered:
-    script = place / "wrk.lua"
+) -> LoadResult:
+    script = workdir / "wrk.lua"
     script.write_text(
         SCRIPT.format(
             bodies=", ".join(f"[==[{body.decode()}]==]" for body in bodies),
@@ -120,4 +120,4 @@ async def _with_wrk(
     lines = [line for line in out.decode().splitlines() if line.startswith('{"requests"')]
     if not lines:
         raise Unavailable(f"wrk: {out.decode().strip()[-300:]}")
-    return Hammered(**json.loads(lines[-1]))
+    return LoadResult(**json.loads(lines[-1]))

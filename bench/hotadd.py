@@ -16,29 +16,28 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.model import Plan, Routing, Server, ServerState
 from nodegate.common.settings import Settings
 from nodegate.core.planner.diff import diff
-from nodegate.core.planner.plan import divisor_of
-from nodegate.haproxy.config.static_config import Shape
+from nodegate.core.planner.plan import weight_divisor
+from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds.iri import Iri
 from nodegate.tools.lab.remote import LabNode, LabProcess
 
 NODES = 10_000
-FIRST = 3
+INITIAL_NODES = 3
 CONNECTIONS = 20
 RATE = 500.0
 QUIET_SECONDS = 3.0
-LIMIT = 10.0
+MAX_ADD_SECONDS = 10.0
 BACKEND = "pool_main"
 ROUNDS = 20
-"""Tries to remove all servers: one that carries a request is removed by a later one."""
+"""Attempts to remove all servers: one with a request in flight is removed in a later round."""
 
 Report = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Phase:
-    """One change of the fleet: its seconds, HAProxy's CPU seconds, its memory afterwards, and what the
-    clients saw of it."""
+    """One fleet change: its duration, HAProxy's CPU seconds and final memory, and the clients' report."""
 
     seconds: float
     cpu: float
@@ -54,29 +53,31 @@ async def run() -> Outcome:
 
 
 async def _measure(nodes: Sequence[LabNode], directory: Path) -> Outcome:
-    place = f"127.0.0.1:{free_port()}"
-    driver = HaproxyDriver(Settings.model_validate({"gateway": {"listen": [place]}}), directory)
-    shape = driver.shape(["main"], {"main": Iri.traffic})
-    few, every = _routing(shape, nodes[:FIRST]), _routing(shape, nodes)
+    listen = f"127.0.0.1:{free_port()}"
+    driver = HaproxyDriver(Settings.model_validate({"gateway": {"listen": [listen]}}), directory)
+    static_config = driver.static_config(["main"], {"main": Iri.traffic})
+    few, full = _routing(static_config, nodes[:INITIAL_NODES]), _routing(static_config, nodes)
     try:
-        await driver.ensure(shape)
-        await _become(driver, shape, few)
-        async with Clients(f"http://{place}", connections=CONNECTIONS, rate=RATE) as clients:
+        await driver.ensure(static_config)
+        await _converge(driver, static_config, few)
+        async with Clients(f"http://{listen}", connections=CONNECTIONS, rate=RATE) as clients:
             quiet = await clients.during(QUIET_SECONDS)
-            added = await _phase(driver, shape, every, clients)
+            added = await _phase(driver, static_config, full, clients)
             settled = await clients.during(QUIET_SECONDS)
-            removed = await _phase(driver, shape, few, clients)
+            removed = await _phase(driver, static_config, few, clients)
             last = await clients.settle()
     finally:
         await driver.stop(grace=0)
     return _outcome({"quiet": quiet, "settled": settled, "last": last}, added, removed)
 
 
-async def _phase(driver: HaproxyDriver, shape: Shape, wanted: Routing, clients: Clients) -> Phase:
+async def _phase(
+    driver: HaproxyDriver, static_config: StaticConfig, wanted: Routing, clients: Clients
+) -> Phase:
     pid = (await driver.running()).pid
     await clients.phase()
     before = Usage.of(pid)
-    await _become(driver, shape, wanted)
+    await _converge(driver, static_config, wanted)
     after = Usage.of(pid)
     return Phase(
         seconds=after.at - before.at,
@@ -86,18 +87,18 @@ async def _phase(driver: HaproxyDriver, shape: Shape, wanted: Routing, clients: 
     )
 
 
-async def _become(driver: HaproxyDriver, shape: Shape, wanted: Routing) -> None:
-    """What the passes of a daemon do until HAProxy runs what is wanted. Raises Unavailable if it never does."""
+async def _converge(driver: HaproxyDriver, static_config: StaticConfig, wanted: Routing) -> None:
+    """Reconcile as the daemon does until HAProxy has the desired routing. Raises Unavailable if it never does."""
     for _ in range(ROUNDS):
         running = (await driver.running()).routing
         changes = diff(running, wanted)
         if not changes:
             return
-        refused = await driver.apply(Plan(changes=changes), wanted, shape)
-    raise Unavailable(f"HAProxy does not take {len(refused)} changes: {refused[:3]}")
+        refused = await driver.apply(Plan(changes=changes), wanted, static_config)
+    raise Unavailable(f"HAProxy refuses {len(refused)} changes: {refused[:3]}")
 
 
-def _routing(shape: Shape, nodes: Sequence[LabNode]) -> Routing:
+def _routing(static_config: StaticConfig, nodes: Sequence[LabNode]) -> Routing:
     servers = {}
     for node in nodes:
         parts = urlsplit(node.url)
@@ -106,10 +107,10 @@ def _routing(shape: Shape, nodes: Sequence[LabNode]) -> Routing:
             name=node.id,
             address=parts.hostname or "",
             port=parts.port or 80,
-            weight=100 // divisor_of(NODES),  # as in any pool of so many nodes
+            weight=100 // weight_divisor(NODES),  # as in any pool of so many nodes
             state=ServerState.READY,
         )
-    return Routing(skeleton=shape.skeleton, maps=shape.maps, servers=servers)
+    return Routing(config_hash=static_config.config_hash, maps=static_config.maps, servers=servers)
 
 
 def _outcome(others: dict[str, Report], added: Phase, removed: Phase) -> Outcome:
@@ -120,7 +121,7 @@ def _outcome(others: dict[str, Report], added: Phase, removed: Phase) -> Outcome
         figures=(
             Figure(
                 what="10,000 nodes added to the running HAProxy", value=added.seconds, unit="s",
-                at_most=LIMIT, note=f"{added.cpu:.1f} s of HAProxy's CPU",
+                at_most=MAX_ADD_SECONDS, note=f"{added.cpu:.1f} s of HAProxy's CPU",
             ),
             Figure(
                 what="failed client requests, over all of it",

@@ -1,5 +1,5 @@
-"""How many instructions HAProxy needs for a request, through nodegate and as a plain proxy. Other work on the machine hardly
-changes them, so they show what a change costs where times do not."""
+"""HAProxy instructions per request, through nodegate and as a plain proxy. Instruction counts barely depend on machine
+load, so they reveal costs that timings hide."""
 
 from __future__ import annotations
 
@@ -31,33 +31,33 @@ SECONDS = 1.0
 TUNED = {"GLIBC_TUNABLES": "glibc.cpu.x86_rep_movsb_threshold=1000000000"}
 """Copies in steps of 32 bytes: callgrind counts the one instruction that copies a whole buffer once for each byte."""
 
-TO_A_NODE = (
+UNCACHED_CALLS = (
     *(each for each in COLUMNS if each.name in {INFO, NUMBER, CALL, BATCH}),
     Calls(name="batch of fifty", kind="evm", bodies=calls.batches(accounts=10)),
 )
 READS = ("eth_blockNumber", "eth_chainId", "eth_gasPrice", "eth_maxPriorityFeePerGas", "net_version")
-CACHED = (
+CACHED_CALLS = (
     *(replace(each, name=f"cached {INFO}") for each in COLUMNS if each.name == INFO),
-    Calls(name=f"cached {NUMBER}", kind="evm", bodies=calls.written([(NUMBER,)])),
+    Calls(name=f"cached {NUMBER}", kind="evm", bodies=calls.serialise([(NUMBER,)])),
     Calls(name=f"cached {BATCH}", kind="evm", bodies=(calls.batch((method, []) for method in READS),)),
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Counted:
-    """An HAProxy under callgrind, which writes its counts to `place`. `askers` are the processes that ask it for its state."""
+class ProfiledProxy:
+    """An HAProxy under callgrind, which writes its counts to `workdir`. `pollers` are processes that poll its state."""
 
     url: str
     pid: int
-    place: Path
-    askers: Sequence[int] = ()
+    workdir: Path
+    pollers: Sequence[int] = ()
 
-    async def each(self, bodies: Sequence[bytes], headers: Mapping[str, str]) -> float:
+    async def per_request(self, bodies: Sequence[bytes], headers: Mapping[str, str]) -> float:
         """Instructions for one request. Raises Unavailable when one fails."""
-        with _frozen(self.askers):
+        with _frozen(self.pollers):
             await self._since_last()
             done = await hammer(
-                self.url, bodies, connections=1, seconds=SECONDS, place=self.place, headers=headers
+                self.url, bodies, connections=1, seconds=SECONDS, workdir=self.workdir, headers=headers
             )
             return await self._since_last() / done.requests
 
@@ -67,12 +67,12 @@ class Counted:
             stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL,
         )  # fmt: skip
         await process.wait()
-        for file in self.place.glob(f"{self.pid}.*"):
+        for file in self.workdir.glob(f"{self.pid}.*"):
             found = re.search(r"^summary: (\d+)$", file.read_text(errors="replace"), re.MULTILINE)
             file.unlink()
             if found:
                 return int(found[1])
-        raise Unavailable(f"callgrind does not say what process {self.pid} has done")
+        raise Unavailable(f"callgrind wrote no counts for process {self.pid}")
 
 
 async def run() -> Outcome:
@@ -80,24 +80,26 @@ async def run() -> Outcome:
     if shutil.which("callgrind_control") is None:
         raise NotFound("not installed: apt install valgrind")
     async with AsyncExitStack() as stack:
-        place = stack.enter_context(scratch())
-        haproxy = _program(place)
+        workdir = stack.enter_context(scratch())
+        haproxy = _program(workdir)
         node = await stack.enter_async_context(Node("evm"))
         peer = replace(PLAIN, command=PLAIN.command.replace("haproxy", str(haproxy), 1))
-        running = (await proxy(stack, peer, node, place)).of("")
-        plain = Counted(url=running.url, pid=running.pid, place=place)
+        running = (await proxy(stack, peer, node, workdir)).of("")
+        plain = ProfiledProxy(url=running.url, pid=running.pid, workdir=workdir)
         mine = {}
         for kind in ("iri", "evm"):
-            each = await daemon(stack, node, kind, place / kind, haproxy=haproxy)
+            each = await daemon(stack, node, kind, workdir / kind, haproxy=haproxy)
             pid = await each.haproxy_pid()
-            mine[kind] = Counted(url=each.url, pid=pid, place=place, askers=(each.pid,))
+            mine[kind] = ProfiledProxy(url=each.url, pid=pid, workdir=workdir, pollers=(each.pid,))
         figures = []
-        for asked in (*TO_A_NODE, *CACHED):
-            headers = HEADERS if asked in CACHED else HEADERS | UNCACHED
-            base, value = [await each.each(asked.bodies, headers) for each in (plain, mine[asked.kind])]
+        for column in (*UNCACHED_CALLS, *CACHED_CALLS):
+            headers = HEADERS if column in CACHED_CALLS else HEADERS | UNCACHED
+            base, value = [
+                await each.per_request(column.bodies, headers) for each in (plain, mine[column.kind])
+            ]
             note = f"{PLAIN.name} {base:,.0f}"
             figures.append(
-                Figure(what=asked.name, value=value, ratio=value / base, peer=PLAIN.name, note=note)
+                Figure(what=column.name, value=value, ratio=value / base, peer=PLAIN.name, note=note)
             )
     return Outcome(figures=tuple(figures))
 
@@ -113,14 +115,14 @@ def _frozen(pids: Sequence[int]) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def _program(place: Path) -> Path:
+def _program(workdir: Path) -> Path:
     """The HAProxy that nodegate runs, under callgrind."""
     binary = find_haproxy()
     command = [
         "env", *(f"{name}={value}" for name, value in (TUNED | dict(binary.environment)).items()),
-        "valgrind", "--tool=callgrind", "--trace-children=yes", f"--callgrind-out-file={place}/%p", str(binary.path),
+        "valgrind", "--tool=callgrind", "--trace-children=yes", f"--callgrind-out-file={workdir}/%p", str(binary.path),
     ]  # fmt: skip
-    program = place / "haproxy"
+    program = workdir / "haproxy"
     program.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
     program.chmod(0o755)
     return program

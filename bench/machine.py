@@ -1,4 +1,4 @@
-"""On what was measured: cores, memory, kernel, versions. No names of hosts."""
+"""Facts about the benchmark machine: cores, memory, kernel, versions. No host names."""
 
 from __future__ import annotations
 

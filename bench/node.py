@@ -1,8 +1,8 @@
-"""A node that answers at once, or after a set time, and counts its clients' requests. A slower one would be measured in
-place of the proxies in front of it.
+"""A fast fake node that responds immediately or after a set delay, and counts client requests. A slower one would be
+the bottleneck instead of the proxies in front of it.
 
-It runs in a child process. What it answers comes from the lab's simulated nodes, and is remembered until one of them
-has a new block. One node speaks IRI's commands and JSON-RPC of one kind.
+It runs in a child process and caches the responses of the lab's simulated nodes until the next block. One node serves
+IRI's commands and the JSON-RPC of one kind.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ import uvloop
 
 from bench.child import Child
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.answers import PassedOn, Work
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.lab import LOOPBACK, Kind, Lab
+from nodegate.tools.lab.outcomes import Forwarded, Work
 from nodegate.tools.lab.server import NodeServer
 
 _ID = re.compile(rb'"id": ?("[^"]*"|\d+)')
 _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 _HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
-_LOOK = 0.01
-"""Seconds between two looks for a new block."""
+_POLL_INTERVAL = 0.01
+"""Seconds between checks for a new block."""
 
 
 class Node:
-    """The parent's side. Use it as an async context manager. With `addresses` it also answers on the first so many of
-    `address`, at the same port, and stands for as many nodes."""
+    """The parent's side. Use it as an async context manager. With `addresses` it also listens on that many of
+    `address`, on the same port, to stand in for as many nodes."""
 
     def __init__(self, kind: Kind, addresses: int = 0) -> None:
         self._child = Child("bench.node", kind, str(addresses))
@@ -39,20 +39,19 @@ class Node:
 
     @property
     def url(self) -> str:
-        """Where it answers."""
         return f"http://{LOOPBACK}:{self.port}"
 
     async def __aenter__(self) -> Self:
         await self._child.start()
-        self.port = int(await self._child.told())
+        self.port = int(await self._child.read_line())
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._child.kill()
 
     async def restart(self, *, delay: float) -> int:
-        """How many requests of clients came since the last call. From now on each answer takes `delay` seconds."""
-        return int(await self._child.ask(str(delay)))
+        """Return the client requests since the last call, and delay further responses by `delay` seconds."""
+        return int(await self._child.request(str(delay)))
 
 
 def address(number: int) -> str:
@@ -60,38 +59,38 @@ def address(number: int) -> str:
     return f"127.1.{number // 250}.{number % 250 + 1}"
 
 
-class _Answers:
-    """What the lab's nodes answer, without the ids of calls."""
+class _ResponseCache:
+    """Cached responses of the lab's nodes, keyed by the request without its ids."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
         self._heights: list[int] = []
-        self._known: dict[bytes, list[bytes]] = {}
+        self._entries: dict[bytes, list[bytes]] = {}
 
-    def to(self, body: bytes) -> bytes:
-        question = _ID.sub(b"", body)
-        parts = self._known.get(question)
+    def get(self, body: bytes) -> bytes:
+        key = _ID.sub(b"", body)
+        parts = self._entries.get(key)
         if parts is None:
-            parts = self._known[question] = _ID.split(self._asked(body))[::2]
+            parts = self._entries[key] = _ID.split(self._fetch(body))[::2]
         if len(parts) == 1:
             return parts[0]
         ids = [b'"id":' + each for each in _ID.findall(body)]
         return b"".join(part for pair in zip(parts, [*ids, b""], strict=True) for part in pair)
 
-    def forget_old(self) -> None:
-        """Forget all answers when a node has a new block."""
+    def invalidate(self) -> None:
+        """Clear the cache if a node has a new block."""
         heights = [node.simulated.height(node.now()) for node in self._lab.nodes]
         if heights != self._heights:
             self._heights = heights
-            self._known.clear()
+            self._entries.clear()
 
-    def _asked(self, body: bytes) -> bytes:
+    def _fetch(self, body: bytes) -> bytes:
         node = self._node(body)
         request = Request(
             method="POST", target="/", headers={"x-iota-api-version": "1"}, body=body, keep_alive=True
         )
-        _, outcome = node.simulated.admit(request, node.now())
-        assert not isinstance(outcome, PassedOn)
+        _, outcome = node.simulated.dispatch(request, node.now())
+        assert not isinstance(outcome, Forwarded)
         reply = outcome.run(node.now()) if isinstance(outcome, Work) else outcome
         return node.simulated.encode(reply, Seconds(0.0))
 
@@ -109,8 +108,8 @@ class _State:
 class _Connection(asyncio.Protocol):
     """One client, or a gateway's probe, which is not counted."""
 
-    def __init__(self, answers: _Answers, state: _State) -> None:
-        self._answers = answers
+    def __init__(self, cache: _ResponseCache, state: _State) -> None:
+        self._cache = cache
         self._state = state
         self._received = b""
         self._transport: asyncio.Transport | None = None
@@ -124,12 +123,12 @@ class _Connection(asyncio.Protocol):
         length = _LENGTH.search(head)
         if end and len(body) >= (int(length[1]) if length else 0):
             self._received = b""
-            self._answer(body, probe=b"nodegate/" in head)
+            self._respond(body, probe=b"nodegate/" in head)
 
-    def _answer(self, body: bytes, *, probe: bool) -> None:
+    def _respond(self, body: bytes, *, probe: bool) -> None:
         self._state.requests += not probe
-        answer = self._answers.to(body)
-        response = _HEAD % len(answer) + answer
+        content = self._cache.get(body)
+        response = _HEAD % len(content) + content
         if self._state.delay:
             asyncio.get_running_loop().call_later(self._state.delay, self._write, response)
         else:
@@ -141,31 +140,31 @@ class _Connection(asyncio.Protocol):
 
 
 async def _serve(kind: Kind, addresses: int) -> None:
-    """The child's side: a line with the port, then one with the count for each line that comes."""
+    """The child's side: print the port, then the request count for each input line."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin.buffer)
     async with Lab() as lab:
         for each in ("iri", kind):
             await lab.add(each)
-        answers, state = _Answers(lab), _State()
-        server = await loop.create_server(lambda: _Connection(answers, state), LOOPBACK, 0, backlog=1024)
+        cache, state = _ResponseCache(lab), _State()
+        server = await loop.create_server(lambda: _Connection(cache, state), LOOPBACK, 0, backlog=1024)
         port = server.sockets[0].getsockname()[1]
         if addresses:
             others = [address(number) for number in range(addresses)]
-            await loop.create_server(lambda: _Connection(answers, state), others, port)
-        looking = asyncio.create_task(_look(answers))
+            await loop.create_server(lambda: _Connection(cache, state), others, port)
+        watcher = asyncio.create_task(_watch_blocks(cache))
         print(port, flush=True)
         while line := await reader.readline():
             print(state.requests, flush=True)
             state.requests, state.delay = 0, float(line)
-        looking.cancel()
+        watcher.cancel()
 
 
-async def _look(answers: _Answers) -> None:
+async def _watch_blocks(cache: _ResponseCache) -> None:
     while True:
-        answers.forget_old()
-        await asyncio.sleep(_LOOK)
+        cache.invalidate()
+        await asyncio.sleep(_POLL_INTERVAL)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What the command line says beside the names of benchmarks."""
+"""Command-line options of the benchmarks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A pass over 10,000 nodes in this process: judge, wanted routing, diff, safety. No HAProxy, no network."""
+"""Reconciliation of 10,000 nodes in this process: health, desired routing, diff, safety. No HAProxy, no network."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from nodegate.common.model import (
     ChangeKind,
     Failure,
     FailureKind,
+    FleetHealth,
     Instant,
     Inventory,
-    Judgement,
     Node,
     Observation,
     Plan,
@@ -24,13 +24,13 @@ from nodegate.common.model import (
     Seconds,
 )
 from nodegate.common.settings import Settings
-from nodegate.core.facts import PassFacts
-from nodegate.core.health import criteria_of, judge
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health import criteria_of, evaluate_health
 from nodegate.core.planner.diff import applied
-from nodegate.core.planner.steps import placed, plan_changes
-from nodegate.gateway.wiring import COLLECT
+from nodegate.core.planner.steps import assign_roles, plan_changes
+from nodegate.gateway.wiring import GC_THRESHOLDS
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.static_config import make_shape
+from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.nodes.kinds.iri import Iri
 
 NODES = 10_000
@@ -46,11 +46,11 @@ Observations = Mapping[str, Observation]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class World:
-    """What a pass starts from, and the time at which it does."""
+    """The inputs and time of one reconciliation."""
 
     inventory: Inventory
     observations: Observations
-    before: Judgement
+    before: FleetHealth
     running: Routing
     now: Instant
 
@@ -59,12 +59,12 @@ def fleet(count: int) -> Inventory:
     """One pool of IRI nodes, each with an address of its own."""
     nodes = tuple(
         Node(
-            id=f"node-{place:05}",
-            url=f"http://10.{place >> 16}.{place >> 8 & 255}.{place & 255}:14265",
+            id=f"node-{index:05}",
+            url=f"http://10.{index >> 16}.{index >> 8 & 255}.{index & 255}:14265",
             kind="iri",
-            version=place + 1,
+            version=index + 1,
         )
-        for place in range(count)
+        for index in range(count)
     )
     return Inventory(nodes=nodes, index=count, read_at=START)
 
@@ -75,20 +75,20 @@ def probed(inventory: Inventory, cycle: int, *, failing: int = 0) -> dict[str, O
     return {
         node.id: Observation(
             node_id=node.id,
-            at=Instant(began + INTERVAL * place / count),
+            at=Instant(began + INTERVAL * index / count),
             duration=Seconds(0.004),
             latency=Seconds(0.003),
             address=node.url.removeprefix("http://").partition(":")[0],
-            outcome=REFUSED if place < failing else _reading(HEIGHT + cycle, place),
+            outcome=REFUSED if index < failing else _reading(HEIGHT + cycle, index),
         )
-        for place, node in enumerate(inventory.nodes)
+        for index, node in enumerate(inventory.nodes)
     }
 
 
-def _reading(height: int, place: int) -> Reading:
+def _reading(height: int, index: int) -> Reading:
     """An honest node; some are a milestone behind, as in any real pool."""
     return Reading(
-        height=height - (place % 7 == 0),
+        height=height - (index % 7 == 0),
         claimed_tip=height,
         peers=5,
         chain="KPWCHICGJZXKE9GSUDXZYUAPLHAKAHYHDXNPHENTERYMMBQOPSQIDENXKLKCEYCPVTZQLEEJVYJZV9BWU",
@@ -98,27 +98,27 @@ def _reading(height: int, place: int) -> Reading:
 
 
 SETTINGS = Settings()
-SHAPE = replace(
-    make_shape(SETTINGS, ["main"], {"main": Iri.traffic}, Paths(directory=Path("/state/haproxy"))),
+STATIC_CONFIG = replace(
+    build_static_config(SETTINGS, ["main"], {"main": Iri.traffic}, Paths(directory=Path("/state/haproxy"))),
     named=frozenset(),
 )
-"""Nodes get the Host header of clients, as by HAProxy 3.3 and newer."""
+"""Nodes get the client's Host header, as with HAProxy 3.3 and newer."""
 CRITERIA = {"main": criteria_of(Iri().criteria, SETTINGS.pool("main"))}
 
 
-def one_pass(world: World) -> tuple[Judgement, Plan]:
-    """The part of `daemon.control.Control.one_pass` that decides."""
-    facts = PassFacts(
+def reconcile(world: World) -> tuple[FleetHealth, Plan]:
+    """The planning part of `Reconciler.reconcile`."""
+    facts = ReconcileFacts(
         now=world.now, settings=SETTINGS, inventory=world.inventory, judgement=world.before, criteria=CRITERIA,
         observations=world.observations, running=world.running, main=world.running,
     )  # fmt: skip
-    facts = judge(facts)
-    return facts.judgement, plan_changes(placed(facts, {}), SHAPE)
+    facts = evaluate_health(facts)
+    return facts.judgement, plan_changes(assign_roles(facts, {}), STATIC_CONFIG)
 
 
 def _after(world: World, cycle: int, *, failing: int = 0) -> World:
-    """The world once the pass is carried out and all nodes are probed once more."""
-    judgement, plan = one_pass(world)
+    """The state after applying the plan and probing all nodes again."""
+    judgement, plan = reconcile(world)
     return replace(
         world,
         before=judgement,
@@ -129,13 +129,13 @@ def _after(world: World, cycle: int, *, failing: int = 0) -> World:
 
 
 def _worlds() -> dict[str, tuple[World, Callable[[Plan], bool]]]:
-    """The cases by name, each with what its plan must look like: a pass that decides nothing would be fast."""
+    """The cases by name, each with a check of its plan: planning nothing would be misleadingly fast."""
     inventory = fleet(NODES)
-    nothing = Routing(skeleton=SHAPE.skeleton, maps=SHAPE.maps)
+    nothing = Routing(config_hash=STATIC_CONFIG.config_hash, maps=STATIC_CONFIG.maps)
     first = World(
         inventory=inventory,
         observations=probed(inventory, 0),
-        before=Judgement(),
+        before=FleetHealth(),
         running=nothing,
         now=Instant(START + INTERVAL),
     )
@@ -158,29 +158,29 @@ def _count(plan: Plan, kind: ChangeKind) -> int:
 
 
 def _timed(world: World) -> list[float]:
-    """CPU milliseconds of several passes: a pass waits for nothing, so on an idle machine that is its time."""
+    """CPU milliseconds of several reconciliations. They never block, so on an idle machine this equals wall time."""
     times = []
     for _ in range(ROUNDS):
         gc.collect()
         began = time.thread_time()
-        one_pass(world)
+        reconcile(world)
         times.append((time.thread_time() - began) * 1000)
     return times
 
 
 async def run() -> Outcome:
-    """Raises RuntimeError when a pass does not decide what its case asks for."""
-    gc.set_threshold(*COLLECT)  # as the daemon does
+    """Raises RuntimeError if a plan does not match its case."""
+    gc.set_threshold(*GC_THRESHOLDS)  # as the daemon does
     figures = []
     samples: dict[str, list[float]] = {}
     for name, (world, expected) in _worlds().items():
-        _, plan = one_pass(world)
+        _, plan = reconcile(world)
         if not expected(plan):
             raise RuntimeError(f"{name}: the plan has {len(plan.changes)} changes, which is not this case")
         times = samples[name] = _timed(world)
         figures.append(
             Figure(
-                what=f"pass over 10,000 nodes: {name}",
+                what=f"reconcile 10,000 nodes: {name}",
                 value=median(times),
                 unit="ms",
                 at_most=LIMIT_MS,

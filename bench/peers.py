@@ -1,4 +1,4 @@
-"""nodegate beside the proxies that people would take instead of it, all in front of the same node."""
+"""nodegate compared with alternative proxies, all in front of the same node."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bench import calls
 from bench.chart import Panel, write
-from bench.compare import TO_A_NODE, UNCACHED, compare, gateway, proxy
+from bench.compare import MAX_UNCACHED_CPU_RATIO, UNCACHED, compare, gateway, proxy
 from bench.comparison import Calls, Comparison, Target, Value, cpu, node_calls, rate
 from bench.environment import scratch
 from bench.figures import Figure, Outcome
@@ -36,7 +36,7 @@ COSTS, RATES = (INFO, NUMBER, CALL, BATCH, MIX), (MIX, MIX_2, MIX_20)
 TOKENS = tuple(body for body in calls.wallets() if b"eth_call" in body)
 COLUMNS = (
     Calls(name=INFO, kind="iri", bodies=(GET_NODE_INFO,)),
-    Calls(name=NUMBER, kind="evm", bodies=calls.written([("eth_blockNumber",)] * calls.WALLETS)),
+    Calls(name=NUMBER, kind="evm", bodies=calls.serialise([("eth_blockNumber",)] * calls.WALLETS)),
     Calls(name=CALL, kind="evm", bodies=TOKENS),
     Calls(name=ALONE, kind="evm", bodies=TOKENS, connections=1),
     Calls(name=BATCH, kind="evm", bodies=calls.batches()),
@@ -54,23 +54,23 @@ async def run(options: Options) -> Outcome:
         MINE_UNCACHED,
         *(peer.name for peer in (PLAIN, NGINX, *OTHERS)),
     }:
-        raise Refused(f"--with {taken.pop()}: a proxy of this name is measured anyhow")
+        raise Refused(f"--with {taken.pop()}: a built-in proxy already has this name")
     missing: dict[str, str] = {}
     async with AsyncExitStack() as stack:
-        place = stack.enter_context(scratch())
+        workdir = stack.enter_context(scratch())
         node = await stack.enter_async_context(Node("evm"))
-        mine = {kind: await gateway(stack, node, kind, place / kind) for kind in ("iri", "evm")}
+        mine = {kind: await gateway(stack, node, kind, workdir / kind) for kind in ("iri", "evm")}
         targets = [
             Target(name=MINE, running=mine),
             Target(name=MINE_UNCACHED, running=mine, headers=UNCACHED),
-            await proxy(stack, PLAIN, node, place),
+            await proxy(stack, PLAIN, node, workdir),
         ]
         for peer in (NGINX, *OTHERS, *more):
             try:
-                targets.append(await proxy(stack, peer, node, place))
+                targets.append(await proxy(stack, peer, node, workdir))
             except NodegateError as error:
                 missing[peer.name] = str(error)
-        found = await compare(node, targets, COLUMNS, rounds=options.rounds, place=place)
+        found = await compare(node, targets, COLUMNS, rounds=options.rounds, workdir=workdir)
     return _outcome(found, [target.name for target in targets], missing)
 
 
@@ -79,7 +79,7 @@ def _outcome(found: Comparison, names: Sequence[str], missing: Mapping[str, str]
     costs = found.costs(names, COSTS)
     absent = tuple((name, why, *[""] * (len(COSTS) - 1)) for name, why in missing.items())
     return Outcome(
-        figures=tuple(_aims(found, names)),
+        figures=tuple(_targets(found, names)),
         tables=(
             replace(costs, rows=costs.rows + absent),
             found.rates(names, RATES),
@@ -89,17 +89,17 @@ def _outcome(found: Comparison, names: Sequence[str], missing: Mapping[str, str]
     )
 
 
-def _aims(found: Comparison, names: Sequence[str]) -> Iterator[Figure]:
-    def asked(column: str, at_most: float) -> Figure:
+def _targets(found: Comparison, names: Sequence[str]) -> Iterator[Figure]:
+    def forwarded(column: str, at_most: float) -> Figure:
         each = found.of(column, MINE, node_calls)
         value = None if each is None else round(each.median, 2)
         return Figure(what=f"node calls a request, {column}", value=value, at_most=at_most)
 
     for column in (INFO, NUMBER):
         yield found.cost(column, MINE, at_most=0.9)
-        yield asked(column, 0)
+        yield forwarded(column, 0)
     for column in (INFO, NUMBER, CALL):
-        yield found.cost(column, MINE_UNCACHED, at_most=TO_A_NODE)
+        yield found.cost(column, MINE_UNCACHED, at_most=MAX_UNCACHED_CPU_RATIO)
     yield found.cost(BATCH, MINE, at_most=1.6)
     for peer, at_least in zip(OTHERS, (3.0, 3.0, 4.0), strict=True):
         if peer.name in names:
@@ -110,7 +110,7 @@ def _aims(found: Comparison, names: Sequence[str]) -> Iterator[Figure]:
     faster = found.times(MIX_20, MINE, rate)
     what = f"requests a second, {MIX_20}"
     yield Figure(what=what, value=faster.median if faster else None, unit=f"times {PLAIN.name}", at_least=2.5)
-    yield asked(MIX_20, 0.4)
+    yield forwarded(MIX_20, 0.4)
 
 
 def _panels(found: Comparison, names: Sequence[str]) -> list[Panel]:

@@ -1,7 +1,7 @@
-"""5,000 pods of Kubernetes that are EVM nodes, and one more: what nodegate needs for them, and how long that one waits.
+"""Kubernetes discovery with 5,000 EVM pods: nodegate's resource use, and the latency of adding one more.
 
-One server is all the nodes, and the answers of the API are made from recorded ones, so that hardly anything but the
-gateway is measured.
+One server stands in for all nodes, and API responses are built from recorded ones, so that almost only the gateway is
+measured.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from bench.rig import Daemon, Usage, until
 PODS = 5_000
 ADDED = 5
 PER_SLICE = 100
-"""As many as Kubernetes itself puts there."""
+"""Kubernetes' default EndpointSlice size."""
 SETTLE_SECONDS = 10.0
 QUIET_SECONDS = 10.0
 POOL = "main"
@@ -43,13 +43,13 @@ async def run() -> Outcome:
     async with Node("evm", PODS + ADDED) as node:
         with scratch() as directory:
             async with kubernetes_api(directory) as api:
-                news = asyncio.Condition()
+                changed = asyncio.Condition()
 
                 async def watch(stream: Any) -> None:
-                    with suppress(ConnectionError):  # the source asks anew from time to time
+                    with suppress(ConnectionError):  # the source reconnects periodically
                         while True:
-                            async with news:
-                                await news.wait()
+                            async with changed:
+                                await changed.wait()
                             event = {"type": "MODIFIED", "object": slices[-1]}
                             await stream.write(json.dumps(event).encode() + b"\n")
 
@@ -58,33 +58,33 @@ async def run() -> Outcome:
                 api.watch = watch
                 settings = SETTINGS.format(kubeconfig=directory / "kubeconfig", port=node.port)
                 async with Daemon(directory / "g", settings) as daemon:
-                    return await _measure(daemon, slices, news)
+                    return await _measure(daemon, slices, changed)
 
 
-async def _measure(daemon: Daemon, slices: list[dict[str, Any]], news: asyncio.Condition) -> Outcome:
-    await until(partial(daemon.serves, POOL, PODS), what="all pods serve", within=180.0, every=0.5)
+async def _measure(daemon: Daemon, slices: list[dict[str, Any]], changed: asyncio.Condition) -> Outcome:
+    await until(partial(daemon.serves, POOL, PODS), what="all pods serve", timeout=180.0, interval=0.5)
     started = Usage.of(daemon.pid)
     await asyncio.sleep(SETTLE_SECONDS)
     quiet = Usage.of(daemon.pid)
     await asyncio.sleep(QUIET_SECONDS)
     after = Usage.of(daemon.pid)
-    took = []
+    durations = []
     for extra in range(ADDED):
         slices[-1]["endpoints"].append(_endpoint(PODS + extra))
         began = time.monotonic()
-        async with news:
-            news.notify_all()
-        await until(partial(daemon.serves, POOL, PODS + extra + 1), what="one more", every=0.05)
-        took.append(time.monotonic() - began)
+        async with changed:
+            changed.notify_all()
+        await until(partial(daemon.serves, POOL, PODS + extra + 1), what="one more", interval=0.05)
+        durations.append(time.monotonic() - began)
         await asyncio.sleep(1.0)
     return Outcome(
         figures=(
             Figure(what=f"memory with {PODS:,} pods", value=after.memory / 1e6, unit="MB", at_most=200),
             Figure(what="CPU until they serve", value=started.cpu, unit="s"),
             Figure(what="CPU while nothing changes", value=after.cores_since(quiet), unit="cores"),
-            Figure(what=f"one more pod among {PODS:,} serves, median", value=statistics.median(took), unit="s", at_most=1.0),
+            Figure(what=f"one more pod among {PODS:,} serves, median", value=statistics.median(durations), unit="s", at_most=1.0),
         ),
-        details={"pods_s": [round(each, 3) for each in took]},
+        details={"pods_s": [round(each, 3) for each in durations]},
     )  # fmt: skip
 
 

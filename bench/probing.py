@@ -1,5 +1,5 @@
-"""10,000 nodes probed every 10 seconds by one nodegate, as operators run it: `nodegate up`, with registry, passes,
-HAProxy with 10,000 servers, admin API and metrics. The whole daemon process is measured, after its start."""
+"""Probing 10,000 nodes every 10 seconds with a full `nodegate up`: registry, reconciliation, HAProxy with 10,000
+servers, admin API and metrics. The whole daemon process is measured, after startup."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ NODES = 10_000
 INTERVAL = 10.0
 SETTLE_SECONDS = 5.0
 SECONDS = 60.0
-START_WITHIN = 120.0
+START_TIMEOUT = 120.0
 LATENESS = "nodegate_probe_lateness_seconds"
-PASSES = "nodegate_pass_duration_seconds"
+RECONCILE_DURATION = "nodegate_pass_duration_seconds"
 SETTINGS = f"[probe]\ninterval = {INTERVAL}\n"
 
 Metrics = Mapping[str, float]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Moment:
-    """The counters of one moment: metrics, and what the three parties have used."""
+class Snapshot:
+    """A snapshot of the metrics and of the three processes' resource use."""
 
     metrics: Metrics
     nodegate: Usage
@@ -49,18 +49,18 @@ async def run() -> Outcome:
             began = time.monotonic()
             async with Daemon(directory, SETTINGS) as daemon:
                 await until(
-                    lambda: _all_serve(daemon), what="all nodes serve", within=START_WITHIN, every=0.5
+                    lambda: _all_serve(daemon), what="all nodes serve", timeout=START_TIMEOUT, interval=0.5
                 )
                 started = time.monotonic() - began
                 await asyncio.sleep(SETTLE_SECONDS)
-                before = await _moment(daemon, lab)
-                most = await _watch_memory(daemon.pid)
-                after = await _moment(daemon, lab)
-    return _outcome(before, after, started=started, memory=most)
+                before = await _snapshot(daemon, lab)
+                peak = await _watch_memory(daemon.pid)
+                after = await _snapshot(daemon, lab)
+    return _outcome(before, after, started=started, memory=peak)
 
 
 async def _all_serve(daemon: Daemon) -> bool:
-    """Whether every node is up and HAProxy has all of them."""
+    """True once every node is up and in HAProxy."""
     metrics = await daemon.metrics()
     if metrics.get('nodegate_nodes{kind="iri",pool="main",status="up"}') != NODES:
         return False
@@ -68,8 +68,8 @@ async def _all_serve(daemon: Daemon) -> bool:
     return sum(" pool_main " in line for line in reply.splitlines()) == NODES
 
 
-async def _moment(daemon: Daemon, lab: LabProcess) -> Moment:
-    return Moment(
+async def _snapshot(daemon: Daemon, lab: LabProcess) -> Snapshot:
+    return Snapshot(
         metrics=await daemon.metrics(),
         nodegate=Usage.of(daemon.pid),
         haproxy=Usage.of(await daemon.haproxy_pid()),
@@ -78,17 +78,17 @@ async def _moment(daemon: Daemon, lab: LabProcess) -> Moment:
 
 
 async def _watch_memory(pid: int) -> int:
-    """The largest resident memory that was seen in the window, in bytes."""
-    most = 0
+    """Peak resident memory during the window, in bytes."""
+    peak = 0
     deadline = time.monotonic() + SECONDS
     while time.monotonic() < deadline:
-        most = max(most, Usage.of(pid).memory)
+        peak = max(peak, Usage.of(pid).memory)
         await asyncio.sleep(0.5)
-    return most
+    return peak
 
 
-def _within(before: Metrics, after: Metrics, name: str, share: float) -> float:
-    """The smallest bound of the histogram that `share` of the new observations stay within."""
+def _quantile(before: Metrics, after: Metrics, name: str, share: float) -> float:
+    """The upper bound of the histogram bucket that contains quantile `share` of the new observations."""
     count = after[f"{name}_count"] - before[f"{name}_count"]
     pattern = re.compile(re.escape(name) + r'_bucket\{le="([^"]+)"\}')
     for key, value in after.items():
@@ -106,11 +106,11 @@ def _probes(metrics: Metrics) -> float:
     return sum(value for key, value in metrics.items() if key.startswith("nodegate_probes_total"))
 
 
-def _outcome(before: Moment, after: Moment, *, started: float, memory: int) -> Outcome:
+def _outcome(before: Snapshot, after: Snapshot, *, started: float, memory: int) -> Outcome:
     old, new = before.metrics, after.metrics
     seconds = after.nodegate.at - before.nodegate.at
     probes = _probes(new) - _probes(old)
-    passes = new[f"{PASSES}_count"] - old[f"{PASSES}_count"]
+    passes = new[f"{RECONCILE_DURATION}_count"] - old[f"{RECONCILE_DURATION}_count"]
     cores = {
         name: getattr(after, name).cores_since(getattr(before, name))
         for name in ("nodegate", "haproxy", "lab")
@@ -125,7 +125,7 @@ def _outcome(before: Moment, after: Moment, *, started: float, memory: int) -> O
     return Outcome(
         figures=(
             Figure(
-                what="10,000 nodes every 10 s: lateness of probes, p99", value=_within(old, new, LATENESS, 0.99),
+                what="10,000 nodes every 10 s: lateness of probes, p99", value=_quantile(old, new, LATENESS, 0.99),
                 unit="s", at_most=1.0, note=f"at most; mean {_mean(old, new, LATENESS) * 1000:.0f} ms",
             ),
             Figure(
@@ -133,12 +133,12 @@ def _outcome(before: Moment, after: Moment, *, started: float, memory: int) -> O
             ),
             Figure(
                 what="CPU of the nodegate process", value=cores["nodegate"], unit="cores", at_most=1.0,
-                note="probes, passes, registry, API, metrics",
+                note="probes, reconciliation, registry, API, metrics",
             ),
             Figure(what="memory of the nodegate process, largest", value=memory / 1e6, unit="MB", at_most=400.0),
             Figure(
-                what="a whole pass, HAProxy read and told, mean", value=_mean(old, new, PASSES) * 1000, unit="ms",
-                note=f"{passes / seconds:.2g} passes a second",
+                what="reconciliation including HAProxy I/O, mean", value=_mean(old, new, RECONCILE_DURATION) * 1000, unit="ms",
+                note=f"{passes / seconds:.2g} per second",
             ),
             Figure(what="CPU of HAProxy: its own checks, its reports", value=cores["haproxy"], unit="cores"),
             Figure(what="from the start until all 10,000 serve", value=started, unit="s"),

@@ -1,5 +1,5 @@
-"""Programs that ask for a lot at once, with their libraries' defaults: how long they take at a node and through the gateway, and
-what wallets notice beside them."""
+"""Bursts from client libraries with default settings: their duration directly against a node and through the gateway,
+and their effect on wallets."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from typing import Any
 import aiohttp
 
 from bench.environment import TESTS, clean_environment, scratch, use_tests
-from bench.figures import Figure, Grid, Outcome, ratio, shown
+from bench.figures import Figure, Grid, Outcome, format_number, ratio
 from bench.node import Node
 from bench.rig import Daemon, until
 
 CALLS = 500
-"""Of each program."""
+"""Per program."""
 DELAY = 0.02
-"""Seconds that a node needs for an answer."""
-PLACES = 16
-"""Requests that a node gets at once."""
+"""A node's response time in seconds."""
+NODE_MAXCONN = 16
+"""Concurrent requests per node."""
 NODES = 2
 WALLETS = 50
-PAUSE = 1.0
-"""Seconds between two calls of a wallet."""
+WALLET_INTERVAL = 1.0
+"""Seconds between a wallet's calls."""
 SECONDS = 6.0
-SLOWER = 1.3
+MAX_SLOWDOWN = 1.3
 ROUNDS = 5
-"""How often each program is timed, by turns at the node and through the gateway; the median counts."""
-ELSEWHERE = ("nice", "-n", "19")
-"""Beside the wallets, programs leave the processors to the gateway and its nodes, as if they ran on other machines."""
+"""Runs per program, alternating between node and gateway; the median counts."""
+LOW_PRIORITY = ("nice", "-n", "19")
+"""While wallets are measured, programs yield the CPU to the gateway and nodes, as if they ran on other machines."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,25 +50,25 @@ class Run:
 async def run() -> Outcome:
     """Raises NodegateError when the gateway does not start."""
     async with AsyncExitStack() as stack:
-        place = stack.enter_context(scratch())
+        workdir = stack.enter_context(scratch())
         nodes = [await stack.enter_async_context(Node("evm")) for _ in range(NODES)]
         for node in nodes:
             await node.restart(delay=DELAY)
         declared = "".join(
-            f'[[nodes]]\nid = "n{number}"\nkind = "evm"\nurl = "{node.url}"\nmaxconn = {PLACES}\n'
+            f'[[nodes]]\nid = "n{number}"\nkind = "evm"\nurl = "{node.url}"\nmaxconn = {NODE_MAXCONN}\n'
             for number, node in enumerate(nodes)
         )
         gateway = await stack.enter_async_context(
-            Daemon(place / "g", f'[pools.main]\nkind = "evm"\n{declared}')
+            Daemon(workdir / "g", f'[pools.main]\nkind = "evm"\n{declared}')
         )
         await until(lambda: _all_up(gateway), what="all nodes are up")
         programs = _programs()
         timed = {
-            name: await _by_turns(command, nodes[0].url, gateway.url) for name, command in programs.items()
+            name: await _alternate(command, nodes[0].url, gateway.url) for name, command in programs.items()
         }
         alone = await _wallets(gateway.url, SECONDS)
         busy = asyncio.gather(
-            *(_run((*ELSEWHERE, *command), gateway.url, 2 * SECONDS) for command in programs.values())
+            *(_run((*LOW_PRIORITY, *command), gateway.url, 2 * SECONDS) for command in programs.values())
         )
         await asyncio.sleep(SECONDS / 2)  # they have started
         beside = await _wallets(gateway.url, SECONDS)
@@ -88,7 +88,7 @@ def _programs() -> Mapping[str, tuple[str, ...]]:
     }
 
 
-async def _by_turns(command: tuple[str, ...], *urls: str) -> tuple[Run, ...]:
+async def _alternate(command: tuple[str, ...], *urls: str) -> tuple[Run, ...]:
     """For each address the median run, with the failed calls of all."""
     rounds = [[await _run(command, url) for url in urls] for _ in range(ROUNDS)]
     return tuple(
@@ -101,19 +101,21 @@ async def _by_turns(command: tuple[str, ...], *urls: str) -> tuple[Run, ...]:
 
 
 async def _run(command: tuple[str, ...], url: str, seconds: float = 0.0) -> Run:
-    """One round of calls; with `seconds` as many as there are in this time."""
+    """Run one round of calls, or with `seconds` as many rounds as fit."""
     process = await asyncio.create_subprocess_exec(
         *(url if word == "URL" else word for word in command), str(seconds),
         stdout=asyncio.subprocess.PIPE, env=clean_environment(),
     )  # fmt: skip
     out, _ = await process.communicate()
-    said: dict[str, Any] = json.loads(out)
-    return Run(seconds=said["seconds"], answered=said["answered"], failed=said["failed"], error=said["error"])
+    result: dict[str, Any] = json.loads(out)
+    return Run(
+        seconds=result["seconds"], answered=result["answered"], failed=result["failed"], error=result["error"]
+    )
 
 
 async def _wallets(url: str, seconds: float) -> tuple[float, int]:
     """The p99 of the wallets' calls in ms, and how many failed. Each has an address of its own."""
-    took: list[float] = []
+    latencies: list[float] = []
     failed = 0
     end = time.monotonic() + seconds
 
@@ -121,17 +123,17 @@ async def _wallets(url: str, seconds: float) -> tuple[float, int]:
         nonlocal failed
         connector = aiohttp.TCPConnector(local_addr=(f"127.0.2.{number + 1}", 0))
         async with aiohttp.ClientSession(connector=connector) as session:
-            await asyncio.sleep(PAUSE * number / WALLETS)
+            await asyncio.sleep(WALLET_INTERVAL * number / WALLETS)
             while time.monotonic() < end:
                 call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getBalance", "params": [f"0x{number:040x}", "latest"]}  # fmt: skip
                 began = time.monotonic()
                 async with session.post(url, json=call) as response:
                     failed += "result" not in await response.json()
-                took.append(time.monotonic() - began)
-                await asyncio.sleep(PAUSE)
+                latencies.append(time.monotonic() - began)
+                await asyncio.sleep(WALLET_INTERVAL)
 
     await asyncio.gather(*(wallet(number) for number in range(WALLETS)))
-    return sorted(took)[int(len(took) * 0.99)] * 1000, failed
+    return sorted(latencies)[int(len(latencies) * 0.99)] * 1000, failed
 
 
 async def _all_up(daemon: Daemon) -> bool:
@@ -145,17 +147,23 @@ def _outcome(
     together: list[Run],
 ) -> Outcome:
     rows = tuple(
-        (name, shown(straight.seconds, "s"), shown(run.seconds, "s"), str(run.failed), run.error)
-        for name, (straight, run) in timed.items()
+        (
+            name,
+            format_number(direct.seconds, "s"),
+            format_number(run.seconds, "s"),
+            str(run.failed),
+            run.error,
+        )
+        for name, (direct, run) in timed.items()
     )
     return Outcome(
         figures=(
             *(
                 Figure(
                     what=f"{name}, {CALLS:,} calls at once", value=run.seconds, unit="s",
-                    at_most=SLOWER * straight.seconds, ratio=ratio(run.seconds, straight.seconds), peer="at the node",
+                    at_most=MAX_SLOWDOWN * direct.seconds, ratio=ratio(run.seconds, direct.seconds), peer="at the node",
                 )
-                for name, (straight, run) in timed.items()
+                for name, (direct, run) in timed.items()
             ),
             Figure(what="their failed calls", value=sum(run.failed for _, run in timed.values()) + sum(run.failed for run in together), at_most=0),
             Figure(what=f"p99 of {WALLETS} wallets beside them", value=beside[0], unit="ms", at_most=2 * alone[0],

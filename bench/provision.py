@@ -13,8 +13,8 @@ from bench.environment import use_tests
 from bench.figures import Figure, Outcome
 
 ROUNDS = 3
-AIM = 10.0
-"""Seconds for a run that finds nothing to do."""
+TARGET_SECONDS = 10.0
+"""For a run that finds nothing to do."""
 
 
 async def run() -> Outcome:
@@ -35,14 +35,16 @@ def _measure() -> Outcome:
     return Outcome(
         figures=(
             Figure(what="provisioning of a bare host", value=first, unit="s"),
-            Figure(what="provisioning again", value=statistics.median(again), unit="s", at_most=AIM),
+            Figure(
+                what="provisioning again", value=statistics.median(again), unit="s", at_most=TARGET_SECONDS
+            ),
         ),
         details={"again": again},
     )
 
 
 def _timed(bed: Any, outcome: str) -> float:
-    """Seconds of one run. Raises RuntimeError when it did not come out as it should."""
+    """Seconds of one run. Raises RuntimeError on an unexpected outcome."""
     began = time.perf_counter()
     (report,) = bed.provision("fleet.toml").values()
     seconds = time.perf_counter() - began

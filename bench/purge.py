@@ -1,4 +1,4 @@
-"""Sweeping a tenant of some 440 things: nodegate beside openstacksdk's own project cleanup, on a real Neutron."""
+"""Purge of about 440 resources on a real Neutron: nodegate compared with openstacksdk's project cleanup."""
 
 from __future__ import annotations
 
@@ -28,9 +28,8 @@ async def run() -> Outcome:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sweep:
-    """What one sweep took (seconds), how many things there were and were left, and how many deletions the cloud
-    refused on the way."""
+class PurgeRun:
+    """One purge: its seconds, the resource counts before and after, and the deletions that the cloud refused."""
 
     seconds: float
     before: int
@@ -38,8 +37,8 @@ class Sweep:
     refused: int
 
     @property
-    def each(self) -> float:
-        """Milliseconds for one thing that went."""
+    def ms_per_resource(self) -> float:
+        """Milliseconds per deleted resource."""
         return self.seconds / max(1, self.before - self.left) * 1000
 
 
@@ -67,23 +66,23 @@ def _measure() -> Outcome:
     )
 
 
-def _figures(name: str, sweep: Sweep, peer: Sweep) -> tuple[Figure, ...]:
-    """The peer leaves things behind, so what one thing costs is compared, not the whole."""
+def _figures(name: str, sweep: PurgeRun, peer: PurgeRun) -> tuple[Figure, ...]:
+    """The peer leaves resources behind, so the cost per resource is compared, not the total."""
     ours = name != PEER
     none = 0 if ours else None
     return (
-        Figure(what=f"purge, {name}", value=sweep.seconds, unit="s", note=f"{sweep.before} things"),
+        Figure(what=f"purge, {name}", value=sweep.seconds, unit="s", note=f"{sweep.before} resources"),
         Figure(
-            what=f"a thing that went, {name}", value=sweep.each, unit="ms", peer=PEER if ours else "",
-            ratio=ratio(sweep.each, peer.each) if ours else None,
+            what=f"per deleted resource, {name}", value=sweep.ms_per_resource, unit="ms", peer=PEER if ours else "",
+            ratio=ratio(sweep.ms_per_resource, peer.ms_per_resource) if ours else None,
         ),
         Figure(what=f"left over, {name}", value=sweep.left, at_most=none),
         Figure(what=f"refused deletions, {name}", value=sweep.refused, at_most=none),
     )  # fmt: skip
 
 
-def _timed(facts: dict[str, Any], size: Any, sweep: Callable[[dict[str, str]], None]) -> Sweep:
-    """One sweep of a tenant that is filled for it; what it leaves is cleaned up after."""
+def _timed(facts: dict[str, Any], size: Any, sweep: Callable[[dict[str, str]], None]) -> PurgeRun:
+    """Fill a tenant, time one purge, and clean up any leftovers."""
     from cloud.tenant import fill
 
     fill(facts, "demo", size, workers=8)
@@ -92,7 +91,7 @@ def _timed(facts: dict[str, Any], size: Any, sweep: Callable[[dict[str, str]], N
     sweep(facts["rc"]["demo"])
     seconds = time.monotonic() - began
     left = _count(facts["rc"]["demo"])
-    made = Sweep(seconds=seconds, before=before, left=left, refused=_refused(facts) - refused)
+    made = PurgeRun(seconds=seconds, before=before, left=left, refused=_refused(facts) - refused)
     if left:
         with scratch() as folder:
             _ours(facts["rc"]["demo"], folder, WORKERS)

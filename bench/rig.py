@@ -1,4 +1,4 @@
-"""A gateway in a child process, and how much CPU and memory processes take."""
+"""A gateway in a child process, and CPU and memory measurement."""
 
 from __future__ import annotations
 
@@ -20,43 +20,42 @@ from bench.environment import clean_environment, free_port
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.gateway.wiring import shut_down
 from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.protocol.reports import read_info
+from nodegate.haproxy.protocol.reports import parse_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
-TRUSTING = """\
+TRUSTING_POLICY = """\
 kind = "iri"
 [client]
 trusted = ["127.0.0.0/8"]
 [methods.getNodeInfo]
 cache = 0
 """
-"""The default policy with its whole guard, but without limits for the one address that all requests of a
-benchmark come from, and without answers from a cache, which no node would see."""
+"""The default policy with full validation, but no limits for the benchmark's single client address, and no response
+cache, so that every request reaches a node."""
 
 T = TypeVar("T")
 
-READY_WITHIN = 180.0
-"""Seconds for a start; 10,000 nodes take a minute on a busy machine."""
+START_TIMEOUT = 180.0
+"""Seconds; 10,000 nodes take a minute on a busy machine."""
 
 NODEGATE = (sys.executable, "-m", "nodegate")
 
 
 async def until(
-    look: Callable[[], Awaitable[T]], *, what: str, within: float = 60.0, every: float = 0.05
+    check: Callable[[], Awaitable[T]], *, what: str, timeout: float = 60.0, interval: float = 0.05
 ) -> T:
-    """Look until what is seen is true, and return it. Raises Unavailable after `within` seconds."""
-    deadline = time.monotonic() + within
-    while not (seen := await look()):
+    """Poll until the result is truthy, and return it. Raises Unavailable after `timeout` seconds."""
+    deadline = time.monotonic() + timeout
+    while not (result := await check()):
         if time.monotonic() > deadline:
-            raise Unavailable(f"not within {within:g} s: {what}")
-        await asyncio.sleep(every)
-    return seen
+            raise Unavailable(f"not within {timeout:g} s: {what}")
+        await asyncio.sleep(interval)
+    return result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """What a group of processes has used: CPU seconds (user and system) since their start, resident memory
-    in bytes now, and when this was read (monotonic seconds)."""
+    """Resource use of a group of processes: total CPU seconds (user and system), resident bytes, and monotonic time."""
 
     cpu: float
     memory: int
@@ -75,7 +74,7 @@ class Usage:
 
     @classmethod
     def of_family(cls, pid: int) -> Usage:
-        """The usage of a process and all that it started. Raises Unavailable when one has ended."""
+        """The usage of a process and its descendants. Raises Unavailable if one has exited."""
         try:
             children = psutil.Process(pid).children(recursive=True)
         except psutil.NoSuchProcess as error:
@@ -88,8 +87,8 @@ class Usage:
 
 
 class Daemon:
-    """`nodegate up` in a child process, with directory, ports and HAProxy of its own. Use it as an async
-    context manager: whatever happens, nothing of it is left afterwards."""
+    """`nodegate up` in a child process, with its own directory, ports and HAProxy. Use it as an async context manager,
+    which always cleans up."""
 
     def __init__(self, directory: Path, settings: str) -> None:
         directory.mkdir(exist_ok=True)
@@ -109,7 +108,7 @@ class Daemon:
 
     @property
     def admin_url(self) -> str:
-        """Where its admin API and its dashboard are."""
+        """The base URL of its admin API and dashboard."""
         return f"http://{self._admin}"
 
     @property
@@ -147,25 +146,24 @@ class Daemon:
                 "--listen", self.url.removeprefix("http://"), "--admin", self._admin,
                 stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, env=clean_environment(),
             )  # fmt: skip
-        await until(self._ready, what="nodegate is ready", within=READY_WITHIN, every=0.2)
+        await until(self._ready, what="nodegate is ready", timeout=START_TIMEOUT, interval=0.2)
 
     async def _ready(self) -> bool:
         assert self._process is not None
         if self._process.returncode is not None:
-            last = self.said().strip().splitlines()[-1:]
-            raise Unavailable(f"nodegate did not start: {last[0] if last else 'it said nothing'}")
+            last = self.read_log().strip().splitlines()[-1:]
+            raise Unavailable(f"nodegate did not start: {last[0] if last else 'no output'}")
         try:
             await self.get("/readyz")
         except Unavailable:
             return False
         return True
 
-    def said(self) -> str:
-        """What it has written to its log so far."""
+    def read_log(self) -> str:
         return self._log.read_text(encoding="utf-8", errors="replace")
 
     async def get(self, path: str) -> bytes:
-        """The body of an answer of the admin API. Raises Unavailable."""
+        """GET a path of the admin API and return the body. Raises Unavailable."""
         try:
             headers = {"Authorization": f"Bearer {(self.state / 'token').read_text().strip()}"}
             async with (
@@ -185,8 +183,7 @@ class Daemon:
         return document
 
     async def serves(self, pool: str, count: int) -> bool:
-        """Whether HAProxy itself says that so many nodes of the pool serve: it calls them running, and nobody has taken
-        them out."""
+        """True if HAProxy reports at least `count` of the pool's servers as running and administratively enabled."""
         (reply,) = await self.runtime.send([f"{wire.SHOW_SERVERS} pool_{pool}"])
         rows = [line.split() for line in reply.splitlines()]
         header = next((row[1:] for row in rows if row[:1] == ["#"]), [])
@@ -206,4 +203,4 @@ class Daemon:
 async def worker_pid(runtime: RuntimeSocket) -> int:
     """The process id of the HAProxy that listens there."""
     (reply,) = await runtime.send([wire.SHOW_INFO])
-    return read_info(reply).pid
+    return parse_info(reply).pid

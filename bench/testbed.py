@@ -9,7 +9,7 @@ from bench.environment import use_tests
 
 use_tests()
 
-import pytest  # noqa: E402 -- the test bed says with it what is missing
+import pytest  # noqa: E402 -- the test bed reports missing dependencies as pytest skips
 
 from support.consul import ConsulAgent  # noqa: E402
 from support.machines import (  # noqa: E402
@@ -26,7 +26,7 @@ from support.netlab import Net, network  # noqa: E402
 
 __all__ = [
     "CLIENTS", "ConsulAgent", "HostGateway", "HostLab", "Keepalived", "Missing", "Net", "Watching", "flows",
-    "holder", "network", "said", "watching",
+    "holder", "network", "skip_as_missing", "watching",
 ]  # fmt: skip
 
 
@@ -35,7 +35,7 @@ class Missing(Exception):
 
 
 @contextmanager
-def said() -> Iterator[None]:
+def skip_as_missing() -> Iterator[None]:
     """Raise Missing with the reason where a test would be skipped."""
     try:
         yield

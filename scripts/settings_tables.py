@@ -1,7 +1,6 @@
-"""Writes the tables of settings into the manual, from the settings themselves: `make format` runs it.
+"""Generates the manual's settings tables from the settings models; run by `make format`.
 
-A heading in docs/*.md that names a table of nodegate.toml, such as "## `[cluster]`", has the table of its settings in
-the section that it begins.
+A heading in docs/*.md that names a TOML table, such as "## `[cluster]`", marks the section that holds its table.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ TABLE = re.compile(
 
 
 def sections(model: type[Section] = Settings, above: str = "") -> dict[str, type[Section]]:
-    """Each table that nodegate.toml may have, as one writes its header: `[pools.NAME]`, `[[nodes]]`."""
+    """The model of each nodegate.toml table, by its header: `[pools.NAME]`, `[[nodes]]`."""
     found: dict[str, type[Section]] = {}
     for name, field in model.model_fields.items():
         if inner := section_in(field):
@@ -52,7 +51,7 @@ def table(model: type[Section]) -> str:
 
 
 def _meanings(model: type[Section]) -> dict[str, str]:
-    """The docstring behind each field."""
+    """The docstring of each field."""
     (written,) = ast.parse(inspect.getsource(model)).body
     assert isinstance(written, ast.ClassDef)
     return {
@@ -63,7 +62,7 @@ def _meanings(model: type[Section]) -> dict[str, str]:
 
 
 def _default(field: FieldInfo) -> str:
-    """As one would write it in TOML."""
+    """The default value in TOML syntax."""
     if field.is_required():
         return "required"
     value: Any = field.get_default(call_default_factory=True)
@@ -71,31 +70,31 @@ def _default(field: FieldInfo) -> str:
 
 
 def _allowed(field: FieldInfo) -> str:
-    """The values that are taken, where the type alone does not say it."""
+    """The allowed values, if the type alone does not define them."""
     for each in (field.annotation, *get_args(field.annotation)):
         if get_origin(each) is Literal:
             return ", ".join(f"`{word}`" for word in get_args(each))
     bounds = {type(bound): bound for bound in field.metadata}
     match bounds.get(annotated_types.Gt), bounds.get(annotated_types.Ge), bounds.get(annotated_types.Le):
-        case None, annotated_types.Ge(least), annotated_types.Le(most):
-            return f"{least} to {most}"
-        case annotated_types.Gt(least), None, annotated_types.Le(most):
-            return f"> {least}, ≤ {most}"
-        case annotated_types.Gt(least), None, None:
-            return f"> {least}"
-        case None, annotated_types.Ge(least), None:
-            return f"≥ {least}"
+        case None, annotated_types.Ge(low), annotated_types.Le(high):
+            return f"{low} to {high}"
+        case annotated_types.Gt(low), None, annotated_types.Le(high):
+            return f"> {low}, ≤ {high}"
+        case annotated_types.Gt(low), None, None:
+            return f"> {low}"
+        case None, annotated_types.Ge(low), None:
+            return f"≥ {low}"
     return ""
 
 
 def with_tables(page: str) -> str:
-    """A page of the manual with the tables as the settings are now."""
+    """A manual page with its settings tables regenerated."""
     models = sections()
     return TABLE.sub(lambda found: found["before"] + table(models[found["name"]]), page)
 
 
 def pages() -> Iterator[tuple[Path, str]]:
-    """Each page of the manual, and what it should be."""
+    """Each manual page with its expected content."""
     for path in sorted(DOCS.glob("*.md")):
         yield path, with_tables(path.read_text("utf-8"))
 

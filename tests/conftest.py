@@ -51,7 +51,7 @@ def pytest_configure() -> None:
     the native guard as its sources are."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    sources = [path.stat().st_mtime for path in library.FILE.parent.glob("*.zig")]
+    sources = [path.stat().st_mtime for path in library.FILE.parent.rglob("*.zig")]
     if not library.FILE.exists() or library.FILE.stat().st_mtime < max(sources):
         raise pytest.UsageError("build the guard first: .venv/bin/python scripts/build_guard.py")
 

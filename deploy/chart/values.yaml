@@ -1,25 +1,25 @@
 # docs/kubernetes.md has examples. Only `nodes` has to be set.
 
-# The full nodes: Services that exist already, found by their labels.
+# The full nodes: existing Services, discovered by label.
 nodes:
   # As in `kubectl get services --selector`, such as app.kubernetes.io/name=geth.
   # Empty: Services with the label nodegate.kind.
   select: ""
-  # Such as evm; empty: the nodes are asked.
+  # Such as evm; empty: detected by probing the nodes.
   kind: ""
   pool: main
-  # Name or number of the pods' port for clients; empty: it is found.
+  # Name or number of the pods' client port; empty: detected.
   port: ""
-  # Where they are; empty: the release's own.
+  # Namespaces to search; empty: the release's namespace.
   namespaces: []
 
-# More of nodegate.toml, as text: [pools.main], [alerts.channels.NAME], further [[sources]]…
+# Additional nodegate.toml content, as a string: [pools.main], [alerts.channels.NAME], more [[sources]]…
 config: ""
 
-# Policies by pool, as text.
+# Policies by pool, as TOML strings.
 policies: {}
 
-# Where nodes are kept; empty: the gateways keep them together, without another service.
+# Registry URL; empty: the gateways replicate the registry among themselves, without an external service.
 registry: ""
 
 replicas: 2
@@ -38,14 +38,14 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# For clients.
+# The Service for clients.
 service:
   type: ClusterIP
   port: 14267
   annotations: {}
 
-# Seconds for which a pod that ends takes new connections: as long as others need to hear of its end. Requests under way
-# have ten more.
+# Seconds for which a terminating pod still accepts connections, while its removal propagates. Requests in flight
+# get ten more seconds.
 drainDelay: 10
 
 persistence:
@@ -58,7 +58,7 @@ resources:
     cpu: 250m
     memory: 256Mi
 
-# The admin API and dashboard of the first gateway: what is said there counts on all.
+# The admin API and dashboard of the first gateway; changes made there apply to all.
 dashboard:
   ingress:
     enabled: false
@@ -74,7 +74,7 @@ dashboard:
     parentRefs: []
 
 metrics:
-  # Needs the Prometheus operator. `labels` are those by which it selects.
+  # Needs the Prometheus operator; `labels` must match its selector.
   serviceMonitor:
     enabled: false
     interval: 15s
@@ -85,11 +85,11 @@ metrics:
     labels:
       grafana_dashboard: "1"
 
-# Only gateways reach the ports by which gateways speak to each other.
+# Allows only gateways to reach the gateway-to-gateway ports.
 networkPolicy:
   enabled: true
 
-# Variables of the container, such as keys of providers: [{name: KEY, valueFrom: {secretKeyRef: …}}].
+# Environment variables, such as providers' API keys: [{name: KEY, valueFrom: {secretKeyRef: …}}].
 env: []
 podAnnotations: {}
 podLabels: {}

@@ -1,5 +1,5 @@
 # Geth with its beacon node, both behind a gateway: docker compose --file examples/compose/ethereum.yaml up
-# Further nodes need no more than the labels.
+# Additional nodes need only the labels.
 name: ethereum
 services:
   gateway:
@@ -36,7 +36,7 @@ services:
     ports: ["9000:9000", "9000:9000/udp"]
     volumes: ["lighthouse:/data", "geth:/geth:ro"]
     depends_on: [geth]
-    restart: unless-stopped # until geth has written the secret that they share
+    restart: unless-stopped # fails until geth has written the shared JWT secret
     stop_grace_period: 3m
 
 networks:

@@ -1,6 +1,6 @@
-"""nodegate: one address in front of a fleet of full nodes that keeps itself healthy and safe.
+"""nodegate: a load balancer and API firewall for blockchain nodes.
 
-docs/architecture.md has the main loop and every package.
+docs/architecture.md describes the main loop and every package.
 """
 
 __version__ = "0.3.0"

@@ -1,4 +1,4 @@
-"""The parts of a running gateway, as they see each other."""
+"""The gateway context: the interfaces that the parts of a running gateway share."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nodegate.common.model import Snapshot
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
-from nodegate.core.policy.inforce import Policies
+from nodegate.core.policy.active import Policies
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.models import OpenCounts, StatusDocument, SubscriptionsView
 from nodegate.core.views.registrations import (
@@ -26,7 +26,7 @@ from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import status_document
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.tables import Ban, Tables
-from nodegate.monitoring.alerting.condition import Condition, Conditions, condition_of, standing_rules
+from nodegate.monitoring.alerting.condition import Condition, ConditionCache, condition_of, fault_rules
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.history import History
 from nodegate.monitoring.telemetry.metrics import Telemetry
@@ -39,14 +39,13 @@ class Firewall(Protocol):
     """HAProxy's counters and bans (`nodegate.haproxy.runtime.firewall`). All raise Unavailable."""
 
     async def tables(self) -> Tables:
-        """What is counted now."""
+        """The current counters."""
 
     async def refusals(self) -> Tables:
-        """Rules and bans alone, which costs less."""
+        """Only the rule counters and bans, which is cheaper."""
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Ban an address or an IPv6 /64, because `node` asked for it (None: an operator did). Raises Malformed, and
-        Refused where no policy is in force."""
+        """Ban an address or /64 for `node` (None: an operator). Raises Malformed, or Refused without a policy."""
 
     async def unban(self, client: str) -> bool:
         """Lift a ban; False when there was none."""
@@ -56,39 +55,37 @@ class Registrations(Protocol):
     """The operator's side of the registration page (`nodegate.web.portal.operator`). All raise Unavailable."""
 
     async def listed(self, state: str | None = None) -> RegistrationsDocument:
-        """All registrations, or those in one state. Raises BadDocument for a word that is none."""
+        """List all registrations, or those in one state. Raises BadDocument for an unknown state."""
 
     async def approve(self, registration_id: str) -> RegistrationRow:
-        """Let a waiting node join. Raises NotFound, Conflict when it does not wait."""
+        """Admit a pending node. Raises NotFound, or Conflict if it is not pending."""
 
     async def reject(self, registration_id: str, reason: str) -> RegistrationRow:
-        """Reject a node, or take it out; its owner gets a mail. Raises NotFound, Conflict when it has ended."""
+        """Reject or remove a node, and mail its owner. Raises NotFound, or Conflict if the registration has ended."""
 
     async def bans(self) -> RegistrationBansDocument:
-        """Who may not register."""
+        """List the registration bans."""
 
     async def ban(self, subject: str, reason: str) -> RegistrationsEnded:
-        """Ban an e-mail address, `@domain`, address or network: what is registered there ends, its owners get a mail. Raises
-        BadDocument."""
+        """Ban an e-mail, `@domain`, IP or network: end its registrations, mail the owners. Raises BadDocument."""
 
     async def unban(self, subject: str) -> RegistrationBanRow:
         """Lift a ban. Raises NotFound, BadDocument."""
 
 
 class Subscriptions(Protocol):
-    """What clients have open (`nodegate.relay.monitor`)."""
+    """Clients' open WebSockets, subscriptions and filters (`nodegate.relay.monitor`)."""
 
     def view(self) -> SubscriptionsView | None:
-        """The service and its numbers as they were last read; None where no pool takes subscriptions."""
+        """The relay's state and counters as last read; None if no pool accepts subscriptions."""
 
     async def by_client(self) -> Mapping[tuple[str, str], OpenCounts]:
-        """By pool and client. Raises Unavailable when the service hangs."""
+        """Counts by pool and client. Raises Unavailable if the relay hangs."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class GatewayContext:
-    """What the parts of a running gateway offer each other. The daemon makes one for all; a part that not every gateway has
-    puts itself in when it is made."""
+    """Shared services of a running gateway. The daemon creates one instance; optional parts add themselves to it."""
 
     settings: Settings
     clock: Clock
@@ -96,38 +93,38 @@ class GatewayContext:
     """The state directory."""
     registry: Recoverable
     snapshot: Callable[[], Snapshot]
-    """What the daemon knows now."""
+    """Returns the daemon's current state."""
     wake: Callable[[], None]
-    """Asks the daemon for a pass at once."""
+    """Requests an immediate reconciliation."""
     telemetry: Telemetry
     alerting: Alerting
     history: History = field(default_factory=History)
     role_of: RoleOf
-    """The role of a bearer token, None for one that is not in force."""
+    """Returns a bearer token's role, or None for an invalid token."""
     policies: Policies
     firewall: Firewall
     answers: Cache
     haproxy_metrics: Callable[[], Awaitable[bytes]]
-    """The text of HAProxy's own exporter. Raises Unavailable when HAProxy does not answer."""
+    """Returns the output of HAProxy's own exporter. Raises Unavailable if HAProxy does not respond."""
     subscriptions: Subscriptions
     lost_lines: Callable[[], int] = lambda: 0
-    """How many lines of the access log the disk did not take."""
+    """Returns the number of access log lines that could not be written."""
     scaling: Callable[[], ScalingDocument] = lambda: ScalingDocument(pools=())
-    """The pools that are kept at their size."""
+    """Returns the state of the autoscaled pools."""
     registrations: Registrations | None = None
     """None while there is no portal."""
     gateways: Callable[[], GatewaysDocument] = lambda: GatewaysDocument(me=None)
-    """The gateways of the cluster, as this one knows them."""
-    conditions: Conditions = field(default_factory=Conditions)
+    """Returns this gateway's view of the cluster."""
+    conditions: ConditionCache = field(default_factory=ConditionCache)
 
     def condition(self) -> Condition:
-        rules, service = standing_rules(self.settings.alerts), self.subscriptions.view()
+        rules, relay = fault_rules(self.settings.alerts), self.subscriptions.view()
         snapshot = self.snapshot()
         return self.conditions.now(
             snapshot,
             lambda: condition_of(
                 snapshot, self.alerting.current_facts, self.clock.now(), rules, cluster=self.gateways().faults,
-                subscriptions=None if service is None or service.ok else service.text,
+                subscriptions=None if relay is None or relay.ok else relay.text,
             ),
         )  # fmt: skip
 

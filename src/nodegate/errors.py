@@ -1,3 +1,3 @@
-"""`nodegate.common.errors` under the name that it was released with, for kinds of node from other packages."""
+"""Released alias of `nodegate.common.errors`, for plug-ins."""
 
 from nodegate.common.errors import *  # noqa: F403

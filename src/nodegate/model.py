@@ -1,3 +1,3 @@
-"""`nodegate.common.model` under the name that it was released with, for kinds of node from other packages."""
+"""Released alias of `nodegate.common.model`, for plug-ins."""
 
 from nodegate.common.model import *  # noqa: F403

@@ -1,3 +1,3 @@
-"""`nodegate.common.ports` under the name that it was released with, for kinds of node from other packages."""
+"""Released alias of `nodegate.common.ports`, for plug-ins."""
 
 from nodegate.common.ports import *  # noqa: F403

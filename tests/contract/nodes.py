@@ -73,7 +73,7 @@ def installed(*kinds: Adapter) -> Iterator[None]:
         for each in kinds
     }  # fmt: skip
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(protocols, "claims", lambda: points)
+        patch.setattr(protocols, "installed_plugins", lambda: points)
         protocols.adapters.cache_clear()
         yield
     protocols.adapters.cache_clear()

@@ -37,7 +37,7 @@ class ConsulStore:
         client = ConsulClient((self.agent.url,))
         memory = self.folder / f"inventory-{len(self.opened)}.json"
         self.opened.append(
-            ConsulRegistry(client, SteadyClock(), RegistrySettings(), FabioSettings(), memory=memory)
+            ConsulRegistry(client, SteadyClock(), RegistrySettings(), FabioSettings(), cache_file=memory)
         )
         return self.opened[-1]
 

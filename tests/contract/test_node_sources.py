@@ -18,7 +18,7 @@ from nodegate.common.model import Instant
 from nodegate.common.settings import Settings, SourceSettings
 from nodegate.nodes.sources import dns, file
 from nodegate.nodes.sources.make import make_sources
-from nodegate.nodes.sources.watch import Listed, updated
+from nodegate.nodes.sources.watch import SourceList, update_list
 from support.listings import DOCKER, KUBERNETES, docker_engine, kubernetes_api, name_server
 
 
@@ -128,16 +128,16 @@ async def place_of(kind: str, folder: Path) -> AsyncIterator[Place]:
 async def place(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Place]:
-    monkeypatch.setattr(file, "GLANCE", 0.01)
-    monkeypatch.setattr(dns, "LOOKUP_EVERY", 0.01)
-    monkeypatch.setattr(dns, "LINGER", 0.0)
+    monkeypatch.setattr(file, "POLL_INTERVAL", 0.01)
+    monkeypatch.setattr(dns, "LOOKUP_INTERVAL", 0.01)
+    monkeypatch.setattr(dns, "LINGER_SECONDS", 0.0)
     async with place_of(request.param, tmp_path) as place:
         yield place
 
 
 def addresses(place: Place, found: Any) -> list[str]:
     """Those of the nodes that the registry would get."""
-    listed = updated(Listed(name="s"), found, Instant(1.0), place.settings)
+    listed = update_list(SourceList(name="s"), found, Instant(1.0), place.settings)
     assert listed.faults == ()
     return sorted(node.url.removeprefix("http://").removesuffix(":8545") for node in listed.nodes)
 

@@ -46,7 +46,7 @@ class Copy:
 
         self.link = Link(own, secret)
         self.replication = Replication(
-            self.keys, self.link, places=tuple(self.places.values()), exchange=own,
+            self.keys, self.link, seeds=tuple(self.places.values()), exchange=own,
             describe=lambda: Member(id=self.name, address="", port=1, peers=":7"), health=lambda: "",
             gateways=self.gateways, clock=self.clock,
         )  # fmt: skip

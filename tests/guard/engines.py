@@ -16,14 +16,14 @@ from guard.reference.guard import body_line, guard
 from guard.reference.guard import line_of as line_of_reference
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import Policy
-from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.dry_run import GuardRequest
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.config.firewall.policies import GUARD, WHOLE_REQUEST
+from nodegate.haproxy.config.firewall.policies import GUARD, MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.guard import library, verdict
+from nodegate.haproxy.guard import library
+from nodegate.haproxy.guard.decision import CachedFor, Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
-from nodegate.haproxy.guard.verdict import CachedFor, Place
 from nodegate.haproxy.protocol import wire
 from support import PATIENCE, free_port, until_sync
 
@@ -69,27 +69,27 @@ class Native:
 
     def body(self, body: bytes, heights: Heights = UNKNOWN) -> str:
         """As that of the reference."""
-        return line_of(self._guard.judge_body(body, heights=heights))
+        return line_of(self._guard.validate_body(body, heights=heights))
 
     def whole(
         self, method: str, target: bytes, headers: Headers, body: bytes, heights: Heights = UNKNOWN
     ) -> str:
         """As that of the reference."""
-        return line_of(self._guard.judge(method, target, headers, body, heights=heights))
+        return line_of(self._guard.validate(method, target, headers, body, heights=heights))
 
 
 def as_in_haproxy(line: str, body: bytes) -> str:
     """What HAProxy says where the reference, which has the whole body, says `line`: longer ones are read elsewhere."""
     decided = line.startswith(("no|body-size|", "no|head-size|"))
-    return "large" if len(body) > WHOLE_REQUEST and not decided else line
+    return "large" if len(body) > MAX_BUFFERED_BYTES and not decided else line
 
 
 _WORDS = {
-    verdict.Outcome.PREFLIGHT: "preflight",
-    verdict.Outcome.UPGRADE: "upgrade",
-    verdict.Outcome.SPLIT: "split",
-    verdict.Outcome.SINGLE: "split",
-    verdict.Outcome.LARGE: "large",
+    Outcome.PREFLIGHT: "preflight",
+    Outcome.UPGRADE: "upgrade",
+    Outcome.SPLIT: "split",
+    Outcome.SINGLE: "split",
+    Outcome.LARGE: "large",
 }
 _KEPT = {
     CachedFor.NOTHING: "0",
@@ -98,34 +98,30 @@ _KEPT = {
     CachedFor.CALLS: "calls",
     CachedFor.SOME: "0",
 }
-_RATES = (Place.CLIENT_10S, Place.CLIENT_1M, Place.ALL_10S, Place.ALL_1M)
 
 
-def line_of(text: str) -> str:
-    """The native guard's verdict as the reference writes it."""
-    found = verdict.read(text)
-    if found.outcome in _WORDS:
-        return _WORDS[found.outcome]
-    if found.outcome is verdict.Outcome.REFUSED:
-        return found.line[:2] + found.line[found.line.index("|") :]
-    call, line = found.call, found.line
-    rates = [found.fact(place) for place in _RATES]
-    assert Place.KEY.of(line).endswith(f"/{call.method}")
-    assert found.fact(Place.COST) == call.cost
-    assert Place.RATED.of(line) == str(int(any(rates)))
-    assert Place.ASIDE.of(line) == str(int(call.lane != "read"))
-    cached = _KEPT[CachedFor(Place.CACHED_FOR.of(line))]
+def line_of(decision: Decision) -> str:
+    """The native guard's decision as the reference writes it."""
+    call, allowed = decision.call, decision.allowed
+    if refusal := decision.refusal:
+        return f"no|{refusal.rule}|{refusal.status}|{refusal.method or '-'}|{refusal.code}|{refusal.reason}"
+    if allowed is None:
+        return _WORDS[decision.outcome]
+    assert allowed.rate_key.endswith(f"/{call.method}")
+    assert allowed.rate_limited == any(allowed.rates)
+    assert allowed.other_lane == (call.lane != "read")
+    cached = _KEPT[allowed.cached_for]
     fields = (
         call.method,
         call.class_,
         call.lane,
         call.cost,
-        Place.IDEMPOTENT.of(line),
-        found.fact(Place.TIMEOUT),
+        int(allowed.idempotent),
+        allowed.timeout_ms,
         cached,
     )
-    word = "os" if found.outcome is verdict.Outcome.SEVERAL else "ok"
-    return "|".join(map(str, (word, *fields, *rates, found.fact(Place.COUNT))))
+    word = "os" if decision.outcome is Outcome.FAN_OUT else "ok"
+    return "|".join(map(str, (word, *fields, *allowed.rates, allowed.batch_size)))
 
 
 CONFIG = """
@@ -181,7 +177,7 @@ class InHAProxy:
                 map=self.map,
                 port=self.port,
                 kind=policy.kind,
-                buffer=enforce(policy).buffer,
+                buffer=compile_policy(policy).buffer,
             )
         )
 
@@ -225,7 +221,7 @@ class InHAProxy:
 
     def set_heights(self, heights: Heights) -> None:
         """Tell the guard how far the pool is."""
-        assert self.command(wire.tell_heights("main", heights)).strip() == ""
+        assert self.command(wire.set_heights("main", heights)).strip() == ""
 
     @classmethod
     def client_of(cls, other: InHAProxy) -> InHAProxy:
@@ -264,7 +260,11 @@ class InHAProxy:
         if fields["status"] != "200" or fields.get("connection") == "close":
             self.close()
         text = bytes.fromhex(fields.get("x-line", "")).decode()
-        return fields, line_of(text) if text else ""
+        if not text:
+            return fields, ""
+        decision = Decision.parse(text)
+        assert decision.serialize() == text
+        return fields, line_of(decision)
 
     def _more(self) -> bytes:
         assert self._connection is not None
@@ -297,7 +297,7 @@ class InHAProxy:
         """Wait until both threads obey this policy."""
         kind = self.policy.kind
         both = [entries[kind].split()[0]] * 2
-        taken = re.compile(rf"policy {kind} (\w+) is in force")
+        taken = re.compile(rf"policy {kind} (\w+) is active")
         until_sync(lambda: taken.findall(self.log())[-2:] == both, what="both threads took the policy over")
 
     def prepare(self, entries: Mapping[str, str]) -> str:

@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import strategies as st
 
 from guard.cases import cases
-from nodegate.common.model import Heights, Past
+from nodegate.common.model import Heights, Retention
 
 _SEEDS = [case.body for case in cases() if len(case.body) < 2000]
 _TOKENS = [
@@ -147,7 +147,9 @@ structured = st.builds(
 
 bodies = st.one_of(st.binary(max_size=60), mutated(), structured)
 
-_pasts = st.sampled_from([Past(), Past(1000), Past(1000, 999), Past(1000, 1000), Past(5001, 1)])
+_pasts = st.sampled_from(
+    [Retention(), Retention(1000), Retention(1000, 999), Retention(1000, 1000), Retention(5001, 1)]
+)
 heights = st.builds(
     lambda head, state, blocks, receipts, final: Heights(
         head=head, state=state, blocks=blocks, receipts=receipts, final=final

@@ -7,8 +7,8 @@ import pytest
 from nodegate.common.documents import parse
 from nodegate.core.policy.values import key_hash
 from nodegate.enforcement.program import guard_entries
+from nodegate.haproxy.guard.decision import Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
-from nodegate.haproxy.guard.verdict import Outcome, Place, RefusalField, Verdict, read
 from nodegate.nodes.kinds.policies import load_policy
 
 POLICY = f"""kind = "evm"
@@ -33,8 +33,12 @@ def guard() -> Guard:
     return Guard("evm", [entries[f"evm/{version}/{number}"] for number in range(int(count))])
 
 
-def judge(guard: Guard, peer: str, *headers: tuple[str, bytes], body: bytes = CALL) -> Verdict:
-    return read(guard.judge("POST", b"/", [("Content-Type", b"application/json"), *headers], body, peer=peer))
+def judge(guard: Guard, peer: str, *headers: tuple[str, bytes], body: bytes = CALL) -> Decision:
+    return guard.validate("POST", b"/", [("Content-Type", b"application/json"), *headers], body, peer=peer)
+
+
+def rule_of(decision: Decision) -> str | None:
+    return decision.refusal.rule if decision.refusal else None
 
 
 @pytest.mark.parametrize(
@@ -56,20 +60,18 @@ def test_a_client_is_counted_by_its_address_behind_trusted_proxies(
     guard: Guard, peer: str, forwarded: bytes, client: str, account: str
 ) -> None:
     found = judge(guard, peer, *([(FORWARDED, forwarded)] if forwarded else []))
-    assert (found.passes, found.client, found.account) == (True, client, account)
+    assert (bool(found.allowed), found.client, found.account) == (True, client, account)
 
 
 @pytest.mark.parametrize("peer", ["192.0.2.1", "2001:db8:5:1::1"])
 def test_a_denied_network_is_refused(guard: Guard, peer: str) -> None:
-    assert judge(guard, peer).refusal(RefusalField.RULE) == "network-denied"
+    assert rule_of(judge(guard, peer)) == "network-denied"
 
 
 def test_a_key_has_an_account_limits_and_methods_of_its_own(guard: Guard) -> None:
     found = judge(guard, "198.51.100.1", (KEY, b"secret"))
-    assert (found.key, found.account, found.fact(Place.BUDGET_10S)) == ("reader", "evm|key:reader", 5)
-    assert (
-        judge(guard, "198.51.100.1", (KEY, b"secret"), body=OTHER).refusal(RefusalField.RULE) == "key-method"
-    )
-    assert judge(guard, "198.51.100.1", (KEY, b"guess")).refusal(RefusalField.RULE) == "key-unknown"
+    assert (found.key, found.account, found.limits.budget_10s) == ("reader", "evm|key:reader", 5)
+    assert rule_of(judge(guard, "198.51.100.1", (KEY, b"secret"), body=OTHER)) == "key-method"
+    assert rule_of(judge(guard, "198.51.100.1", (KEY, b"guess"))) == "key-unknown"
     batch = b"[" + CALL + b"," + OTHER + b"]"
     assert judge(guard, "198.51.100.1", (KEY, b"secret"), body=batch).outcome is Outcome.SINGLE

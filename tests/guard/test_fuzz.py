@@ -18,3 +18,5 @@ def test_no_request_makes_the_guard_fail(tmp_path: Path) -> None:
     done = fuzz_guard.fuzz(tmp_path, driver, "-runs=50000", "-seed=1")
     assert done.returncode == 0, done.stderr[-3000:]
     assert "Done 50000 runs" in done.stderr
+    for form in ("jsonrpc", "command", "rest"):
+        assert f"cache hit: {form}" in done.stderr

@@ -11,7 +11,7 @@ import pytest
 from guard.answering import Answers, Told, faults
 from guard.policies import shipped
 from nodegate.common.documents import parse
-from nodegate.haproxy.guard.verdict import ANY_BLOCK
+from nodegate.haproxy.guard.decision import ANY_BLOCK
 from nodegate.nodes.kinds.policies import load_policy
 
 OPEN = 'default = "allow"\n[methods.read]\ncache = 60\nfinal = true\nunknown_args = "allow"\n'

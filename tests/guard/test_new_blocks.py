@@ -9,8 +9,8 @@ import pytest
 from guard.policies import shipped
 from nodegate.common.model import Heights
 from nodegate.enforcement.program import guard_entries
+from nodegate.haproxy.guard.decision import ANY_BLOCK
 from nodegate.haproxy.guard.library import Guard
-from nodegate.haproxy.guard.verdict import ANY_BLOCK, Place, read
 
 SENDER, HASH = "0x" + "1" * 40, "0x" + "2" * 64
 
@@ -26,7 +26,9 @@ def newest(guard: Guard, *calls: tuple[object, ...]) -> int:
     """What the verdict says of calls in one request."""
     texts = [{"jsonrpc": "2.0", "id": 1, "method": method, "params": params} for method, *params in calls]
     body = json.dumps(texts if len(texts) > 1 else texts[0]).encode()
-    return read(guard.judge_body(body, heights=Heights(head=1000))).fact(Place.NEWEST)
+    allowed = guard.validate_body(body, heights=Heights(head=1000)).allowed
+    assert allowed is not None
+    return allowed.newest_block
 
 
 @pytest.mark.parametrize(

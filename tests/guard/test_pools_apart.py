@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from guard.engines import HONEST, Native, Reference
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.nodes.kinds.policies import load_policy
 
 METHODS = {
@@ -37,7 +37,7 @@ Choice = Mapping[str, object]
 class NoDriver:
     """Policies that are never applied need no data plane."""
 
-    async def set_policies(self, guarded: Guarded) -> str:
+    async def set_policies(self, guarded: GuardedPools) -> str:
         raise NotImplementedError
 
     async def obeys(self, policy: str, version: str) -> bool:
@@ -58,7 +58,7 @@ def text(kind: str, choice: Choice) -> str:
     )
 
 
-def guarded(kind: str, place: Path, **pools: Choice | None) -> Guarded:
+def guarded(kind: str, place: Path, **pools: Choice | None) -> GuardedPools:
     """A gateway's policies with these pools, each with its document; None: the kind's."""
     chosen: dict[str, object] = {}
     for pool, choice in pools.items():
@@ -72,7 +72,7 @@ def guarded(kind: str, place: Path, **pools: Choice | None) -> Guarded:
     return result
 
 
-def part_of(pool: str, gateway: Guarded) -> dict[str, dict[str, str]]:
+def part_of(pool: str, gateway: GuardedPools) -> dict[str, dict[str, str]]:
     """All that HAProxy looks up for requests of one pool."""
     name = gateway.names[pool]
     return {
@@ -102,7 +102,7 @@ def test_a_pools_verdicts_depend_on_its_own_document_alone(
             _judges_by(kind, pool, both, Reference(load_policy(kind, file).policy))
 
 
-def _judges_by(kind: str, pool: str, gateway: Guarded, reference: Reference) -> None:
+def _judges_by(kind: str, pool: str, gateway: GuardedPools, reference: Reference) -> None:
     """The guard's program for the pool in HAProxy's map says what the reference says by the pool's document."""
     engine = Native(gateway.names[pool], gateway.maps()["guard"])
     assert engine.whole(*UPGRADE, b"") == reference.whole(*UPGRADE, b"")

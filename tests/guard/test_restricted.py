@@ -7,7 +7,7 @@ import pytest
 from guard.reference.guard import guard as reference
 from nodegate.common.documents import parse
 from nodegate.core.policy.values import key_hash
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
 
 DOCUMENT = f"""
@@ -49,7 +49,7 @@ def test_a_restricted_method_needs_a_key_or_a_trusted_or_local_client(
     sent = [(name, value.encode()) for name, value in headers.items()]
     request = GuardRequest(target=PATH, headers=sent, body=b"[]", peer=peer)
     expected = "" if allowed else "method-restricted"
-    assert (guard(POLICY, request).rule, reference(POLICY, request).rule) == (expected, expected)
+    assert (validate_request(POLICY, request).rule, reference(POLICY, request).rule) == (expected, expected)
 
 
 @pytest.mark.parametrize(
@@ -63,4 +63,4 @@ def test_an_operator_opens_a_route_or_distrusts_private_networks(
     document: str, peer: str, allowed: bool
 ) -> None:
     policy = load_policy("beacon", parse(document, file="x")).policy
-    assert guard(policy, GuardRequest(target=PATH, body=b"[]", peer=peer)).allowed is allowed
+    assert validate_request(policy, GuardRequest(target=PATH, body=b"[]", peer=peer)).allowed is allowed

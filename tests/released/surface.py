@@ -26,7 +26,7 @@ import nodegate
 from nodegate.cli import COMMANDS, application, load
 from nodegate.common import errors
 from nodegate.common.settings import Settings
-from nodegate.common.settings.alerts import OCCURRENCES, SIGNALS
+from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
 from nodegate.core.access_line import VERDICTS, AccessLine
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.config.frontend import log_format
@@ -167,7 +167,7 @@ def words() -> Iterator[str]:
     for found in entry_points(group="nodegate.alert_channels"):
         yield f"setting alerts channels kind = {found.name}"
     yield from (f"event {kind.value}" for kind in Kind)
-    yield from (f"signal {name}" for name in (*SIGNALS, *OCCURRENCES))
+    yield from (f"signal {name}" for name in (*SIGNALS, *ALERT_EVENTS))
 
 
 def api() -> Iterator[str]:

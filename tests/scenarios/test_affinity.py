@@ -13,7 +13,7 @@ import pytest
 
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, made_up, replaced
+from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, fake_trytes, with_fields
 from support import until
 from support.gateway import AFFINE, Declared, Gateway, ids, quick_lab, unharmed
 
@@ -174,7 +174,7 @@ async def test_drains_new_nodes_a_reload_and_a_killed_nodegate_show_nobody_an_ol
 
 
 def in_reserve(row: dict[str, Any]) -> bool:
-    return any("in reserve" in reason for reason in row["reasons"])
+    return any("deprioritised" in reason for reason in row["reasons"])
 
 
 def serves_as_usual(row: dict[str, Any]) -> bool:
@@ -203,8 +203,8 @@ async def test_a_client_finds_what_it_has_just_stored() -> None:
             await until_all_serve(gateway, lab.nodes)
             client = Client(gateway, 1)
             for number in range(10):
-                address = made_up(f"address {number}")
-                trytes = replaced("9" * TRANSACTION_TRYTES, address=address, trunk=made_up("trunk"))
+                address = fake_trytes(f"address {number}")
+                trytes = with_fields("9" * TRANSACTION_TRYTES, address=address, trunk=fake_trytes("trunk"))
                 await client.ask({"command": "storeTransactions", "trytes": [trytes]})
                 found = await client.ask({"command": "findTransactions", "addresses": [address]})
                 assert len(found["hashes"]) == 1

@@ -132,7 +132,7 @@ async def test_a_frozen_anvil_costs_no_client_a_request() -> None:
             await served_by(stream, *ids(nodes))
             nodes[2].freeze()
             await gateway.until_out("anvil-3")
-            assert "clients' requests have no answer" in gateway.log
+            assert "no response to client requests" in gateway.log
             await flowing(stream, 300)
             nodes[2].thaw()
             await gateway.until_serving("anvil-3")

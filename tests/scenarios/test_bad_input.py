@@ -201,7 +201,7 @@ async def test_a_haproxy_that_runs_already_is_left_alone_when_the_admin_port_is_
         ("HAProxy version 2.6.12-1+deb12u1 2023/12/16 - https://haproxy.org/", "2.6.12"),
         ("HA-Proxy version 1.8.19-1 2019/02/11", "version"),
         ("HAProxy version 2.8.5 2023/12/07\nFeature list : -OPENSSL +LUA", "without TLS"),
-        ("this is not HAProxy", "does not say which version"),
+        ("this is not HAProxy", "does not report an HAProxy version"),
     ],
 )
 async def test_a_haproxy_that_will_not_do_is_refused_with_its_version(

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from aiohttp import ClientSession, web
 
-from nodegate.tools.lab.beacon import EVENTS
+from nodegate.tools.lab.beacon import EVENTS_PATH
 from support import free_port
 from support.gateway import Gateway, ids, quick_lab
 
@@ -25,12 +25,12 @@ async def test_validators_get_a_node_that_can_serve_them_and_hear_of_each_event_
         return response
 
     app = web.Application()
-    app.router.add_get(EVENTS, stream)
+    app.router.add_get(EVENTS_PATH, stream)
     runner = web.AppRunner(app)
     await runner.setup()
     port = free_port()
     await web.TCPSite(runner, "127.0.0.1", port).start()
-    plugins = {EVENTS: f"http://127.0.0.1:{port}"}
+    plugins = {EVENTS_PATH: f"http://127.0.0.1:{port}"}
     async with ClientSession() as session, quick_lab(plugins=plugins) as lab:
         nodes = await lab.start(2, "beacon")
         async with Gateway(nodes, strict=True) as gateway:
@@ -41,7 +41,7 @@ async def test_validators_get_a_node_that_can_serve_them_and_hear_of_each_event_
                 assert (await answer.json())["data"]["el_offline"] is False
             async with session.get(f"{gateway.url}/eth/v1/node/peers") as answer:
                 assert answer.status == 403
-            async with session.get(f"{gateway.url}{EVENTS}?topics=head,block") as answer:
+            async with session.get(f"{gateway.url}{EVENTS_PATH}?topics=head,block") as answer:
                 for slot in (b"7", b"8"):
                     news.put_nowait(b"event: head\ndata: " + slot + b"\n\n")
                     assert await answer.content.readuntil(b"\n\n") == b"event: head\ndata: " + slot + b"\n\n"

@@ -14,7 +14,7 @@ import pytest
 
 from nodegate.common.model import PoolView, Seconds
 from nodegate.haproxy.config.firewall import program
-from nodegate.haproxy.config.firewall.generations import SeenPool
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until
@@ -32,7 +32,7 @@ async def see(rig: PolicyRig, height: int, *, level: bool = True, chain: str = "
     """What a pass tells HAProxy."""
     await rig.driver.running()
     view = PoolView(pool="main", height=height, chain=chain)
-    await rig.driver.set_pools({"main": SeenPool(view=view, level=level, affine=True)})
+    await rig.driver.set_pools({"main": PoolSnapshot(view=view, level=level, affine=True)})
 
 
 async def said(rig: PolicyRig, command: str) -> str:

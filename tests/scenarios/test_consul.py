@@ -196,7 +196,7 @@ async def test_consul_dies_and_returns_while_gateways_restart_and_no_request_is_
                 impaired = await gateway.until_status(
                     lambda status: not status["registry"]["ok"], "the loss is seen"
                 )
-                assert "stays in force" in impaired["registry"]["text"]
+                assert "still using the inventory" in impaired["registry"]["text"]
                 assert impaired["registry"]["nodes"] == 2
                 refused = await gateway.cli("nodes", "drain", lab.nodes[0].id)
                 assert refused.code == 4, refused

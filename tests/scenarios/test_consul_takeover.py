@@ -44,7 +44,7 @@ async def rounds(registry: ConsulRegistry, loop: Publisher) -> None:
     """One round of a gateway; one that fails is followed by the next."""
     try:
         await registry.read()
-        await loop.once()
+        await loop.sync()
     except NodegateError:
         return
 

@@ -300,13 +300,13 @@ async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(ow
             await dialog.get_by_label("Weight, 0 to 256").fill("100")
             await expect(apply).to_be_enabled()
         await apply.click()
-        await expect(page.locator(".message")).to_contain_text("iri-2 drains")
+        await expect(page.locator(".message")).to_contain_text("iri-2 is draining")
         await own_stage.gateway.until_node("iri-2", lambda row: row["serving"] is False, "is out of HAProxy")
         servers = (await own_stage.gateway.api("GET", "/api/v1/nodes/iri-2"))["servers"]
         assert {server["state"] for server in servers} == {"drain"}
         await expect(page.locator("tr", has_text="iri-2").locator(".s-draining")).to_have_text("draining")
         await page.get_by_role("button", name="Undo").click()
-        await expect(page.locator(".message")).to_contain_text("as it was before")
+        await expect(page.locator(".message")).to_contain_text("was reverted")
         await own_stage.gateway.until_serving("iri-2")
 
         await open_at(page, f"{own_stage.url}/ui/nodes/iri-3")
@@ -322,9 +322,9 @@ async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(ow
         await page.get_by_role("button", name="Serve").click()
         await own_stage.gateway.until_serving("iri-3")
         await page.get_by_role("button", name="Change", exact=True).click()
-        await dialog.get_by_role("radio", name="Remove: drain, then forget").click()
+        await dialog.get_by_role("radio", name="Remove: drain, then delete").click()
         await apply.click()
-        await expect(page.locator(".message")).to_contain_text("is then forgotten")
+        await expect(page.locator(".message")).to_contain_text("will then be removed")
         await expect(page.locator(".s-gone")).to_have_text("gone")
         await expect(page.get_by_text("The node is not in HAProxy.")).to_be_visible()
         await expect(page.get_by_role("button", name="Change", exact=True)).to_be_hidden()
@@ -358,7 +358,7 @@ async def test_a_node_is_added_by_its_address_and_an_alert_is_silenced_for_one_n
         await expect(page.locator(".message")).to_contain_text("spare is added")
         await own_stage.gateway.until_serving("spare")
         await page.get_by_role("button", name="Undo").click()
-        await expect(page.locator(".message")).to_contain_text("spare leaves again")
+        await expect(page.locator(".message")).to_contain_text("spare is being removed")
 
         await until(lambda: counts_alerts(page, own_stage, dead=True), what="the header counts the dead node")
         await page.locator(".top").get_by_role("link", name="alert").click()
@@ -368,7 +368,7 @@ async def test_a_node_is_added_by_its_address_and_an_alert_is_silenced_for_one_n
         await window.screenshot("dashboard-silence-dark-390")
         assert await window.axe() == []
         await page.get_by_role("dialog").get_by_role("button", name="Silence").click()
-        await expect(page.locator(".message")).to_contain_text("node-down of node/dead is silent for 2 h")
+        await expect(page.locator(".message")).to_contain_text("node-down of node/dead is silenced for 2 h")
         await until(
             lambda: counts_alerts(page, own_stage, dead=False), what="the header leaves the dead node out"
         )
@@ -402,13 +402,13 @@ async def weight_of(stage: Stage, node: str, weight: int) -> bool:
 async def test_a_viewer_sees_everything_and_can_change_nothing(stage: Stage) -> None:
     async with stage.logged_in("/ui/nodes", password=VIEWER) as window:
         page = window.page
-        await expect(page.locator(".top")).to_contain_text("look only")
+        await expect(page.locator(".top")).to_contain_text("read-only")
         await expect(page.get_by_role("link", name="iri-1")).to_be_visible()
         await expect(page.get_by_role("button", name=re.compile("Change .*"))).to_have_count(0)
         for path, change in (
             ("/ui/nodes/iri-1", "Change"),
             ("/ui/clients", "Ban a client"),
-            ("/ui/add", "Ask it"),
+            ("/ui/add", "Probe"),
         ):
             await open_at(page, stage.url + path)
             await expect(page.get_by_role("button", name=change)).to_have_count(0)
@@ -452,12 +452,12 @@ async def test_a_client_is_banned_and_set_free(own_stage: Stage) -> None:
 async def test_a_request_is_tried_and_what_strangers_say_is_shown_as_it_is(stage: Stage) -> None:
     async with stage.logged_in("/ui/policy") as window:
         page = window.page
-        await page.get_by_role("button", name="Judge").click()
-        await expect(page.get_by_text("let through", exact=True)).to_be_visible()
+        await page.get_by_role("button", name="Validate").click()
+        await expect(page.get_by_text("allowed", exact=True)).to_be_visible()
         await page.get_by_label("Body", exact=True).fill(
             json.dumps({"command": "addNeighbors", "uris": [HOSTILE]})
         )
-        await page.get_by_role("button", name="Judge").click()
+        await page.get_by_role("button", name="Validate").click()
         await expect(page.get_by_text("(rule method-denied, status 403)")).to_be_visible()
 
         await open_at(page, f"{stage.url}/ui/nodes/evil")
@@ -543,14 +543,14 @@ async def test_each_job_of_an_operator_takes_three_presses_from_the_overview_by_
         async with job() as keyboard:  # a change of the policy, tried and applied
             await keyboard.find("attachToTangle")
             await arrives(page, "Search")
-            await keyboard.press("Let it through")
+            await keyboard.press("Allow it")
             form = page.locator("#change")
             await expect(form).to_contain_text("methods.attachToTangle: open, was closed")
             await is_live(page)
             await keyboard.press("Apply")
-            await expect(page.locator(".message")).to_contain_text("the policy of iri is in force")
+            await expect(page.locator(".message")).to_contain_text("the policy of iri is active")
         await page.get_by_role("button", name="Undo").click()
-        await expect(page.locator(".message")).to_contain_text("is as it was before")
+        await expect(page.locator(".message")).to_contain_text("was reverted")
 
 
 async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_is_previewed_applied_and_undone(
@@ -567,17 +567,17 @@ async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_
         await field.fill(f" {request} ")
         await page.keyboard.press("Enter")
         await expect(page.get_by_text("asked for attachToTangle")).to_be_visible()
-        await page.get_by_role("link", name="Let it through").click()
+        await page.get_by_role("link", name="Allow it").click()
         await arrives(page, "Policy")
         form = page.locator("#change")
         await expect(form).to_contain_text("methods.attachToTangle: open, was closed")
         assert await window.axe() == []
         before = (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"]
         await form.get_by_role("button", name="Apply").click()
-        await expect(page.locator(".message")).to_contain_text("the policy of iri is in force: 1 change")
+        await expect(page.locator(".message")).to_contain_text("the policy of iri is active: 1 change")
         assert (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] != before
         await page.get_by_role("button", name="Undo").click()
-        await expect(page.locator(".message")).to_contain_text("is as it was before")
+        await expect(page.locator(".message")).to_contain_text("was reverted")
         assert (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] == before
 
         await form.get_by_label("Your document").fill(
@@ -621,7 +621,7 @@ async def test_letting_through_a_method_that_controls_a_node_warns_and_asks(brow
         await is_live(page)
         await open_at(page, f"http://{gateway.admin}/ui/search?q={request}")
         await expect(page.get_by_text("Warning: debug_setHead controls the node")).to_be_visible()
-        await page.get_by_role("link", name="Let it through").click()
+        await page.get_by_role("link", name="Allow it").click()
         await arrives(page, "Policy")
         form, dialog = page.locator("#change"), page.get_by_role("dialog")
         await expect(form).to_contain_text(f"Warning: methods.{warning}")
@@ -632,8 +632,8 @@ async def test_letting_through_a_method_that_controls_a_node_warns_and_asks(brow
         await expect(dialog).to_have_count(0)
         assert not await is_open()
         await form.get_by_role("button", name="Apply").click()
-        await dialog.get_by_role("button", name="Open it all the same").click()
-        await expect(page.locator(".message")).to_contain_text("the policy of evm is in force")
+        await dialog.get_by_role("button", name="Open it anyway").click()
+        await expect(page.locator(".message")).to_contain_text("the policy of evm is active")
         assert await is_open()
 
 

@@ -111,7 +111,7 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
             await expect(owner.page.get_by_role("heading", level=1)).to_have_text("My nodes")
     assert await stage.first.nodes() == {}
     await until(
-        lambda: len(re.findall("is registered and waits for approval", said(stage.told))) >= len(MEMBERS),
+        lambda: len(re.findall("is registered and is waiting for approval", said(stage.told))) >= len(MEMBERS),
         what="the operator is told of both",
     )  # fmt: skip
     friend, stranger = (node.url for node in stage.lab.nodes)
@@ -127,7 +127,7 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
 
         await page.get_by_role("button", name=f"Decide about the registration of {friend}").click()
         dialog = page.get_by_role("dialog")
-        await expect(dialog).to_contain_text("Rejected, it is taken out and its owner gets a mail.")
+        await expect(dialog).to_contain_text("If rejected, it is removed and its owner gets a mail.")
         await window.screenshot("dashboard-decide-dark-1360")
         await dialog.get_by_role("button", name="Approve").click()
         await expect(page.locator(".message")).to_contain_text(f"the node {friend} is approved")
@@ -142,7 +142,7 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
         await dialog.get_by_role("button", name="Reject").click()
         await expect(page.locator(".message")).to_contain_text(f"the registration of {stranger} has ended")
         await expect(waiting.locator("tbody tr")).to_have_count(0)
-        await expect(page.get_by_text("Nobody waits.")).to_be_visible()
+        await expect(page.get_by_text("None pending.")).to_be_visible()
         others = page.get_by_role("table", name="Registrations", exact=True)
         await expect(others.locator("tr", has_text=stranger)).to_contain_text("<b>members only</b>")
         await expect(others.locator("tr", has_text=friend)).to_contain_text("active")
@@ -151,7 +151,7 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
         )
         assert (await stage.rows())["stranger@example.org"]["state"] == "rejected"
         assert list(await stage.first.nodes()) == [name]
-        assert "members only" in (await stage.mails.mail("stranger@example.org", "was not taken")).text
+        assert "members only" in (await stage.mails.mail("stranger@example.org", "was not accepted")).text
         await window.screenshots("dashboard-registrations-decided")
         assert await window.axe() == []
 

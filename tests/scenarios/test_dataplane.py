@@ -25,7 +25,7 @@ from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.model import Change, ChangeKind, ServerState, Traffic
 from nodegate.common.model.runtime_maps import SECRETS, STANDBY
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.backend.affinity import MOST_IN_10S
+from nodegate.haproxy.config.backend.affinity import MAX_REQUESTS_10S
 from nodegate.haproxy.config.language.syntax import Config, Frontend, to_text, words
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime import changes as server_changes
@@ -97,7 +97,7 @@ async def test_haproxy_reports_a_server_as_it_was_added(rig: Rig) -> None:
     for item in (ready, *others):
         seen = running.servers[item.backend, item.name]
         assert replace(seen, marked_down=False) == item
-    assert running.skeleton == rig.shape.skeleton
+    assert running.config_hash == rig.shape.config_hash
     assert running.maps == {**rig.shape.maps, SECRETS: {}}
 
 
@@ -135,7 +135,7 @@ async def test_a_server_is_deleted_two_seconds_after_its_last_failed_connection(
     assert not await deleted()
     assert (await rig.server("gone")).state is ServerState.MAINT
     await until(deleted, what="it is deleted")
-    assert asyncio.get_running_loop().time() - since >= server_changes.REFUSED_FOR
+    assert asyncio.get_running_loop().time() - since >= server_changes.DELETE_DELAY
 
 
 async def test_a_busy_client_leaves_the_backups_once_usual_servers_are_back_however_full_these_are() -> None:
@@ -146,7 +146,7 @@ async def test_a_busy_client_leaves_the_backups_once_usual_servers_are_back_howe
         standby = Change(kind=ChangeKind.SET_MAP, why="test", map_name=STANDBY, entries={"main": "1"})
         assert await rig.apply([standby]) == ()
         async with Stream(rig, connections=40) as stream:
-            await stream.more(MOST_IN_10S + 500)
+            await stream.more(MAX_REQUESTS_10S + 500)
             assert all(node.requests for node in paid), "the client counts as busy"
             await rig.do(ChangeKind.SET_STATE, *own)
             await stream.more(100)  # those that waited for a backup among them
@@ -237,7 +237,7 @@ async def test_servers_that_take_too_long_to_add_are_left_to_the_next_pass(
 ) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
-    monkeypatch.setattr(server_changes, "CONVERSATION", 2)
+    monkeypatch.setattr(server_changes, "BATCH_SIZE", 2)
     monkeypatch.setattr(server_changes, "ADD_BUDGET", -1.0)
     adds = [Change(kind=ChangeKind.ADD, why="test", server=server(node, name=f"n{n}")) for n in range(5)]
     weight = Change(kind=ChangeKind.SET_WEIGHT, why="test", server=server(node, weight=3))
@@ -334,7 +334,7 @@ async def test_a_call_that_takes_too_long_is_given_to_one_node_only(command: str
             await rig.add(server(node))
         async with rig.client() as client:
             response = await client.send("POST", "/", call(command))
-        assert (response.status, response.json["error"]) == (504, "pool main: no node answered in time")
+        assert (response.status, response.json["error"]) == (504, "pool main: no node responded in time")
         await until(lambda: any(node.requests for node in nodes), what="a node has read the call")
         assert sum(len(node.requests) for node in nodes) == 1
 
@@ -545,7 +545,7 @@ async def test_a_pool_can_refuse_websockets() -> None:
         await rig.add(server(node))
         async with rig.client() as client:
             response = await client.send(headers=WEBSOCKET)
-            assert (response.status, response.json) == (403, {"error": "this pool takes no WebSocket"})
+            assert (response.status, response.json) == (403, {"error": "this pool does not allow WebSockets"})
             assert (await client.send()).status == 200
     assert len(node.requests) == 1
 
@@ -762,11 +762,11 @@ async def test_a_server_that_a_reload_found_resting_can_be_made_ready(rig: Rig) 
 
 
 async def test_a_new_pool_needs_a_reload_and_gets_one(rig: Rig) -> None:
-    shape = rig.driver.shape(["main", "late"], {"main": IRI})
-    assert shape.skeleton != (await rig.driver.running()).routing.skeleton
+    shape = rig.driver.static_config(["main", "late"], {"main": IRI})
+    assert shape.config_hash != (await rig.driver.running()).routing.config_hash
     assert await rig.reload(shape) == ()
     running = (await rig.driver.running()).routing
-    assert (running.skeleton, running.maps) == (shape.skeleton, {**shape.maps, SECRETS: {}})
+    assert (running.config_hash, running.maps) == (shape.config_hash, {**shape.maps, SECRETS: {}})
     node = await rig.node("n")
     await rig.add(server(node, "late"))
     async with rig.client() as client:
@@ -789,9 +789,9 @@ async def test_a_reload_that_haproxy_refuses_leaves_everything_as_it_was(rig: Ri
     add = Change(kind=ChangeKind.ADD, why="test", server=server(later))
     (refusal,) = await rig.apply([change, add])
     assert "not-a-ca.pem" in refusal
-    assert "last good configuration stays in force" in refusal
+    assert "last good configuration stays active" in refusal
     after = await rig.driver.running()
-    assert (after.pid, after.routing.skeleton) == (before.pid, before.routing.skeleton)
+    assert (after.pid, after.routing.config_hash) == (before.pid, before.routing.config_hash)
     assert await rig.names() == {"n", "later"}  # the other change was done all the same
     assert _files(rig).keys() == files.keys()
     assert "later" in _files(rig)["haproxy.cfg"]
@@ -878,7 +878,7 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.common.settings import Settings
 from nodegate.common.model import Traffic
 driver = HaproxyDriver(Settings.model_validate(json.loads(sys.argv[1])), Path(sys.argv[2]))
-shape = driver.shape(["main"], {"main": Traffic(method_key="command", idempotent=frozenset(["getNodeInfo", "findTransactions"]))})
+shape = driver.static_config(["main"], {"main": Traffic(method_key="command", idempotent=frozenset(["getNodeInfo", "findTransactions"]))})
 print(asyncio.run(driver.ensure(shape)), flush=True)
 sys.stdin.read()
 """
@@ -910,7 +910,7 @@ async def test_a_killed_nodegate_leaves_haproxy_serving_and_the_next_one_adopts_
             await stream.more()
         assert stream.failed == []
         assert after.pid == before.pid
-        assert after.routing.skeleton == rig.shape.skeleton
+        assert after.routing.config_hash == rig.shape.config_hash
 
 
 async def test_haproxy_is_in_a_session_of_its_own_so_that_ctrl_c_does_not_reach_it(rig: Rig) -> None:
@@ -938,7 +938,7 @@ async def test_stop_lets_requests_finish_and_ends_every_process() -> None:
         for pid in pids:
             with pytest.raises(ProcessLookupError):
                 os.kill(pid, 0)
-        with pytest.raises(Unavailable, match="does not run"):
+        with pytest.raises(Unavailable, match="is not running"):
             await rig.driver.running()
         assert "started" in str(await rig.ensure())
         assert await rig.names() == set()  # an ordered stop forgets the servers
@@ -972,13 +972,13 @@ async def test_listeners_that_haproxy_was_too_busy_to_hand_on_are_asked_for_agai
         raise TimeoutError
 
     with monkeypatch.context() as patch:
-        patch.setattr(listeners, "taken", too_late)
+        patch.setattr(listeners, "fetch_listeners", too_late)
         rig = Rig()
         await rig.ensure()
     async with rig:
-        assert rig.driver._process.listeners.places == frozenset()
+        assert rig.driver._process.listeners.addresses == frozenset()
         await rig.driver.running()
-        assert rig.driver._process.listeners.places == {("127.0.0.1", rig.port)}
+        assert rig.driver._process.listeners.addresses == {("127.0.0.1", rig.port)}
 
 
 async def test_two_gateways_do_not_share_a_port_in_silence(rig: Rig) -> None:
@@ -995,7 +995,7 @@ async def test_a_damaged_configuration_file_is_replaced_by_a_good_one() -> None:
         await until(lambda: _dead(rig), what="HAProxy is gone")
         rig.driver.paths.config.write_text("backend pool_main\n    server n 127.0.0.1:1 nonsense\n\x00\xff")
         assert "started" in str(await rig.ensure())
-        assert (await rig.driver.running()).routing.skeleton == rig.shape.skeleton
+        assert (await rig.driver.running()).routing.config_hash == rig.shape.config_hash
 
 
 async def test_the_exporter_is_reached_through_the_driver_only(rig: Rig) -> None:

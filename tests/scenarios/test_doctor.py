@@ -148,7 +148,7 @@ def test_a_bare_host_is_told_all_that_hardening_would_mend_and_passes_once_it_is
     after = pair.results("--sudo", port=19522)
     assert not _failed(after) & (TO_MEND | {"ssh-daemon", "firewall-ssh-open", "node-fd-use"}), after
     assert not bare.answers(NODE)
-    assert after["firewall-node-closed"]["reason"] == f"the firewall drops strangers on {NODE}"
+    assert after["firewall-node-closed"]["reason"] == f"the firewall drops public traffic on {NODE}"
 
     assert {"node-runs", "node-answers"} <= _failed(after, "pass")
     bare.must("systemctl", "stop", "node")

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nodegate.tools.host.doctor.nft import Packet, Ruleset, Way
+from nodegate.tools.host.doctor.nft import FirewallAction, Packet, Ruleset
 from support import netlab, until_sync
 
 pytestmark = pytest.mark.scenario
@@ -104,9 +104,9 @@ def test_the_kernel_does_what_the_walk_says(net: netlab.Net, seed: int) -> None:
     loaded = host.run("nft", "-f", "-", input=f"flush ruleset\n{text}")
     assert loaded.returncode == 0, f"{loaded.stderr}\n{text}"
     rules = Ruleset.of(json.loads(host.run("nft", "-j", "list", "ruleset").stdout))
-    said = {port: rules.way(Packet(source=net.address, interface="eth0", port=port)) for port in PORTS}
-    assert Way.UNKNOWN not in said.values(), text
+    said = {port: rules.action_for(Packet(source=net.address, interface="eth0", port=port)) for port in PORTS}
+    assert FirewallAction.UNKNOWN not in said.values(), text
     with ThreadPoolExecutor(len(PORTS)) as pool:
-        within = {port: 20.0 if said[port] is Way.ACCEPT else CLOSED for port in PORTS}
+        within = {port: 20.0 if said[port] is FirewallAction.ACCEPT else CLOSED for port in PORTS}
         met = dict(zip(PORTS, pool.map(lambda port: is_open(net, port, within[port]), PORTS), strict=True))
-    assert met == {port: way is Way.ACCEPT for port, way in said.items()}, text
+    assert met == {port: way is FirewallAction.ACCEPT for port, way in said.items()}, text

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.routes import PlacedRoute
-from nodegate.enforcement.compiler import enforce
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.service_routes.maps import rules_of
 from nodegate.nodes.kinds.policies import load_policy
 from support.dataplane_support import Node
@@ -512,8 +512,8 @@ async def test_the_pool_main_takes_the_rest_once_it_is_declared() -> None:
 
 
 async def test_a_service_is_told_who_asks_also_where_another_pool_has_a_policy(rig: FabioRig) -> None:
-    policies = {"iri": enforce(load_policy("iri").policy)}
-    rig.guarded = Guarded(names={"main": "iri"}, policies=policies)
+    policies = {"iri": compile_policy(load_policy("iri").policy)}
+    rig.guarded = GuardedPools(names={"main": "iri"}, policies=policies)
     await rig.serve({"web-1": ["urlprefix-/web"]})
     found = await rig.get("/web", X_Forwarded_For="192.0.2.66", X_Real_IP="192.0.2.66")
     assert found.node == "web-1"
@@ -523,7 +523,9 @@ async def test_a_service_is_told_who_asks_also_where_another_pool_has_a_policy(r
 async def test_what_is_no_call_is_answered_without_an_id_also_where_proxies_name_requests() -> None:
     document = {"pools": {"main": {"kind": "evm"}}, "fabio": {"trusted_proxies": ["127.0.0.0/8"]}}
     async with FabioRig(document) as rig:
-        rig.guarded = Guarded(names={"main": "evm"}, policies={"evm": enforce(load_policy("evm").policy)})
+        rig.guarded = GuardedPools(
+            names={"main": "evm"}, policies={"evm": compile_policy(load_policy("evm").policy)}
+        )
         await rig.serve({"web-1": ["urlprefix-/web"]})
         async with rig.client() as client:
             answer = await client.send("POST", "/", b"{", {"X-Request-Id": "of-the-proxy"})

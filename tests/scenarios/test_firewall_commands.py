@@ -84,7 +84,7 @@ async def test_a_rate_is_applied_under_load_explained_and_taken_back_without_a_r
             await logged(gateway, answers[-1].id)
             refused = (await done(gateway, "why", answers[-1].id, "--json")).json
             assert refused["rule"] == "rate"
-            assert refused["limit"] == "one client may call getBalances so often: 2 in 10 s"
+            assert refused["limit"] == "rate limit of getBalances for one client: 2 in 10 s"
             served = (await done(gateway, "why", answers[0].id, "--json")).json
             assert served["outcome"].startswith(f"served by {served['node']}")
             assert served["total_ms"] is not None

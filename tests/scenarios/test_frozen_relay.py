@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import SubscriptionService
+from nodegate.relay.process import RelayProcess
 from support import freeze, is_running, until
 from support.gateway import Gateway, quick_lab
 
@@ -26,7 +26,7 @@ async def test_a_frozen_relay_is_replaced_and_alerted_and_its_requests_end() -> 
         await lab.start(1, kind="evm")
         async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(lab.nodes[0].id)
-            relay = SubscriptionService(Paths(directory=gateway.state / "haproxy"), lambda: True)
+            relay = RelayProcess(Paths(directory=gateway.state / "haproxy"), lambda: True)
 
             async def status_of(document: object) -> int:
                 async with client.post(gateway.url, json=document) as response:

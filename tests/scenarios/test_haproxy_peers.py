@@ -13,9 +13,9 @@ import pytest
 
 from nodegate.common.model import Change, ChangeKind, Plan
 from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import enforce
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
@@ -35,19 +35,19 @@ class Proxy:
             {"gateway": {"listen": [f"127.0.0.1:{free_port()}"], "access_log": False}}
         )
         self.driver = HaproxyDriver(settings, self.home)
-        self._policy = enforce(load_policy("iri").policy)
+        self._policy = compile_policy(load_policy("iri").policy)
         self.share(sharing)
 
     def share(self, sharing: Sharing) -> None:
-        guarded = Guarded(names={"main": "iri"}, policies={"iri": self._policy}, sharing=sharing)
+        guarded = GuardedPools(names={"main": "iri"}, policies={"iri": self._policy}, sharing=sharing)
         self.sharing = sharing
-        self.shape = self.driver.shape({"main": "iri"}, {"main": adapters()["iri"].traffic}, guarded)
+        self.shape = self.driver.static_config({"main": "iri"}, {"main": adapters()["iri"].traffic}, guarded)
 
     async def reload(self) -> None:
         """Take on the present shape, as a pass does."""
-        change = Change(kind=ChangeKind.RELOAD, why="peers", skeleton=self.shape.skeleton)
+        change = Change(kind=ChangeKind.RELOAD, why="peers", config_hash=self.shape.config_hash)
         running = (await self.driver.running()).routing
-        wanted = replace(running, skeleton=self.shape.skeleton, maps=self.shape.maps)
+        wanted = replace(running, config_hash=self.shape.config_hash, maps=self.shape.maps)
         assert await self.driver.apply(Plan(changes=(change,)), wanted, self.shape) == ()
 
     async def banned(self) -> set[str]:
@@ -81,9 +81,9 @@ def pair(folder: Path, *authorities: Authority) -> list[Sharing]:
         certificate, ca = folder / f"{name}.pem", folder / f"{name}-ca.pem"
         certificate.write_text(authority.issue(name))
         ca.write_text(authority.pem)
-        others = tuple(OtherGateway(name=other, place=at) for other, at in places.items() if other != name)
+        others = tuple(PeerGateway(name=other, address=at) for other, at in places.items() if other != name)
         found.append(
-            Sharing(me=name, listen=place, others=others, certificate=str(certificate), authority=str(ca))
+            Sharing(me=name, listen=place, others=others, certificate=str(certificate), ca_file=str(ca))
         )
     return found
 
@@ -98,7 +98,7 @@ async def test_bans_go_over_tls_to_the_peer_and_outlive_reloads(tmp_path: Path) 
         for proxy in (one, two):
             await until_learned(proxy.driver.paths.runtime_socket)
         # A third gateway comes: a reload on both, and nobody is let off.
-        third = OtherGateway(name="z", place=f"127.0.0.1:{free_port()}")
+        third = PeerGateway(name="z", address=f"127.0.0.1:{free_port()}")
         for proxy in (one, two):
             proxy.share(replace(proxy.sharing, others=(*proxy.sharing.others, third)))
             await proxy.reload()

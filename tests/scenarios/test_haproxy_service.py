@@ -174,7 +174,7 @@ async def test_the_end_of_nodegate_is_not_that_of_haproxy_and_a_second_one_is_re
             await second.start()
             assert second.process is not None
             assert await second.process.wait() == 7
-            assert "HAProxy runs on" in second.log
+            assert "HAProxy is already running in" in second.log
             await service.stop()
             assert gateway.haproxy_pids == []
 

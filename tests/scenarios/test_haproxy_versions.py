@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, Instant, Judgement, Status, Verdict
+from nodegate.common.model import ChangeKind, FleetHealth, Instant, NodeHealth, Status
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
@@ -81,12 +81,12 @@ async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_e
     program = haproxy(name)
     async with Rig({"gateway": {"haproxy": program}}) as rig:
         hangs, well = await rig.node("hangs"), await rig.node("well")
-        verdict = Verdict(node_id="hangs", status=Status.DOWN, since=Instant(0.0), rules=("timeout",))
+        verdict = NodeHealth(node_id="hangs", status=Status.DOWN, since=Instant(0.0), rules=("timeout",))
 
         async def let_go(at: float) -> dict[str, int]:
             routing = (await rig.driver.running()).routing
             return dict(
-                await rig.driver.streams.run(routing, Judgement(verdicts={"hangs": verdict}), Instant(at))
+                await rig.driver.streams.run(routing, FleetHealth(verdicts={"hangs": verdict}), Instant(at))
             )
 
         await rig.add(server(hangs))
@@ -140,7 +140,7 @@ async def test_a_running_haproxy_serves_on_when_nodegate_comes_to_prefer_another
             unharmed(stream.report())
             assert "reloading HAProxy: " in gateway.log
             assert gateway.haproxy_pids[0] == master
-            assert "Restart it in a quiet moment to change to 3.0" in gateway.log
+            assert "Restart it at a quiet time to switch to 3.0" in gateway.log
 
             gateway.kill_haproxy()
             await until(lambda: "started HAProxy 3.0" in gateway.log, what="the next HAProxy is Debian's")
@@ -152,7 +152,7 @@ async def test_haproxy_3_moves_a_request_from_a_suspected_node_before_the_verdic
     async with Rig({"gateway": {"haproxy": haproxy("debian-13")}}) as rig:
         hangs, well = await rig.node("hangs"), await rig.node("well")
         await rig.add(server(hangs))
-        await rig.driver.streams.run((await rig.driver.running()).routing, Judgement(), Instant(0.0))
+        await rig.driver.streams.run((await rig.driver.running()).routing, FleetHealth(), Instant(0.0))
         await rig.driver.streams.suspect({"hangs"})
         hangs.gate.clear()
         async with rig.client() as reader:

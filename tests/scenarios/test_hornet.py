@@ -140,9 +140,9 @@ async def test_what_manages_a_node_is_out_of_reach_although_the_node_itself_woul
 
 async def test_a_node_that_differs_from_the_others_loses_its_clients_and_says_why() -> None:
     faults = {
-        "lag": "behind the pool",
+        "lag": "milestones behind",
         "frozen": "behind the pool",
-        "unhealthy": "says itself that it is not healthy",
+        "unhealthy": "reports that it is not healthy",
         "wrong-chain": "on chain 'another-network'",
     }
     async with quick_lab() as lab:
@@ -167,6 +167,6 @@ async def test_a_pool_serves_on_while_the_coordinator_rests() -> None:
             for node in nodes:
                 row = await gateway.until_node(node.id, lambda row: row["serving"], "serves")
                 assert row["status"] == "degraded"
-                assert "says itself that it is not healthy; its newest block is" in row["reasons"][0]
+                assert "reports that it is not healthy; latest block is" in row["reasons"][0]
             async with session.get(f"{gateway.url}/api/core/v2/info") as answer:
                 assert (await answer.json())["status"]["isHealthy"] is False

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import ClientSession
 
 from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, replaced
+from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, with_fields
 from support.gateway import Gateway, calm_lab, ids
 from support.programs import needs_npm, told_by
 
@@ -44,7 +44,7 @@ async def check_unsent(lab: Lab, gateway: Gateway) -> None:
     assert lab.tangle is not None
     empty = "9" * TRANSACTION_TRYTES
     own = [
-        lab.tangle.add(replaced(empty, address=letter * 81), node.id)
+        lab.tangle.add(with_fields(empty, address=letter * 81), node.id)
         for letter, node in zip("ABC", lab.nodes, strict=True)
     ]
     async with ClientSession(headers={"X-IOTA-API-Version": "1"}) as session:

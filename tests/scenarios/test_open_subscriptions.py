@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-from gateway import AFFINE, TRUSTING, Gateway, ids, quick_lab
 from support import until
+from support.gateway import AFFINE, TRUSTING, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 

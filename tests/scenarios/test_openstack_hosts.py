@@ -99,7 +99,7 @@ def test_a_name_of_the_operators_own_is_not_taken_over(undercloud: Undercloud, f
     file.write_text(OWN + "192.0.2.9 controller0\n")
     done = undercloud.hosts("--file", str(file))
     assert done.returncode == 7
-    assert "'controller0' already stands in the file with 192.0.2.9" in done.stderr
+    assert "'controller0' is already in the file with 192.0.2.9" in done.stderr
     assert f"{undercloud.subnet}.10 overcloud-controller-0\n" in file.read_text()
     assert "192.0.2.9 controller0\n" in file.read_text()
 
@@ -109,7 +109,7 @@ def test_a_name_of_the_operators_own_is_not_taken_over(undercloud: Undercloud, f
     [
         ({}, 5, "no credentials"),
         ({"OS_PASSWORD": "wrong"}, 5, "does not accept these credentials"),
-        ({"OS_AUTH_URL": "http://127.0.0.1:9"}, 4, "does not answer"),
+        ({"OS_AUTH_URL": "http://127.0.0.1:9"}, 4, "does not respond"),
         ({"OS_CLOUD": "nowhere"}, 6, "cloud 'nowhere'"),
     ],
 )
@@ -146,7 +146,7 @@ def test_nova_that_fails_half_way_leaves_the_file_and_the_next_run_completes(
         )  # fmt: skip
         assert watch.stderr is not None
         assert "keeping" in watch.stderr.readline()
-        assert "does not answer" in watch.stderr.readline()
+        assert "does not respond" in watch.stderr.readline()
         assert file.read_text() == OWN
     finally:
         os.killpg(cloud["nova_pid"], signal.SIGCONT)

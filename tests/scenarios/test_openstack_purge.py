@@ -32,12 +32,10 @@ class Tenant:
     def __init__(self, facts: Facts) -> None:
         name = f"tenant-{uuid4().hex[:6]}"
         with cloud_of(facts["rc"]["admin"]) as admin:
-            self.project = admin.identity.create_project(name=name, domain_id="default")
-            user = admin.identity.create_user(
-                name=name, password="secret", default_project_id=self.project.id
-            )
-            admin.identity.assign_project_role_to_user(
-                self.project.id, user.id, admin.identity.find_role("member").id
+            self.project = admin.map_id.create_project(name=name, domain_id="default")
+            user = admin.map_id.create_user(name=name, password="secret", default_project_id=self.project.id)
+            admin.map_id.assign_project_role_to_user(
+                self.project.id, user.id, admin.map_id.find_role("member").id
             )
         self.facts = facts | {
             "rc": facts["rc"] | {name: facts["rc"]["demo"] | {"OS_USERNAME": name, "OS_PROJECT_NAME": name}}
@@ -160,7 +158,7 @@ def test_what_the_cloud_does_not_let_go_is_named_with_its_reason(
     stayed = {each["kind"]: each["why"] for each in document(done)["results"] if each["outcome"] == "stayed"}
     assert done.returncode == 1
     assert "There are one or more ports still in use on the network" in stayed["network"]
-    assert stayed["subnet"] == "network busy stays"
+    assert stayed["subnet"] == "network busy was not deleted"
 
     with cloud_of(cloud["rc"]["admin"]) as admin:
         admin.network.delete_port(port)
@@ -217,7 +215,7 @@ def test_a_cloud_that_stops_half_way_is_said_and_a_second_run_completes(
     finally:
         os.killpg(cloud["neutron_pid"], signal.SIGCONT)
     assert dead.returncode == 4
-    assert "does not answer" in dead.stderr
+    assert "does not respond" in dead.stderr
     assert tenant.purge("--yes", state=tmp_path).returncode == 0
     assert tenant.left() == {}
 
@@ -227,7 +225,7 @@ def test_a_cloud_that_stops_half_way_is_said_and_a_second_run_completes(
     [
         ("admin", {}, ("--project", "nobody"), 6, "no project 'nobody'"),
         ("demo", {}, ("--project", "other"), 5, "these credentials may not do that"),
-        ("demo", {}, ("--older-than", "soon"), 3, "'soon' is no span of time"),
+        ("demo", {}, ("--older-than", "soon"), 3, "'soon' is not a duration"),
         ("demo", {"OS_REGION_NAME": "two"}, (), 6, "the cloud has no region 'two'"),
     ],
 )

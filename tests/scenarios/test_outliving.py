@@ -120,7 +120,7 @@ async def test_a_frozen_haproxy_is_replaced_and_clients_wait_for_the_next_one() 
                 unharmed(await patient.wait())
             await haproxy_is_back(gateway, before)
             await gateway.until_status(lambda status: status["state"] == "ok", "all is well again")
-            assert "hangs: it answers nothing and does not move" in gateway.log
+            assert "hangs: it does not respond and is frozen" in gateway.log
 
 
 async def test_a_haproxy_that_is_short_of_cpu_is_left_alone() -> None:
@@ -283,7 +283,7 @@ async def test_sigterm_stops_nodegate_alone_and_says_that_haproxy_serves_on() ->
                 await flowing(stream)
             unharmed(stream.report())
             assert gateway.haproxy_pids == before
-            assert "HAProxy serves on" in gateway.log
+            assert "HAProxy keeps serving" in gateway.log
             assert "Traceback" not in gateway.log
 
 

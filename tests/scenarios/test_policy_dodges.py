@@ -13,7 +13,7 @@ import pytest
 
 from guard.reference.clients import client_address
 from nodegate.core.policy.values import key_hash
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from support import PATIENCE, free_port
 from support.dataplane_support import http
 from support.policy_rig import BEHIND, PolicyRig, rule
@@ -145,7 +145,7 @@ async def test_browsers_may_ask_whether_they_may_send_a_key() -> None:
         assert node.requests == []
         policy = rig.policies.loaded("iri").policy
         for verb, expected in (("OPTIONS", ""), ("options", "key-required"), ("POST", "key-required")):
-            assert guard(policy, GuardRequest(method=verb)).rule == expected
+            assert validate_request(policy, GuardRequest(method=verb)).rule == expected
 
 
 async def test_a_key_for_some_methods_opens_neither_in_a_batch_nor_on_a_websocket_the_others() -> None:
@@ -160,18 +160,18 @@ async def test_a_key_for_some_methods_opens_neither_in_a_batch_nor_on_a_websocke
         for body, expected in ((one, ""), ([one], ""), (other, "key-method"), ([other], "key-method")):
             data = json.dumps(body).encode()
             assert rule(await rig.ask(data, X_Api_Key="secret")) == expected
-            assert guard(policy, GuardRequest(body=data, headers=[key])).rule == expected
+            assert validate_request(policy, GuardRequest(body=data, headers=[key])).rule == expected
         assert len(node.requests) == 2
         several = json.dumps([one, other, one]).encode()
         answers = (await rig.ask(several, X_Api_Key="secret")).json
         assert [answer.get("error", {}).get("code") for answer in answers if "error" in answer] == [-32601]
-        verdict = guard(policy, GuardRequest(body=several, headers=[key]))
+        verdict = validate_request(policy, GuardRequest(body=several, headers=[key]))
         assert [call.rule for call in verdict.calls] == ["", "key-method", ""]
         assert len(node.requests) == 4
         upgrade = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec_WebSocket_Key": "x" * 22 + "=="}
         assert rule(await rig.ask(b"", method="GET", X_Api_Key="secret", **upgrade)) == "key-method"
         sent = GuardRequest(method="GET", headers=[key, ("Upgrade", b"websocket")])
-        assert guard(policy, sent).rule == "key-method"
+        assert validate_request(policy, sent).rule == "key-method"
 
 
 @pytest.mark.parametrize("count", ['"1024"', '"\\u0030x400"', "1e3", "1024.0", "1025", "-1", "null"])

@@ -454,7 +454,7 @@ async def test_what_haproxy_does_not_take_is_rolled_back_as_a_whole(monkeypatch:
         file = rig.state / "policies" / "iri.toml"
         text, version = file.read_text(), rig.policies.version("iri")
         maps = (await rig.driver.running()).routing.maps
-        monkeypatch.setattr("nodegate.gateway.daemon.policies.PATIENCE", Seconds(0.6))
+        monkeypatch.setattr("nodegate.gateway.daemon.policies.APPLY_TIMEOUT", Seconds(0.6))
         # HAProxy obeys only what the guard can read: a program with a broken part is such a thing.
         from nodegate.enforcement import compiler
 

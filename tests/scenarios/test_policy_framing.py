@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from nodegate.core.policy.values import LONGEST_READ
+from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES
 from support import PATIENCE
 from support.dataplane_support import Response, http
 from support.haproxies import VERSIONS, haproxy
@@ -47,7 +47,7 @@ async def test_trailers_and_chunked_bodies_over_the_limit_reach_no_node(beacon: 
             refused = await post_chunked(beacon, body, trailers)
             assert (refused.status, rule(refused)) == (400, "trailers")
     assert (await post_chunked(beacon, b" " * 100_000, content_type="application/grpc")).status == 400
-    refused = await post_chunked(beacon, b" " * (LONGEST_READ + 1))
+    refused = await post_chunked(beacon, b" " * (MAX_INSPECTED_BODY_BYTES + 1))
     assert (refused.status, rule(refused), refused.json["code"]) == (411, "length-required", 411)
     assert node.requests == []
 

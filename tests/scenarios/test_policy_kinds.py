@@ -32,7 +32,7 @@ class Mixed(Rig):
         guarded = self.policies.guarded(KINDS)
         self.lanes = guarded.lanes_by_pool
         traffic = {name: adapters()[kind].traffic for name, kind in KINDS.items()}
-        self.shape = self.driver.shape(KINDS, traffic, guarded)
+        self.shape = self.driver.static_config(KINDS, traffic, guarded)
         return self.driver
 
     async def post(self, path: str, body: bytes, **headers: str) -> Response:

@@ -63,7 +63,7 @@ class TwoOfEach(Rig):
         assert self.policies.faults == ()
         self.lanes = guarded.lanes_by_pool
         traffic = {name: adapters()[kind].traffic for name, kind in KINDS.items()}
-        self.shape = self.driver.shape(KINDS, traffic, guarded)
+        self.shape = self.driver.static_config(KINDS, traffic, guarded)
         return self.driver
 
     async def ask(self, pool: str, body: bytes) -> Response:

@@ -102,7 +102,7 @@ async def test_the_whole_way_from_the_form_to_traffic_and_out_again(
 
         async def shown() -> bool:
             await page.goto(f"{base}/mine")
-            if "Your node is well and serves." not in await page.inner_text("main"):
+            if "Your node is healthy and serving." not in await page.inner_text("main"):
                 return False
             served = await page.locator("dt:text-is('Requests served') + dd").inner_text()
             return int(served.replace(",", "")) > 20
@@ -118,7 +118,7 @@ async def test_the_whole_way_from_the_form_to_traffic_and_out_again(
 
         await page.get_by_text("Leave", exact=True).click()
         await window.screenshots("portal-leave")
-        await press(page, "Take")
+        await press(page, "Remove")
         await mails.mail(OWNER, "has left the fleet")
 
         async def gone() -> bool:
@@ -150,9 +150,9 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
             what="the link and the confirmation are logged",
         )
         assert link.rpartition("/")[2] not in log.read_text() + gateway.log
-        assert "The operator now looks at it" in await page.inner_text("main")
+        assert "The operator will review it" in await page.inner_text("main")
         await window.screenshots("portal-waiting")
-        await mails.mail(OWNER, "waits for approval")
+        await mails.mail(OWNER, "is waiting for approval")
         assert await gateway.nodes() == {}
 
         said = await gateway.cli("registrations", "list", "--only", "waiting", "--json")
@@ -173,7 +173,7 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
 
         before = len(mails.mails)
         assert (await gateway.cli("registrations", "ban", "@example.org", "--reason", "spam")).code == 0
-        told = await mails.mail(OWNER, "was not taken", after=before)
+        told = await mails.mail(OWNER, "was not accepted", after=before)
         assert "spam" in told.text
 
         async def gone() -> bool:
@@ -218,7 +218,7 @@ async def test_what_is_wrong_is_said_in_words_and_nothing_is_sent(
         await page.goto(f"{base}/confirm/nonsense")
         assert await heading(page) == "This link does not work any more"
         await page.goto(f"{base}/nowhere")
-        assert await heading(page) == "Not here"
+        assert await heading(page) == "Not found"
         assert mails.mails == []
 
 
@@ -243,7 +243,7 @@ async def test_links_that_are_over_offer_a_new_one(window: Tab, node: NodeServer
         assert await heading(page) == "Get a link to your page"
         await window.screenshots("portal-link")
         await page.goto(new.link[:-1] + ("A" if new.link[-1] != "A" else "B"))
-        assert "was not made here, or was changed" in await page.inner_text("main")
+        assert "is invalid, or was altered" in await page.inner_text("main")
         await page.goto(new.link)
         await press(page, "Open my page")
         assert node.url in await page.inner_text("main")
@@ -312,8 +312,8 @@ async def test_registrations_outlive_a_mail_server_that_is_away_and_owners_hear_
         [name] = await until(gateway.nodes, what="the gateway has the node")
         await gateway.until_serving(name)
         await lab.fault(node.id, "refuse")
-        out = await mails.mail(OWNER, "is out")
-        assert "refused" in out.text or "no answer" in out.text
+        out = await mails.mail(OWNER, "is down")
+        assert "refused" in out.text or "no response" in out.text
         await page.goto(f"{base}/mine")
         assert "Your node gets no traffic" in await page.inner_text("main")
         await window.screenshots("portal-mine-out")

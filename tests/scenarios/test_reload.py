@@ -35,7 +35,7 @@ async def test_the_first_node_of_a_new_pool_reloads_haproxy_with_the_reason_and_
             await until(lambda: worker not in gateway.haproxy_pids, what="the old worker is gone")
             assert gateway.haproxy_pids[0] == master
             (told,) = [line for line in gateway.log.splitlines() if "reloading HAProxy: " in line]
-            assert "the shape of the gateway changed" in told
+            assert "the static configuration changed" in told
 
 
 async def test_changed_settings_are_taken_over_at_a_restart_and_nobody_notices() -> None:
@@ -86,7 +86,7 @@ async def test_an_address_that_is_taken_is_told_and_the_old_one_serves_on() -> N
                 old, gateway.listen = gateway.listen, stranger.listen
                 await gateway.start()
                 status = await gateway.until_fault(
-                    f"{stranger.listen} is in use", "the last good configuration stays in force"
+                    f"{stranger.listen} is in use", "the last good configuration stays active"
                 )
                 assert status["state"] == "impaired"
                 await lab.fault("iri-1", "refuse")  # all else goes on

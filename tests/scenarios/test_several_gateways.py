@@ -197,7 +197,7 @@ async def test_a_policy_applied_on_one_gateway_is_in_force_on_all_and_outlives_c
         rows = await until_gateways(one, {"a", "b"})
         await until(lambda: _agree(one), what="both tell the same version")
         # HAProxy obeys a moment before the gateway is sure of it; one that is stopped in between takes it back.
-        await until(lambda: "from gateway a is in force" in two.log, what="it is sure")
+        await until(lambda: "from gateway a is active" in two.log, what="it is sure")
         assert rows["a"]["fault"] is None
         consul.kill()
         try:

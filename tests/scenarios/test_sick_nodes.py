@@ -85,7 +85,7 @@ async def test_a_node_that_hangs_is_out_before_its_probes_would_tell_and_its_req
             async with gateway.load(rate=50.0) as stream:
                 await served_by(stream, "iri-2")
                 await fall_ill(lab, gateway, "hang")
-                assert "clients' requests have no answer" in gateway.log
+                assert "no response to client requests" in gateway.log
                 await flowing(stream, 100)
                 await lab.heal("iri-2")
                 await gateway.until_serving("iri-2")
@@ -104,7 +104,7 @@ async def test_a_node_that_is_slow_under_load_is_degraded_and_gets_a_small_share
                 await lab.fault("iri-2", "slow", seconds=0.5)  # from a second on it would count as hanging
 
                 def is_degraded(row: dict[str, Any]) -> bool:
-                    said = re.match(r"answers in ([\d.]+) s ", "; ".join(row["reasons"]))
+                    said = re.match(r"latency ([\d.]+) s ", "; ".join(row["reasons"]))
                     return row["status"] == "degraded" and said is not None and float(said[1]) >= 0.5
 
                 row = await gateway.until_node("iri-2", is_degraded, "is degraded by at least 0.5 s")

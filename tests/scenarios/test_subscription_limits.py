@@ -14,7 +14,7 @@ import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, WSCloseCode, WSMsgType
 
 from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import SubscriptionService
+from nodegate.relay.process import RelayProcess
 from support import until
 from support.anvil import SharedChain, needs_anvil
 from support.gateway import AFFINE, Gateway
@@ -82,7 +82,7 @@ async def raw(gateway: Gateway) -> AsyncIterator[tuple[asyncio.StreamReader, asy
 
 async def subscribed(gateway: Gateway, heads: int) -> bool:
     """Whether there are so many subscriptions to blocks in all."""
-    service = SubscriptionService(Paths(directory=gateway.state / "haproxy"), lambda: True)
+    service = RelayProcess(Paths(directory=gateway.state / "haproxy"), lambda: True)
     state = await service.state()
     return state is not None and state["pools"]["main"]["subscriptions"].get("newHeads") == heads
 

@@ -21,7 +21,7 @@ from websockets import ConnectionClosed
 
 from nodegate.haproxy.config.paths import Paths
 from nodegate.relay import process
-from nodegate.relay.process import SubscriptionService
+from nodegate.relay.process import RelayProcess
 from support import until
 from support.anvil import Anvil, SharedChain, needs_anvil
 from support.gateway import AFFINE, Gateway, ids
@@ -95,7 +95,7 @@ class Story:
 
     def __init__(self, chain: SharedChain, gateway: Gateway, heard: Heard) -> None:
         self.chain, self.gateway, self.heard = chain, gateway, heard
-        self.service = SubscriptionService(Paths(directory=gateway.state / "haproxy"), lambda: True)
+        self.service = RelayProcess(Paths(directory=gateway.state / "haproxy"), lambda: True)
 
     async def state(self) -> Mapping[str, Any]:
         """What the service says of itself."""

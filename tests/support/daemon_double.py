@@ -16,11 +16,12 @@ import uvicorn
 from nodegate.common.documents import Document
 from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
 from nodegate.common.model import (
+    FleetHealth,
     Instant,
     Intent,
     Inventory,
-    Judgement,
     Node,
+    NodeHealth,
     Plan,
     Routing,
     Running,
@@ -32,22 +33,21 @@ from nodegate.common.model import (
     Source,
     SourceState,
     Status,
-    Verdict,
 )
 from nodegate.common.settings import Settings
 from nodegate.context import GatewayContext, Registrations
 from nodegate.core.access import Role, role_of
-from nodegate.core.policy.check import require_sound
+from nodegate.core.policy.active import ActivePolicy, PolicyApplied
+from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.policy.inforce import InUse, PolicyApplied
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.events import AlertsDocument
 from nodegate.core.views.models import OpenCounts, SubscriptionsView
-from nodegate.enforcement.compiler import enforce
-from nodegate.haproxy.runtime.cache import StoredAnswer
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.runtime.cache import CacheEntry
 from nodegate.haproxy.runtime.tables import Ban, Tables, client_key
-from nodegate.monitoring.alerting.facts import Facts
+from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.telemetry.events import Event, Severity
 from nodegate.monitoring.telemetry.metrics import Telemetry
@@ -172,15 +172,15 @@ class MemoryPolicies:
         self.documents: dict[str, Document | None] = dict.fromkeys(kinds)
         self.faults: tuple[str, ...] = ()
         self.refusal: str | None = None
-        self.own: tuple[InUse, ...] = ()
+        self.own: tuple[ActivePolicy, ...] = ()
 
     def kinds(self) -> tuple[str, ...]:
         return tuple(self.documents)
 
-    def in_use(self) -> tuple[InUse, ...]:
+    def in_use(self) -> tuple[ActivePolicy, ...]:
         return (
             tuple(
-                InUse(
+                ActivePolicy(
                     kind=kind,
                     pools=("main",),
                     own=False,
@@ -203,11 +203,11 @@ class MemoryPolicies:
         return self.documents[kind]
 
     def version(self, kind: str) -> str:
-        return enforce(self.loaded(kind).policy).version
+        return compile_policy(self.loaded(kind).policy).version
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
         self.loaded(kind)
-        warnings = () if document is None else require_sound(load_policy(kind, document))
+        warnings = () if document is None else require_valid(load_policy(kind, document))
         if self.refusal is not None:
             raise Refused(self.refusal)
         before, former = self.version(kind), self.loaded(kind).policy
@@ -227,10 +227,10 @@ class MemoryAnswers:
     """Cached answers in memory."""
 
     def __init__(self) -> None:
-        self.all: list[StoredAnswer] = []
+        self.all: list[CacheEntry] = []
         self.purged: list[tuple[str | None, str | None]] = []
 
-    async def stored(self) -> Sequence[StoredAnswer]:
+    async def stored(self) -> Sequence[CacheEntry]:
         return self.all
 
     async def purge(self, method: str | None = None, text: str | None = None) -> int:
@@ -243,7 +243,7 @@ class MemoryAnswers:
 class NoEvents:
     """Alerting whose log of events cannot be read. `emitted` are the events that it was told."""
 
-    facts = current_facts = Facts()
+    facts = current_facts = AlertFacts()
 
     def __init__(self) -> None:
         self.emitted: list[Event] = []
@@ -323,9 +323,9 @@ def an_iri(node_id: str, **fields: Any) -> Node:
     return Node(**{"id": node_id, "url": "http://192.0.2.1:14265", "kind": "iri"} | fields)
 
 
-def a_verdict(node_id: str, status: Status = Status.UP, **fields: Any) -> Verdict:
+def a_verdict(node_id: str, status: Status = Status.UP, **fields: Any) -> NodeHealth:
     """A verdict of ten minutes ago."""
-    return Verdict(**{"node_id": node_id, "status": status, "since": Instant(T0 - 600)} | fields)
+    return NodeHealth(**{"node_id": node_id, "status": status, "since": Instant(T0 - 600)} | fields)
 
 
 def a_server(node_id: str, **fields: Any) -> Server:
@@ -346,7 +346,7 @@ def running(*servers: Server, traffic: Mapping[str, ServerTraffic] | None = None
     by_key = {(server.backend, server.name): server for server in servers}
     counters = traffic or {}
     return Running(
-        routing=Routing(skeleton="s", servers=by_key),
+        routing=Routing(config_hash="s", servers=by_key),
         pid=4711,
         uptime=7200.0,
         traffic={key: counters[key[1]] for key in by_key if key[1] in counters},
@@ -360,7 +360,7 @@ class DaemonDouble:
     settings: Settings = field(default_factory=Settings)
     clock: SetClock = field(default_factory=SetClock)
     registry: MemoryRegistry = field(default_factory=MemoryRegistry)
-    verdicts: dict[str, Verdict] = field(default_factory=dict)
+    verdicts: dict[str, NodeHealth] = field(default_factory=dict)
     servers: dict[str, Server] = field(default_factory=dict)
     traffic: dict[str, ServerTraffic] = field(default_factory=dict)
     websockets: dict[str, int] = field(default_factory=dict)
@@ -385,7 +385,7 @@ class DaemonDouble:
         self.snapshot = Snapshot(at=T0, started_at=Instant(T0 - 3600))
         self.refresh()
 
-    def add(self, node: Node, verdict: Verdict | None = None, server: Server | None = None) -> Node:
+    def add(self, node: Node, verdict: NodeHealth | None = None, server: Server | None = None) -> Node:
         """Put a node straight into the registry, with its verdict and its server."""
         stored = self.registry.store(node)
         if verdict is not None:
@@ -406,13 +406,13 @@ class DaemonDouble:
                 pass_duration=Seconds(0.004),
                 ready=True,
                 inventory=self.registry.inventory(),
-                judgement=replace(Judgement(), verdicts=dict(self.verdicts)),
+                judgement=replace(FleetHealth(), verdicts=dict(self.verdicts)),
                 running=running(*self.servers.values(), traffic=self.traffic),
                 websockets=self.websockets,
                 plan=self.plan,
                 **self.facts,
             )
-            self.telemetry.record_pass(before, self.snapshot)
+            self.telemetry.record_reconciliation(before, self.snapshot)
 
     def wake(self) -> None:
         """What a daemon does at once; drained nodes that carry nothing are forgotten."""

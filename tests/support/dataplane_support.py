@@ -16,7 +16,7 @@ from typing import Any
 
 from nodegate.common.model import Change, ChangeKind, Plan, Routing, Server, ServerState, Traffic
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.static_config import Shape
+from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from support import PATIENCE, free_port, remove_folder, until
 
@@ -211,7 +211,7 @@ class Rig:
     def new_driver(self) -> HaproxyDriver:
         """A driver as a nodegate that starts now has it: it knows nothing but the files."""
         self.driver = HaproxyDriver(self.settings, self.state)
-        self.shape = self.driver.shape(self.traffic, self.traffic)
+        self.shape = self.driver.static_config(self.traffic, self.traffic)
         return self.driver
 
     async def __aenter__(self) -> Rig:
@@ -252,15 +252,15 @@ class Rig:
                 self.wanted[key] = item
         return await self.apply(Change(kind=kind, why="test", server=item) for item in servers)
 
-    async def apply(self, changes: Iterable[Change], shape: Shape | None = None) -> tuple[str, ...]:
-        shape = shape or self.shape
-        wanted = Routing(skeleton=shape.skeleton, maps=shape.maps, servers=self.wanted)
-        return await self.driver.apply(Plan(changes=tuple(changes)), wanted, shape)
+    async def apply(self, changes: Iterable[Change], static: StaticConfig | None = None) -> tuple[str, ...]:
+        static = static or self.shape
+        wanted = Routing(config_hash=static.config_hash, maps=static.maps, servers=self.wanted)
+        return await self.driver.apply(Plan(changes=tuple(changes)), wanted, static)
 
     async def add(self, *servers: Server) -> None:
         assert await self.do(ChangeKind.ADD, *servers) == ()
 
-    async def reload(self, shape: Shape | None = None) -> tuple[str, ...]:
+    async def reload(self, shape: StaticConfig | None = None) -> tuple[str, ...]:
         return await self.apply([Change(kind=ChangeKind.RELOAD, why="test")], shape)
 
     async def server(self, name: str, pool: str = "main") -> Server:

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 from nodegate.common.routes import (
     Matcher,
+    MatchOptions,
     PlacedRoute,
     Route,
-    Rules,
     host_matches,
     in_order,
     normal_host,
@@ -24,7 +24,7 @@ def without_port(host: str) -> str:
     return re.sub(r":[0-9]+$", "", host).rstrip(".")
 
 
-def lookup(routes: Sequence[AnyRoute], host: str, path: str, rules: Rules) -> AnyRoute | None:
+def lookup(routes: Sequence[AnyRoute], host: str, path: str, rules: MatchOptions) -> AnyRoute | None:
     """The route that a request takes, None for none. `path` is decoded once."""
     asked = normal_host(host, tls=rules.tls)
     if rules.exact_port:
@@ -35,7 +35,7 @@ def lookup(routes: Sequence[AnyRoute], host: str, path: str, rules: Rules) -> An
     return found or _first(routes, bare, path, rules)
 
 
-def _first(routes: Sequence[AnyRoute], host: str, path: str, rules: Rules) -> AnyRoute | None:
+def _first(routes: Sequence[AnyRoute], host: str, path: str, rules: MatchOptions) -> AnyRoute | None:
     for route in in_order(routes, rules):
         if host_matches(route.host, host, rules) and path_matches(route.path, path, rules.matcher):
             return route

@@ -9,20 +9,20 @@ from typing import Any
 
 from nodegate.common.model import (
     ChangeKind,
+    FleetHealth,
     Instant,
     Inventory,
-    Judgement,
+    NodeHealth,
     Routing,
     Server,
     ServerState,
     Status,
-    Verdict,
 )
-from nodegate.core.planner.sharing import Shared, share_out
+from nodegate.core.planner.sharing import SharedRoutes, assign_route_pools
 from nodegate.gateway.daemon.pools import pools_of
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.nodes.catalog import Check, Instance
-from nodegate.nodes.fabio.nodes import Found, nodes_of
+from nodegate.nodes.fabio.nodes import CatalogNodes, convert_instances
 from support.dataplane_support import Node, Request, Rig, http
 
 PASSING = (Check(id="own", name="own", status="passing", service_id="x"),)
@@ -38,11 +38,11 @@ def instance(
     )  # fmt: skip
 
 
-def shared(found: Found, down: Sequence[str] = ()) -> Shared:
+def shared(found: CatalogNodes, down: Sequence[str] = ()) -> SharedRoutes:
     """What the planner makes of the nodes while those in `down` are down."""
     inventory = Inventory(nodes=found.nodes, routes=found.routes, index=1, read_at=Instant(0.0))
-    verdicts = {name: Verdict(node_id=name, status=Status.DOWN, since=Instant(0.0)) for name in down}
-    return share_out(inventory, Judgement(verdicts=verdicts))
+    verdicts = {name: NodeHealth(node_id=name, status=Status.DOWN, since=Instant(0.0)) for name in down}
+    return assign_route_pools(inventory, FleetHealth(verdicts=verdicts))
 
 
 class FabioRig(Rig):
@@ -52,10 +52,10 @@ class FabioRig(Rig):
         super().__init__(document)
         self.running: dict[str, Node] = {}
         self.reloads = 0
-        self.found = Found()
-        self.guarded = Guarded()
+        self.found = CatalogNodes()
+        self.guarded = GuardedPools()
 
-    async def serve(self, services: Mapping[str, Sequence[str]], down: Sequence[str] = ()) -> Found:
+    async def serve(self, services: Mapping[str, Sequence[str]], down: Sequence[str] = ()) -> CatalogNodes:
         """Serve instances `SERVICE-NUMBER` with these tags, and nothing else. Counts reloads."""
         instances = []
         for name, tags in services.items():
@@ -63,11 +63,11 @@ class FabioRig(Rig):
                 self.running[name] = await self.node(name, _told(name))
             service, _, number = name.rpartition("-")
             instances.append(instance(service, *tags, number=int(number), port=self.running[name].port))
-        self.found = nodes_of(instances, self.settings.fabio)
+        self.found = convert_instances(instances, self.settings.fabio)
         plan = shared(self.found, down)
         pools = pools_of(self.settings, plan.inventory)
         before = self.shape
-        self.shape = self.driver.shape(pools, {}, self.guarded, plan.routes)
+        self.shape = self.driver.static_config(pools, {}, self.guarded, plan.routes)
         self.wanted = {
             (f"pool_{node.pool}", node.id): Server(
                 backend=f"pool_{node.pool}", name=node.id, address="127.0.0.1",
@@ -76,7 +76,7 @@ class FabioRig(Rig):
             )
             for node in plan.inventory.nodes
         }  # fmt: skip
-        if before.skeleton != self.shape.skeleton:
+        if before.config_hash != self.shape.config_hash:
             self.reloads += 1
             refused = await self.reload()
             assert refused == (), refused
@@ -85,7 +85,7 @@ class FabioRig(Rig):
 
         changes = diff(
             replace(running, maps=running.maps),
-            Routing(skeleton=self.shape.skeleton, maps=self.shape.maps, servers=self.wanted),
+            Routing(config_hash=self.shape.config_hash, maps=self.shape.maps, servers=self.wanted),
         )
         assert all(change.kind is not ChangeKind.RELOAD for change in changes), changes
         refused = await self.apply(changes)

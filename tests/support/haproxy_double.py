@@ -12,7 +12,7 @@ from pathlib import Path
 from zlib import crc32
 
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.protocol.wire import OPENING
+from nodegate.haproxy.protocol.wire import SESSION_SETUP
 
 NO_MAP = "[3]: Unknown map identifier.\n"
 SERVERS = (
@@ -117,7 +117,7 @@ async def haproxy_double() -> AsyncIterator[HaproxyDouble]:
                 while (more := (await reader.readline()).decode()) not in {"\n", ""}:
                     line += more
             command = line.removesuffix("\n")
-            writer.write(f"{'' if command in OPENING else double.reply(command)}\n> ".encode())
+            writer.write(f"{'' if command in SESSION_SETUP else double.reply(command)}\n> ".encode())
         writer.close()
 
     server = await asyncio.start_unix_server(serve, double.paths.runtime_socket)

@@ -7,27 +7,29 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.model import Instant, Inventory, Judgement, Node, Routing
+from nodegate.common.model import FleetHealth, Instant, Inventory, Node, Routing
 from nodegate.common.settings import Settings
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.lanes import main_lane
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.static_config import Shape, make_shape
+from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 
 NOW = Instant(1000.0)
-BARE = replace(make_shape(Settings(), (), {}, Paths(directory=Path("/state/haproxy"))), skeleton="s", maps={})
+BARE = replace(
+    build_static_config(Settings(), (), {}, Paths(directory=Path("/state/haproxy"))), config_hash="s", maps={}
+)
 
 
-def a_shape(**fields: Any) -> Shape:
+def a_shape(**fields: Any) -> StaticConfig:
     """A gateway's shape without maps."""
     return replace(BARE, **fields)
 
 
-def facts_of(nodes: Iterable[Node] = (), running: Routing | None = None, **fields: Any) -> PassFacts:
+def facts_of(nodes: Iterable[Node] = (), running: Routing | None = None, **fields: Any) -> ReconcileFacts:
     """What is known of `nodes` while HAProxy does what `running` says."""
-    running = running or Routing(skeleton="s")
-    known = PassFacts(
+    running = running or Routing(config_hash="s")
+    known = ReconcileFacts(
         now=NOW, settings=Settings(), inventory=Inventory(nodes=tuple(nodes), index=1, read_at=NOW),
-        judgement=Judgement(), running=running, main=main_lane(running),
+        judgement=FleetHealth(), running=running, main=main_lane(running),
     )  # fmt: skip
     return replace(known, **fields)

@@ -13,10 +13,10 @@ from typing import Any, Self
 from nodegate.common.documents import parse
 from nodegate.common.model import Change, ChangeKind, Plan, Routing
 from nodegate.common.model.lanes import backend_name
-from nodegate.core.policy.inforce import PolicyApplied
+from nodegate.core.policy.active import PolicyApplied
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.static_config import Shape
+from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from nodegate.relay.server import serve
@@ -81,13 +81,13 @@ class PolicyRig(Rig):
         self.reshape()
         return self.driver
 
-    def reshape(self) -> Shape:
+    def reshape(self) -> StaticConfig:
         """The shape that a pass would want now."""
         pools = {"main": self.kind}
         guarded = self.policies.guarded(pools)
         assert self.policies.faults == ()
         self.lanes = guarded.lanes_by_pool["main"]
-        self.shape = self.driver.shape(pools, {"main": adapters()[self.kind].traffic}, guarded)
+        self.shape = self.driver.static_config(pools, {"main": adapters()[self.kind].traffic}, guarded)
         return self.shape
 
     def driver_text(self) -> str:
@@ -110,9 +110,9 @@ class PolicyRig(Rig):
             for name, entries in self.shape.maps.items()
             if running.maps.get(name) != entries
         ]
-        if running.skeleton != self.shape.skeleton:
-            changes.insert(0, Change(kind=ChangeKind.RELOAD, why="test", skeleton=self.shape.skeleton))
-        wanted = Routing(skeleton=self.shape.skeleton, maps=self.shape.maps, servers=self.wanted)
+        if running.config_hash != self.shape.config_hash:
+            changes.insert(0, Change(kind=ChangeKind.RELOAD, why="test", config_hash=self.shape.config_hash))
+        wanted = Routing(config_hash=self.shape.config_hash, maps=self.shape.maps, servers=self.wanted)
         return await self.driver.apply(Plan(changes=tuple(changes)), wanted, self.shape)
 
     async def put(self, toml: str) -> PolicyApplied:

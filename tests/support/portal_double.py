@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 
 from nodegate.common.errors import NodegateError
-from nodegate.common.model import Instant, Judgement, Snapshot, Status, Verdict
+from nodegate.common.model import FleetHealth, Instant, NodeHealth, Snapshot, Status
 from nodegate.common.settings import Settings
 from nodegate.common.settings.mail import MailSettings
 from nodegate.context import GatewayContext
@@ -64,14 +64,14 @@ class Rig:
 
     def snapshot(self) -> Snapshot:
         verdicts = {
-            node: Verdict(
+            node: NodeHealth(
                 node_id=node, status=status, since=T0, reasons=self.reasons if status is Status.DOWN else ()
             )
             for node, status in self.statuses.items()
         }
         inventory = self.registry.inventory()
         return Snapshot(
-            at=self.clock.now(), started_at=T0, judgement=Judgement(verdicts=verdicts),
+            at=self.clock.now(), started_at=T0, judgement=FleetHealth(verdicts=verdicts),
             inventory=type(inventory)(
                 nodes=inventory.nodes, index=inventory.index, read_at=Instant(self.clock.now() + 1)
             ),

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from nodegate.common.model import Instant
-from nodegate.tools.host.doctor.facts import Expect, Facts, State
-from nodegate.tools.host.doctor.judge import judge_facts
+from nodegate.tools.host.doctor.facts import Expect, HostFacts, State
+from nodegate.tools.host.doctor.judge import evaluate_facts
 
 DATA = Path(__file__).parents[1] / "unit/tools/host/doctor/data"
 NOW = Instant(1_790_000_000.0)
@@ -25,7 +25,7 @@ def recorded(name: str, **changes: Any) -> dict[str, Any]:
 
 
 def judged(values: dict[str, Any], expect: Expect | None = None) -> dict[str, tuple[State, str]]:
-    results = judge_facts(Facts(values=values, now=NOW), expect or Expect())
+    results = evaluate_facts(HostFacts(values=values, now=NOW), expect or Expect())
     return {result.rule.id: (result.state, result.text) for result in results}
 
 

@@ -53,7 +53,7 @@ class Terminal:
         """Type keys, in tmux's names."""
         self._tmux("send-keys", *keys)
 
-    async def until(self, *words: str, within: float = PATIENCE) -> str:
+    async def until(self, *words: str, timeout: float = PATIENCE) -> str:
         """The screen, once all the words stand on it."""
         seen = ""
 
@@ -63,9 +63,9 @@ class Terminal:
             return all(word in seen for word in words)
 
         try:
-            await until(there, within=within, every=0.1)
+            await until(there, within=timeout, every=0.1)
         except AssertionError:
-            raise AssertionError(f"not within {within} s: {words}; the screen shows\n{seen}") from None
+            raise AssertionError(f"not within {timeout} s: {words}; the screen shows\n{seen}") from None
         return seen
 
     def _tmux(self, *arguments: str, check: bool = True) -> str:

@@ -18,7 +18,7 @@ from nodegate.cli import COMMANDS, application, load
 from nodegate.common.documents import parse
 from nodegate.common.errors import Malformed
 from nodegate.common.settings import Settings
-from nodegate.core.policy.check import require_sound
+from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.document import merge
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.registry.records.lists.read import read_list
@@ -97,7 +97,7 @@ def test_the_documented_policies_are_sound(page: str) -> None:
     assert documents
     for text in documents:
         document = parse(text, file=page)
-        require_sound(load_policy(document.data["kind"], document))
+        require_valid(load_policy(document.data["kind"], document))
 
 
 @pytest.mark.parametrize(

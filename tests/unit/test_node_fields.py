@@ -14,7 +14,7 @@ from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySetti
 from nodegate.core.views.models import NodeRow
 from nodegate.core.views.nodes import node_rows, record_of
 from nodegate.nodes.catalog import Instance
-from nodegate.nodes.registry.consul.convert import service_definitions, taken_over
+from nodegate.nodes.registry.consul.convert import import_services, service_definitions
 from nodegate.nodes.registry.records.importing import Format, format_nodes
 from nodegate.nodes.registry.records.lists.read import read_list
 from nodegate.nodes.registry.records.node import (
@@ -90,7 +90,7 @@ def consul(node: Node) -> Node:
         service=service["name"], id=service["id"], node="agent", address=service["address"], port=service["port"],
         meta=service["meta"], weights_passing=service["weights"]["passing"],
     )  # fmt: skip
-    (found,) = taken_over([instance], FabioSettings()).nodes
+    (found,) = import_services([instance], FabioSettings()).nodes
     assert found.intent is Intent.SERVE  # Consul has no word for another one, which the command says
     return replace(found, intent=node.intent)
 

@@ -7,10 +7,10 @@ import re
 from importlib import resources
 from pathlib import Path
 
-from nodegate.core.policy.reasons import GATEWAY_ANSWERS, RULES, status_of
+from nodegate.core.policy.reasons import GATEWAY_RESPONSES, RULES, status_of
 from nodegate.haproxy.config import firewall
 from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.providers.quotas import FOR_EVER
+from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 
 PAGE = Path(__file__).parents[2] / "docs" / "refusals.md"
 ROW = re.compile(r"^\| `([a-z0-9-]+)` \| .+ \| (\d+) \| (\d+), (-\d+) \|$", re.MULTILINE)
@@ -29,19 +29,19 @@ def sent() -> dict[str, Sent]:
     """What is sent for each rule."""
     by_nodes = {
         name: (status, status, code_of(status))
-        for status, text in error_responses.RULES_OF_NODES.items()
+        for status, text in error_responses.NODE_ERROR_RULES.items()
         for name in re.findall(r"[a-z][a-z-]+", text.replace("nbsrv", "").replace("iif", ""))
     }
     by_gateway = {
         rule: (answer.status, answer.status, code_of(answer.status))
-        for rule, answer in GATEWAY_ANSWERS.items()
+        for rule, answer in GATEWAY_RESPONSES.items()
     }
     by_guard = {
         name: (status_of(name, "command"), status_of(name, "jsonrpc"), rule.code)
         for name, rule in RULES.items()
     }
     by_service = {
-        rule: (status, status, code) for rule, (status, code, _) in error_responses.LONG_BODIES.items()
+        rule: (status, status, code) for rule, (status, code, _) in error_responses.LARGE_BODY_ERRORS.items()
     }
     return by_nodes | by_gateway | by_guard | by_service
 
@@ -60,4 +60,4 @@ def test_the_page_has_each_rule_about_providers_with_its_code() -> None:
         r"^\| `(provider-[a-z]+)` \| .+ \| (\d+), (-\d+) \|$", PAGE.read_text("utf-8"), re.MULTILINE
     )
     assert {rule: code for rule, _, code in rows} == codes
-    assert {rule for rule, status, _ in rows if status == "200"} == {*FOR_EVER}
+    assert {rule for rule, status, _ in rows if status == "200"} == {*PERMANENT_RULES}

@@ -17,7 +17,7 @@ spec:
   tls: [{hosts: [{{ $.Values.dashboard.ingress.host | quote }}], secretName: {{ . }}}]
   {{- end }}
   rules:
-    - host: {{ required "dashboard.ingress.host is the name under which people open the dashboard" .host | quote }}
+    - host: {{ required "dashboard.ingress.host must be set to the dashboard's host name" .host | quote }}
       http:
         paths:
           - {path: /, pathType: Prefix, backend: {service: {name: {{ $name }}-dashboard, port: {name: http}}}}

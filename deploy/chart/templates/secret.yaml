@@ -6,7 +6,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "nodegate.labels" . | nindent 4 }}
 data:
-  # What only the gateways know, the operators' token, and the one for metrics. An upgrade keeps them.
+  # The gateways' shared secret, the operators' token, and the metrics token. Upgrades keep them.
   {{- range list "cluster" "token" "metrics-token" }}
   {{ . }}: {{ get $kept . | default (randAlphaNum 40 | b64enc) }}
   {{- end }}

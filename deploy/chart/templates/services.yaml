@@ -13,7 +13,7 @@ spec:
   ports:
     - {name: http, port: {{ .Values.service.port }}, targetPort: clients}
 ---
-# By this one the gateways find each other, those that are not ready yet, too.
+# Headless Service by which the gateways discover each other, including those that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:

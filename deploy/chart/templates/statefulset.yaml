@@ -22,7 +22,7 @@ spec:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       serviceAccountName: {{ $name }}
-      # Variables for other Services are of no use, and could be taken for settings.
+      # Service link variables are not needed, and could be mistaken for settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .Values.drainDelay 30 }}
       securityContext: {{- include "nodegate.pod" . | nindent 8 }}
@@ -80,14 +80,14 @@ spec:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2
             timeoutSeconds: 3
-          # A restart takes HAProxy along: only for a nodegate that hangs.
+          # A restart also kills HAProxy, so this should fail only if nodegate hangs.
           livenessProbe:
             httpGet: {path: /healthz, port: admin}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           lifecycle:
-            # Until everybody has heard that this pod ends, it takes connections. Then the image's signal, SIGINT, drains it.
+            # Accept connections until the pod's termination has propagated. Then the image's stop signal, SIGINT, drains it.
             preStop:
               exec: {command: [sleep, "{{ .Values.drainDelay }}"]}
           resources: {{- toYaml .Values.resources | nindent 12 }}

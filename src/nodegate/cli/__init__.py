@@ -1,7 +1,7 @@
 """The command line: parse, call, print.
 
-Commands are imported when they are called, so that `nodegate check`, which a monitoring system may start
-every second for each node, does not pay for the rest.
+Commands are imported lazily, so that `nodegate check`, which a monitoring system may run every second for each
+node, does not pay for the others.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from nodegate import __version__
 from nodegate.common.errors import BadDocument, NodegateError, Unavailable
 from nodegate.common.suggestions import did_you_mean
 
-USAGE = BadDocument.exit_code
-"""Exit code for a wrong command line: 3, which Nagios and Consul read as "unknown", not as "critical"."""
-COLLECT_AFTER = 20_000
-"""New objects after which Python looks for garbage: a few megabytes at most wait for it."""
+EXIT_USAGE = BadDocument.exit_code
+"""Exit code for a usage error: 3, which Nagios and Consul read as "unknown", not as "critical"."""
+GC_THRESHOLD = 20_000
+"""Allocations between garbage collections; at most a few megabytes of garbage accumulate."""
 
 
 COMMANDS = {
@@ -45,15 +45,15 @@ COMMANDS = {
     "gateways": "Show the gateways of the cluster.",
     "nodes": "List, add, drain and remove nodes.",
     "routes": "List the routes of services, as Fabio does.",
-    "registry": "Decide on nodes that the registry has lost.",
-    "plan": "Show what the next pass would change, and what is withheld.",
+    "registry": "Restore or remove nodes that the registry has lost.",
+    "plan": "Show pending and withheld HAProxy changes.",
     "policy": "Show, check, apply and try out policies for client requests.",
     "clients": "Show the busiest clients; ban and unban.",
-    "cache": "Show what is answered without a node; delete answers.",
+    "cache": "Show or purge the response cache.",
     "registrations": "Manage nodes that owners register: approve, reject, ban.",
-    "why": "Explain how one request was answered.",
+    "why": "Explain how one request was handled.",
     "events": "Show events, past and live.",
-    "alerts": "List, try and silence alerts.",
+    "alerts": "List, test and silence alerts.",
     "certificate": "Get the gateway's certificate, or install your own.",
     "check": "Check one node, as a Nagios or Consul check does.",
     "config": "Work with nodegate.toml.",
@@ -61,24 +61,24 @@ COMMANDS = {
     "token": "Print the admin token of a local gateway.",
     "neighbours": "A node's neighbours: list, add, remove, watch.",
     "openstack": "Tools for OpenStack test clouds: hosts file, clean-up, MAC addresses, servers.",
-    "scale": "Show pools that nodegate scales.",
+    "scale": "Show autoscaled pools.",
     "provision": "Set up bare Debian hosts as hardened node hosts.",
     "doctor": "Audit this host, or others over SSH.",
-    "capture": "Show which requests reach a node, and which get no answer.",
+    "capture": "Show which requests reach a node, and which get no response.",
     "sockets": "Count a node's connections and file descriptors.",
     "support": "Write a bundle for a bug report, without secrets.",
     "lab": "Simulated nodes, with faults on demand.",
     "demo": "Show a gateway with five simulated nodes, and what happens when they fail.",
     "version": "Print the versions of nodegate and of its HAProxy.",
 }
-"""All commands with their words in the help, in its order."""
+"""All commands and their summaries, in the order of the help."""
 
-ELSEWHERE = dict.fromkeys(("down", "haproxy", "install"), "up") | dict.fromkeys(
+COMMAND_MODULES = dict.fromkeys(("down", "haproxy", "install"), "up") | dict.fromkeys(
     ("gateways", "plan", "routes", "token"), "status"
 )
-"""Commands that do not live in the module of their name."""
+"""The module of each command that is not in a module of its own name."""
 
-OTHER_WORDS = {
+COMMAND_SYNONYMS = {
     "create": ("add",),
     "delete": ("remove",),
     "disable": ("drain",),
@@ -91,69 +91,68 @@ OTHER_WORDS = {
     "stop": ("down", "drain"),
     "undrain": ("serve",),
 }
-"""What other tools call our commands."""
+"""Other tools' names for our commands."""
 
 
 class Group(TyperGroup):
-    """A group of commands that answers one that it does not have with the likely right one."""
+    """A command group that suggests the closest match for an unknown command."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """The called command; completion comes this way too."""
+        """Resolve the command; shell completion calls this too."""
         name = args[0] if args else "-"
         if name not in self.commands and not name.startswith("-") and not ctx.resilient_parsing:
-            ctx.fail(f"there is no command {name!r}{self._meant(name, ctx.command_path)}")
+            ctx.fail(f"there is no command {name!r}{self._suggest(name, ctx.command_path)}")
         return super().resolve_command(ctx, args)
 
-    def _meant(self, name: str, path: str) -> str:
+    def _suggest(self, name: str, path: str) -> str:
         typed = name.lower()
-        for place, commands in self.places(path).items():
-            for word in (typed, *OTHER_WORDS.get(typed, ())):
+        for prefix, commands in self.commands_by_path(path).items():
+            for word in (typed, *COMMAND_SYNONYMS.get(typed, ())):
                 if word in commands:
-                    return f"; did you mean `{place} {word}`?"
+                    return f"; did you mean `{prefix} {word}`?"
         return did_you_mean(name, self.commands)
 
-    def places(self, path: str) -> Mapping[str, Collection[str]]:
-        """Where a command may be, with what is there; this group stands at `path`."""
+    def commands_by_path(self, path: str) -> Mapping[str, Collection[str]]:
+        """The commands to suggest from, by command path; `path` is this group's."""
         return {path: self.commands}
 
 
 class LazyGroup(Group):
-    """All commands: shows each in its help, and loads the one that is called."""
+    """The root group: lists all commands in its help, and imports only the one that is called."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """The called command, loaded."""
         if args and args[0] in self.commands and args[0] in COMMANDS:
             self.commands[args[0]] = load(args[0])
         return super().resolve_command(ctx, args)
 
-    def places(self, path: str) -> Mapping[str, Collection[str]]:
-        """Here, and below `nodes`, which is left out easily."""
+    def commands_by_path(self, path: str) -> Mapping[str, Collection[str]]:
+        """The root commands, and those of `nodes`, a word that users often omit."""
         return {path: self.commands, f"{path} nodes": load("nodes").commands}
 
 
 def module_of(name: str) -> str:
-    return f"nodegate.cli.{ELSEWHERE.get(name, name)}"
+    return f"nodegate.cli.{COMMAND_MODULES.get(name, name)}"
 
 
 def load(name: str) -> Any:
-    """The real command behind `name`: a function, or a Typer application."""
+    """Import the command `name`: a function or a Typer application."""
     found = getattr(import_module(module_of(name)), name)
     holder = typer.Typer(add_completion=False)
     if isinstance(found, typer.Typer):
         holder.add_typer(found, name=name, help=COMMANDS[name], cls=Group)
     else:
         holder.command(name)(found)
-    holder.callback()(_nothing)
-    _take_groups(holder)
+    holder.callback()(_placeholder)
+    _flatten_all_options(holder)
     return get_group(holder).commands[name]
 
 
-def with_single_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """The command as Typer takes it: where a parameter is a dataclass, its fields stand as options of their own."""
-    own = inspect.signature(command, eval_str=True)
+def flatten_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a command for Typer so that each field of a dataclass parameter becomes an option."""
+    signature = inspect.signature(command, eval_str=True)
     groups = {
         name: tuple(inspect.signature(each.annotation, eval_str=True).parameters.values())
-        for name, each in own.parameters.items()
+        for name, each in signature.parameters.items()
         if isinstance(each.annotation, type) and is_dataclass(each.annotation)
     }
     if not groups:
@@ -163,28 +162,28 @@ def with_single_options(command: Callable[..., Any]) -> Callable[..., Any]:
     def run(**given: Any) -> None:
         for name, fields in groups.items():
             values = {field.name: given.pop(field.name) for field in fields}
-            given[name] = own.parameters[name].annotation(**values)
+            given[name] = signature.parameters[name].annotation(**values)
         command(**given)
 
-    shown = list(chain(*(groups.get(name, (each,)) for name, each in own.parameters.items())))
-    # What Typer makes options of: some releases take the types from the one, some from the other.
-    vars(run)["__signature__"] = own.replace(parameters=shown)
-    run.__annotations__ = {each.name: each.annotation for each in shown}
+    flattened = list(chain(*(groups.get(name, (each,)) for name, each in signature.parameters.items())))
+    # Typer reads the types from the signature in some releases, and from the annotations in others.
+    vars(run)["__signature__"] = signature.replace(parameters=flattened)
+    run.__annotations__ = {each.name: each.annotation for each in flattened}
     return run
 
 
-def _take_groups(app: typer.Typer) -> None:
-    """Let the commands take options that belong together as one value."""
+def _flatten_all_options(app: typer.Typer) -> None:
+    """Flatten the dataclass parameters of all commands, recursively."""
     for each in (*app.registered_commands, app.registered_callback):
         if each is not None and each.callback is not None:
-            each.callback = with_single_options(each.callback)
+            each.callback = flatten_options(each.callback)
     for group in app.registered_groups:
         if group.typer_instance is not None:
-            _take_groups(group.typer_instance)
+            _flatten_all_options(group.typer_instance)
 
 
 def application() -> typer.Typer:
-    """The whole command line, each command as a stand-in until it is called."""
+    """Build the application, with a placeholder for each command."""
     app = typer.Typer(
         cls=LazyGroup,
         no_args_is_help=True,
@@ -192,13 +191,13 @@ def application() -> typer.Typer:
         context_settings={"help_option_names": ["-h", "--help"]},
     )
     app.callback()(_root)
-    for name, words in COMMANDS.items():
-        app.command(name, help=words)(_nothing)
+    for name, summary in COMMANDS.items():
+        app.command(name, help=summary)(_placeholder)
     return app
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run one command line; returns its exit code. Errors are one clear message on standard error."""
+    """Run a command line and return its exit code. Errors are printed to standard error."""
     try:
         code = get_command(application()).main(
             args=list(arguments), prog_name="nodegate", standalone_mode=False
@@ -215,9 +214,9 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def main() -> None:
-    """Entry point of the `nodegate` command. Output that could not be written is an error, never half a file."""
-    # Nearly all that a start makes stays: looking for garbage at the usual 700 objects costs a tenth of its time.
-    gc.set_threshold(COLLECT_AFTER)
+    """Entry point of the `nodegate` command. A failed write is an error, so output is never silently truncated."""
+    # Almost all objects created at startup survive: the default threshold of 700 costs a tenth of the startup time.
+    gc.set_threshold(GC_THRESHOLD)
     try:
         _hide_secrets(sys.argv[1:])
         code = run(sys.argv[1:])
@@ -225,7 +224,7 @@ def main() -> None:
     except OSError as error:
         if error.errno not in {errno.ENOSPC, errno.EDQUOT, errno.EPIPE}:
             raise
-        # Python writes what is left once more when it ends.
+        # Python flushes the buffer again at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = 1
         if error.errno != errno.EPIPE:
@@ -235,7 +234,7 @@ def main() -> None:
 
 
 def _hide_secrets(arguments: Sequence[str]) -> None:
-    """Take secrets out of the list of processes, before anything else takes time."""
+    """Remove secrets from the process list, before anything slow runs."""
     if any("/" in word[1:] or word.startswith(("--token", "--key", "--header")) for word in arguments):
         from nodegate.common.redaction import shown_arguments
         from nodegate.common.systemfile.arguments import replace_arguments
@@ -244,8 +243,8 @@ def _hide_secrets(arguments: Sequence[str]) -> None:
             replace_arguments(arguments, shown)
 
 
-def _nothing() -> None:
-    """Stands in for a command until it is called."""
+def _placeholder() -> None:
+    """Placeholder for a command that is not loaded."""
 
 
 def _print_version(wanted: bool) -> None:
@@ -259,7 +258,7 @@ def _root(
         bool, Option("--version", is_eager=True, callback=_print_version, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Options that stand before the command."""
+    """Global options."""
 
 
 def _usage(error: typer.TyperException) -> int:
@@ -271,7 +270,7 @@ def _usage(error: typer.TyperException) -> int:
         _print_error(text)
         if context is not None:
             print(f"Try `{context.command_path} --help`.", file=sys.stderr)
-    return USAGE
+    return EXIT_USAGE
 
 
 def _print_error(text: str) -> None:

@@ -22,26 +22,26 @@ if TYPE_CHECKING:
 
 alerts = typer.Typer(no_args_is_help=True)
 
-NOT_DELIVERED = 1
-ALONE = ("gateway", "haproxy", "registry")
-"""Subjects of which there is one."""
+EXIT_NOT_DELIVERED = 1
+SINGLETON_SUBJECTS = ("gateway", "haproxy", "registry")
+"""Subjects that have no name part, because there is only one of each."""
 
 
 @alerts.command("list")
 def show(
     *,
-    rules: Annotated[bool, Option("--rules", help="Show the rules in force too.")] = False,
+    rules: Annotated[bool, Option("--rules", help="Also show the active rules.")] = False,
     options: JsonOptions,
 ) -> None:
     """Show alerts, silences and channels. Exit code 0 even when alerts fire."""
-    document = options.ask(AlertsDocument, "GET", "alerts")
+    document = options.call(AlertsDocument, "GET", "alerts")
     if options.printed(document):
         return
     for each in _listings(document, rules):
         output.show(each)
         print()
     if not document.alerts:
-        output.note("no alert fires")
+        output.note("no alerts are firing")
     if not document.channels:
         output.note("no channel is set: alerts are only listed here; see [alerts.channels.NAME]")
 
@@ -55,14 +55,14 @@ def try_channels(
     options: JsonOptions,
 ) -> None:
     """Send a test alert through the channels now. Exit code 1 if one of them failed."""
-    document = options.ask(TestsDocument, "POST", "alerts", "test", document={"channel": channel})
+    document = options.call(TestsDocument, "POST", "alerts", "test", document={"channel": channel})
     if not options.printed(document):
         for row in document.results:
-            output.note(f"{row.channel}: {'taken' if row.ok else f'NOT taken: {row.text}'}")
+            output.note(f"{row.channel}: {'delivered' if row.ok else f'NOT delivered: {row.text}'}")
         if not document.results:
             output.note("no channel is set; see [alerts.channels.NAME]")
     if any(not row.ok for row in document.results):
-        raise typer.Exit(NOT_DELIVERED)
+        raise typer.Exit(EXIT_NOT_DELIVERED)
 
 
 @alerts.command("silence")
@@ -75,15 +75,15 @@ def silence(
     reason: Annotated[str, Option(help="Reason, shown by `nodegate alerts list`.")] = "",
     options: JsonOptions,
 ) -> None:
-    """Silence alerts for a while. They stay listed, and those that still fire at the end are sent then."""
+    """Silence alerts temporarily. They stay listed, and are sent if they are still firing when the silence ends."""
     if node is not None and subject != "*":
         raise typer.BadParameter("give --node or --subject, not both")
     with options.client() as daemon:
         _warn(daemon, rule, node, subject)
-        about = subject if node is None else f"node/{node}"
-        wanted = {"rule": rule, "subject": about, "seconds": parse_span(span), "reason": reason}
-        row = daemon.ask(SilenceRow, "POST", "alerts", "silences", document=wanted)
-    options.tell(row, f"silence {row.id}: {row.rule} of {row.subject} until {row.until}")
+        pattern = subject if node is None else f"node/{node}"
+        payload = {"rule": rule, "subject": pattern, "seconds": parse_span(span), "reason": reason}
+        row = daemon.call(SilenceRow, "POST", "alerts", "silences", document=payload)
+    options.report(row, f"silence {row.id}: {row.rule} of {row.subject} until {row.until}")
 
 
 @alerts.command("unsilence")
@@ -95,12 +95,12 @@ def unsilence(
     """End a silence early."""
     with options.client() as daemon:
         daemon.send("DELETE", "alerts", "silences", str(silence_id))
-    output.note(f"silence {silence_id} is ended")
+    output.note(f"silence {silence_id} ended")
 
 
 def _warn(daemon: AdminClient, rule: str, node: str | None, subject: str) -> None:
-    """Say that a silence will have no effect now: alerts that one does not want to hear come through all the same."""
-    document = daemon.ask(AlertsDocument, "GET", "alerts")
+    """Warn if a silence matches nothing, since the alerts that it was meant for would still be sent."""
+    document = daemon.call(AlertsDocument, "GET", "alerts")
     rules = [row.name for row in document.rules]
     if not any(fnmatchcase(name, rule) for name in rules):
         output.note(f"there is no rule {rule!r}{did_you_mean(rule, rules)}")
@@ -108,10 +108,10 @@ def _warn(daemon: AdminClient, rule: str, node: str | None, subject: str) -> Non
     if node is not None and node not in {row.id for row in rows}:
         output.note(str(no_such_nodes([node], rows)))
     known = {name for row in rows for name in (f"node/{row.id}", f"pool/{row.pool}")}
-    known |= {*ALONE, *(row.subject for row in document.alerts)}
-    about, slash, _ = subject.partition("/")
-    # Of clients, gateways and channels there may be more than have alerts now.
-    if (not slash or about in {"node", "pool"}) and not any(fnmatchcase(name, subject) for name in known):
+    known |= {*SINGLETON_SUBJECTS, *(row.subject for row in document.alerts)}
+    category, slash, _ = subject.partition("/")
+    # Clients, gateways and channels without a current alert are not known here.
+    if (not slash or category in {"node", "pool"}) and not any(fnmatchcase(name, subject) for name in known):
         output.note(f"no alert can be about {subject!r}{did_you_mean(subject, sorted(known))}")
 
 

@@ -1,4 +1,4 @@
-"""`nodegate cache`: what the gateway answers without a node."""
+"""`nodegate cache`: shows and purges the response cache."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ cache = typer.Typer(invoke_without_command=True)
 
 @cache.callback()
 def show(*, context: typer.Context, options: JsonOptions) -> None:
-    """Show how many calls were answered from the cache, and what is stored now."""
+    """Show cache hits and current cache entries, by method."""
     if context.invoked_subcommand is not None:
         return
 
-    document = options.ask(CacheDocument, "GET", "cache")
+    document = options.call(CacheDocument, "GET", "cache")
     if options.printed(document):
         return
     if document.methods:
@@ -32,21 +32,21 @@ def show(*, context: typer.Context, options: JsonOptions) -> None:
         output.show(
             output.Listing(("KIND", "METHOD", *numbers), rows, right=numbers, spare=("KIND", "BYTES"))
         )
-    output.note("" if document.methods else "nothing was answered from the cache")
+    output.note("" if document.methods else "no cache hits")
 
 
 @cache.command("purge")
 def purge(
     *,
-    method: Annotated[str | None, Option(help="Only answers to this method.")] = None,
+    method: Annotated[str | None, Option(help="Only entries for this method.")] = None,
     address: Annotated[
-        str | None, Option(help="Only answers to calls with this address, hash or other text.")
+        str | None, Option(help="Only entries for calls with this address, hash or string.")
     ] = None,
-    everything: Annotated[bool, Option("--all", help="All answers.")] = False,
+    everything: Annotated[bool, Option("--all", help="All entries.")] = False,
     options: JsonOptions,
 ) -> None:
-    """Delete answers, so that nodes are asked again."""
+    """Delete cache entries, so that the next calls go to a node."""
     if everything == (method is not None or address is not None):
         raise typer.BadParameter("name a method, an address, or both; or --all")
-    done = options.ask(CachePurged, "DELETE", "cache", method=method, address=address)
-    options.tell(done, f"{done.purged:,} answers are deleted")
+    done = options.call(CachePurged, "DELETE", "cache", method=method, address=address)
+    options.report(done, f"{done.purged:,} cache entries purged")

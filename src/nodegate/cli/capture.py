@@ -1,4 +1,4 @@
-"""`nodegate capture`: the requests to a node's API, and which of them get no answer."""
+"""`nodegate capture`: shows the requests to a node's API, and which of them get no response."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from nodegate.tools.host.capture.packets import KNOWN_LINKS
 
 if TYPE_CHECKING:
     from nodegate.tools.host.capture.analysis import Analysis
-    from nodegate.tools.host.capture.report import Report, Row, Single
+    from nodegate.tools.host.capture.report import Report, RequestRow, Row
 
-REFRESH = 0.5
+REFRESH_INTERVAL = 0.5
 
 
 def capture(
@@ -45,11 +45,11 @@ def capture(
     seconds: Annotated[
         float | None, Option("--for", min=0.1, help="Seconds to listen. [default: until Ctrl-C]")
     ] = None,
-    after: Annotated[float, Option(min=0, help="Seconds without an answer that count as unanswered.")] = 1.0,
+    after: Annotated[float, Option(min=0, help="Seconds until a request counts as unanswered.")] = 1.0,
     top: Annotated[int, Option(min=1, max=100, help="Entries of each list.")] = 10,
     json_: AsJson = False,
 ) -> None:
-    """Show which requests reach a node's API and which get no answer, from a capture or live.
+    """Show which requests reach a node's API and which get no response, from a capture file or live.
 
     Exit code 1 when requests were never answered, 0 when all were. Needs root only for --interface.
     """  # fmt: skip
@@ -93,32 +93,32 @@ def capture(
 def _run(
     analysis: Analysis, source: FrameSource, report: Callable[[], Report], *, seconds: float | None, quiet: bool
 ) -> None:  # fmt: skip
-    """Read to the end, or until somebody has had enough; on a terminal the table is shown meanwhile."""
+    """Read until end of input, `seconds` or Ctrl-C. A terminal shows live progress."""
     view = None
     if not quiet and sys.stderr.isatty():
         view = Live(console=Console(stderr=True), transient=True, auto_refresh=False)
     end = None if seconds is None else time.monotonic() + seconds
     due = 0.0
     with view or nullcontext(), _until_interrupt(source):
-        for frames in source.frames(REFRESH):
+        for frames in source.frames(REFRESH_INTERVAL):
             analysis.add(frames)
             now = time.monotonic()
             if not source.total and not frames and 0 <= (wall := time.time()) - analysis.now < 3600:
-                # While nothing comes, waiting requests grow older; not in a recording that is piped in.
+                # Pending requests age while no frames arrive, except in a recording that is piped in.
                 analysis.now = wall
             if view is not None and now >= due:
-                known = (
+                bar = (
                     ProgressBar(total=source.total, completed=source.done, width=60) if source.total else None
                 )
-                view.update(known or overview(report()), refresh=True)
-                due = now + REFRESH
+                view.update(bar or overview(report()), refresh=True)
+                due = now + REFRESH_INTERVAL
             if end is not None and now >= end:
                 break
 
 
 @contextmanager
 def _until_interrupt(source: FrameSource) -> Iterator[None]:
-    """Ctrl-C ends the capture in order, so that nothing that came is lost; a second one ends the program."""
+    """The first Ctrl-C stops the capture without losing frames; the second ends the program."""
     before = signal.getsignal(signal.SIGINT)
 
     def stop(*_: object) -> None:
@@ -132,19 +132,19 @@ def _until_interrupt(source: FrameSource) -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
-NARROW = 60
-"""Characters of a body in a table; JSON has more."""
-MOST = 40
-"""Commands that are shown; JSON has all."""
+MAX_BODY_CHARS = 60
+"""Bodies are truncated to this in tables; JSON has more."""
+MAX_COMMAND_ROWS = 40
+"""Limit of the command table; JSON has all commands."""
 
 
 def show(report: Report) -> None:
     screen = console()
     screen.print(overview(report))
-    for title, singles in (("Slowest answers", report.slowest), ("Oldest without an answer", report.oldest)):
+    for title, singles in (("Slowest responses", report.slowest), ("Oldest unanswered", report.oldest)):
         if singles:
             screen.print(f"\n{title}", style="italic")
-            screen.print(_singles(singles))
+            screen.print(_requests_listing(singles))
     if any(row.unanswered for row in report.clients):
         screen.print("\nClients", style="italic")
         rows = ((row.client, f"{row.requests:,}", f"{row.unanswered:,}") for row in report.clients)
@@ -153,11 +153,11 @@ def show(report: Report) -> None:
 
 
 def overview(report: Report) -> RenderableType:
-    """One line, the commands, what was found, and what to know about the capture; also shown while it runs."""
+    """Summary line, command table, findings and notes; also used for the live view."""
     parts: list[RenderableType] = [_summary(report)]
     if report.commands:
-        parts.append(commands_listing(report.commands[:MOST]))
-        if (more := len(report.commands) - MOST) > 0:
+        parts.append(commands_listing(report.commands[:MAX_COMMAND_ROWS]))
+        if (more := len(report.commands) - MAX_COMMAND_ROWS) > 0:
             parts.append(Text(f"… {more} more (--json)"))
     parts += [Text.assemble(("! ", "bold red"), finding.text) for finding in report.findings[:10]]
     parts += [Text.assemble(("note: ", "yellow"), note) for note in report.notes]
@@ -173,14 +173,14 @@ def _summary(report: Report) -> Text:
     if report.pending:
         text.append(f", {report.pending:,} pending")
     if report.unfinished:
-        text.append(f", {report.unfinished:,} begun and never sent whole")
+        text.append(f", {report.unfinished:,} incomplete")
     if report.unpaired:
-        text.append(f"; {report.unpaired:,} answers are known by acknowledgement only", style="dim")
+        text.append(f"; {report.unpaired:,} responses inferred from ACKs", style="dim")
     return text
 
 
 def commands_listing(rows: Sequence[Row]) -> Listing:
-    """The commands, one in a row; red where one was not answered."""
+    """One row per command; red if it has unanswered requests."""
     return Listing(
         ("COMMAND", *COLUMNS),
         (
@@ -195,13 +195,13 @@ def commands_listing(rows: Sequence[Row]) -> Listing:
     )
 
 
-def _singles(singles: Sequence[Single]) -> Listing:
+def _requests_listing(singles: Sequence[RequestRow]) -> Listing:
     return Listing(
         ("SECONDS", "COMMAND", "CLIENT", "STATE", "BODY"),
         (
             (
                 f"{each.seconds:,.3f}", each.command, each.client, each.status or each.state,
-                each.body if len(each.body) <= NARROW else f"{each.body[: NARROW - 1]}…",
+                each.body if len(each.body) <= MAX_BODY_CHARS else f"{each.body[: MAX_BODY_CHARS - 1]}…",
             )
             for each in singles
         ),

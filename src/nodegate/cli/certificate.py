@@ -1,4 +1,4 @@
-"""`nodegate certificate`: the certificate that the gateway shows its clients."""
+"""`nodegate certificate`: obtains or installs the gateway's TLS certificate."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nodegate.cli.common.options import State
 from nodegate.common.model import Instant
 from nodegate.core.views.formats import iso
 from nodegate.gateway.daemon.state import default_state_dir
-from nodegate.tools.host.certificate import Place, request
+from nodegate.tools.host.certificate import GatewayPaths, request
 from nodegate.tools.host.certificate import install as install_own
 
 certificate = typer.Typer(no_args_is_help=True)
@@ -25,20 +25,20 @@ CONFIG = Path("/etc/nodegate/nodegate.toml")
 @certificate.command("get")
 def get(
     *,
-    names: Annotated[list[str], Argument(metavar="NAME...", help="Host names that lead to this gateway.")],
-    email: Annotated[str | None, Option(metavar="ADDRESS", help="Where the authority may write to.")] = None,
+    names: Annotated[list[str], Argument(metavar="NAME...", help="Host names that resolve to this gateway.")],
+    email: Annotated[str | None, Option(metavar="ADDRESS", help="Contact address for the CA.")] = None,
     server: Annotated[
-        str | None, Option(metavar="URL", help="Directory of another ACME server than Let's Encrypt.")
+        str | None, Option(metavar="URL", help="ACME directory URL (default: Let's Encrypt).")
     ] = None,
     config: Config = CONFIG,
     state: State = None,
 ) -> None:  # fmt: skip
     """Get a certificate for these names from Let's Encrypt, with certbot, which renews it from now on.
 
-    You accept the terms of service of the authority with it. The names must lead to this host, and its port 80 to
+    This accepts the CA's terms of service. The names must resolve to this host, and its port 80 must reach
     `gateway.acme`.
     """
-    _say(request(names, _place(config, state), email=email, server=server))
+    _print_result(request(names, _paths(config, state), email=email, server=server))
 
 
 @certificate.command("install")
@@ -50,14 +50,14 @@ def install(
     config: Config = CONFIG,
     state: State = None,
 ) -> None:  # fmt: skip
-    """Check a certificate of your own, and put it where the gateway reads it."""
-    _say(install_own(files, _place(config, state)))
+    """Validate your own certificate and install it for the gateway."""
+    _print_result(install_own(files, _paths(config, state)))
 
 
-def _place(config: Path, state: Path | None) -> Place:
-    return Place(config=config, state=state or default_state_dir(os.environ))
+def _paths(config: Path, state: Path | None) -> GatewayPaths:
+    return GatewayPaths(config=config, state=state or default_state_dir(os.environ))
 
 
-def _say(ends: Instant | None) -> None:
-    until = "" if ends is None else f", which is valid until {iso(ends)}"
+def _print_result(expiry: Instant | None) -> None:
+    until = "" if expiry is None else f", which is valid until {iso(expiry)}"
     print(f"the gateway serves with this certificate within 10 seconds{until}")

@@ -1,7 +1,6 @@
-"""`nodegate check`: one probe of one node, as a check for Nagios, Consul and others with the same exit codes.
+"""`nodegate check`: probes one node once, with the exit codes of a Nagios or Consul check.
 
-Exit 0 passing, 1 warning (it serves, but worse than it should), 2 critical, 3 when the check itself could
-not be made (wrong usage, a fault of this machine).
+Exit 0 passing, 1 warning (degraded), 2 critical, 3 if the check itself failed (wrong usage, a local error).
 """
 
 from __future__ import annotations
@@ -17,10 +16,10 @@ import typer
 from typer import Argument, Option
 
 from nodegate.common.errors import Malformed, NodegateError
-from nodegate.common.kind_names import no_kind, package_of
+from nodegate.common.kind_names import package_of, unknown_kind_message
 from nodegate.common.model import Criteria, Failure, Node, Observation, Reading, Scalar, Seconds, Status
 from nodegate.common.settings import ProbeSettings, checked_url
-from nodegate.core.health import assess
+from nodegate.core.health import assess, format_reasons
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
 from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
@@ -28,11 +27,11 @@ from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.once import probe_once
 
 # Consul keeps 4 KB of a check's output, Nagios one line of it.
-MAX_LINE = 1000
+MAX_LINE_CHARS = 1000
 
 
 class Result(IntEnum):
-    """Exit codes, with the words of Consul as names (Nagios: OK, WARNING, CRITICAL, UNKNOWN)."""
+    """Exit codes, with Consul's names (Nagios: OK, WARNING, CRITICAL, UNKNOWN)."""
 
     PASSING = 0
     WARNING = 1
@@ -49,44 +48,39 @@ class CheckReport:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
-    """What a node must be like, by the names of its criteria."""
+class CriteriaOptions:
+    """Options that override health criteria; the fields are named as in `Criteria`."""
 
     min_peers: Annotated[
-        int | None, Option("-n", "--min-neighbours", min=0, help="neighbours (peers) it must have")
+        int | None, Option("-n", "--min-neighbours", min=0, help="minimum neighbours (peers)")
     ] = None
-    min_version: Annotated[str | None, Option("-m", "--min-version", help="oldest version that passes")] = (
-        None
-    )
-    max_lag: Annotated[int | None, Option(min=0, help="milestones or blocks it may be behind")] = None
+    min_version: Annotated[str | None, Option("-m", "--min-version", help="minimum version")] = None
+    max_lag: Annotated[int | None, Option(min=0, help="maximum lag in milestones or blocks")] = None
     max_latency: Annotated[
-        float | None, Option("-w", "--max-latency", min=0.001, help="seconds; a slower answer is a warning")
+        float | None, Option("-w", "--max-latency", min=0.001, help="seconds; a slower response is a warning")
     ] = None
-    max_head_age: Annotated[float | None, Option(min=0.001, help="seconds its newest block may be old")] = (
-        None
-    )
+    max_head_age: Annotated[float | None, Option(min=0.001, help="maximum head age in seconds")] = None
     app: Annotated[str | None, Option("-r", "--app", help="name the software must report")] = None
     chain: Annotated[
         str | None, Option(help="chain it must be on: id (decimal), network name or coordinator address")
     ] = None
     require_pow: Annotated[bool, Option("-p", "--pow", help="the node must offer proof of work")] = False
 
-    def over(self, usual: Criteria) -> Criteria:
-        """The usual criteria of a kind, with what was given."""
+    def apply_to(self, defaults: Criteria) -> Criteria:
         given = (
             (name, value) for name, value in asdict(self).items() if value is not None and value is not False
         )
-        return replace(usual, **dict(given))
+        return replace(defaults, **dict(given))
 
 
 def check(
-    url: Annotated[str, Argument(help="where the node's API answers, such as http://192.0.2.1:14265")],
+    url: Annotated[str, Argument(help="URL of the node's API, such as http://192.0.2.1:14265")],
     *,
-    kind: Annotated[str | None, Option(help="kind of the node (default: found by asking it)")] = None,
+    kind: Annotated[str | None, Option(help="kind of the node (default: detected)")] = None,
     timeout: Annotated[
         float, Option("-t", "--timeout", min=0.05, max=300, help="seconds for the whole probe")
     ] = 5.0,
-    wanted: Wanted,
+    wanted: CriteriaOptions,
     ignore_limits: Annotated[
         bool, Option("-i", "--ignore-limits", help="do not try the commands that should be closed")
     ] = False,
@@ -97,30 +91,34 @@ def check(
     as_json: Annotated[bool, Option("--json", help="print one JSON object")] = False,
 ) -> None:
     """Check one node. Exit 0 passing, 1 warning, 2 critical, 3 wrong usage."""
-    given = _options(option or ())
-    nodes = _subjects(url, kind, given, insecure=insecure, pow_=wanted.require_pow, limits=not ignore_limits)
+    given = _parse_options(option or ())
+    nodes = _candidate_nodes(
+        url, kind, given, insecure=insecure, pow_=wanted.require_pow, limits=not ignore_limits
+    )
     try:
-        report = asyncio.run(_check(nodes, wanted, timeout, asks_kind=kind is None))
+        report = asyncio.run(_check(nodes, wanted, timeout, detect_kind=kind is None))
     except Exception as error:  # exit code 1, Python's own for a crash, would be read as a warning
-        words = str(error)
+        message = str(error)
         if not isinstance(error, NodegateError):
             package = package_of(kind or "") or PACKAGE
-            words = f"a fault of the package {package}: {type(error).__name__}: {error}"
-        typer.echo(_line(f"UNKNOWN - the check itself failed: {words}"))
+            message = f"a bug in the package {package}: {type(error).__name__}: {error}"
+        typer.echo(_line(f"UNKNOWN - the check itself failed: {message}"))
         raise typer.Exit(Result.UNKNOWN) from error
     found = (
         f"; found to be {report.node.kind} at {report.node.url}" if kind is None and report.node.kind else ""
     )
-    if not report.node.kind:  # no place that was tried is the right one
+    if not report.node.kind:  # no candidate URL responded as a node
         report = replace(report, node=replace(report.node, url=typed_node(url).url))
-    typer.echo(json.dumps(_document(report)) if as_json else _line(_words(report) + found))
+    typer.echo(json.dumps(_document(report)) if as_json else _line(_format_report(report) + found))
     raise typer.Exit(report.result)
 
 
-async def _check(nodes: Sequence[Node], wanted: Wanted, timeout: float, *, asks_kind: bool) -> CheckReport:
-    """What was found of the one of `nodes` that answers; without `asks_kind` there is only one."""
+async def _check(
+    nodes: Sequence[Node], wanted: CriteriaOptions, timeout: float, *, detect_kind: bool
+) -> CheckReport:
+    """Probe the candidates and evaluate the one that responds. Without detection there is only one."""
     settings, clock = ProbeSettings(timeout=timeout), SteadyClock()
-    if asks_kind:
+    if detect_kind:
         node, observation = await detect(nodes, settings, clock)
     else:
         node = nodes[0]
@@ -129,26 +127,25 @@ async def _check(nodes: Sequence[Node], wanted: Wanted, timeout: float, *, asks_
     reasons: tuple[str, ...]
     if isinstance(reading, Failure):
         result, reasons = Result.CRITICAL, (reading.text,)
-    elif asks_kind and not is_node(reading):
-        words = "an HTTP service answers, and no node that nodegate knows; --kind http checks just that"
-        result, reasons = Result.WARNING, (words,)
+    elif detect_kind and not is_node(reading):
+        message = "an HTTP service responds, but is not a known kind of node; --kind http checks only HTTP"
+        result, reasons = Result.WARNING, (message,)
     else:
-        criteria = wanted.over(adapter_of(node.kind).criteria)
+        criteria = wanted.apply_to(adapter_of(node.kind).criteria)
         findings = assess(reading, criteria, now=observation.at, latency=observation.latency)
         is_down = any(finding.severity is Status.DOWN for finding in findings)
         result = Result.CRITICAL if is_down else Result.WARNING if findings else Result.PASSING
-        reasons = tuple(finding.text for finding in findings)
+        reasons = format_reasons(findings)
     return CheckReport(node=node, result=result, reasons=reasons, observation=observation)
 
 
-def _subjects(
+def _candidate_nodes(
     url: str, kind: str | None, options: Mapping[str, Scalar], *, insecure: bool, pow_: bool, limits: bool
 ) -> Sequence[Node]:
-    """The node to check, or without `kind` those that it may be. Raises typer.BadParameter for anything that is
-    wrong."""
+    """The node to check, or the candidates for detection if `kind` is None. Raises typer.BadParameter."""
     known = adapters()
     if kind is not None and kind not in known:
-        raise typer.BadParameter(no_kind(kind, known), param_hint="--kind")
+        raise typer.BadParameter(unknown_kind_message(kind, known), param_hint="--kind")
     if pow_:
         known = {
             name: adapter for name, adapter in known.items() if conventions_of(name).proof_of_work is not None
@@ -157,7 +154,7 @@ def _subjects(
             raise typer.BadParameter(f"kind {kind} has no proof of work", param_hint="-p")
 
     def all_options(kind: str) -> Mapping[str, Scalar]:
-        """The kind's own options, given with -o, come last."""
+        """Options given with -o take precedence."""
         return {
             **(conventions_of(kind).examination if limits else {}),
             **(conventions_of(kind).proof_of_work or {} if pow_ else {}),
@@ -183,8 +180,8 @@ def _subjects(
     return (node,)
 
 
-def _options(pairs: list[str] | tuple[()]) -> Mapping[str, Scalar]:
-    """KEY=VALUE as nodegate.toml would have it: true, false and whole numbers are not strings."""
+def _parse_options(pairs: list[str] | tuple[()]) -> Mapping[str, Scalar]:
+    """Parse KEY=VALUE pairs; true, false and integers are typed as in nodegate.toml."""
     options: dict[str, Scalar] = {}
     for pair in pairs:
         key, equals, value = pair.partition("=")
@@ -197,14 +194,14 @@ def _options(pairs: list[str] | tuple[()]) -> Mapping[str, Scalar]:
     return options
 
 
-def _words(report: CheckReport) -> str:
-    word = {Result.PASSING: "OK"}.get(report.result, report.result.name)
+def _format_report(report: CheckReport) -> str:
+    label = {Result.PASSING: "OK"}.get(report.result, report.result.name)
     reading = report.observation.outcome
     facts = ", ".join(_facts(reading, report.observation.latency)) if isinstance(reading, Reading) else ""
     if not report.reasons:
-        return f"{word} - {facts}"
+        return f"{label} - {facts}"
     reasons = "; ".join(report.reasons)
-    return f"{word} - {reasons} ({facts})" if facts else f"{word} - {report.node.url}: {reasons}"
+    return f"{label} - {reasons} ({facts})" if facts else f"{label} - {report.node.url}: {reasons}"
 
 
 def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
@@ -220,9 +217,9 @@ def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
 
 
 def _line(text: str) -> str:
-    """One line for a monitoring system: no control characters, and no `|`, which begins Nagios's own data."""
+    """Format one line for a monitoring system: no control characters, and no `|` (Nagios performance data)."""
     clean = "".join(character if character.isprintable() else " " for character in text).replace("|", "/")
-    return clean if len(clean) <= MAX_LINE else f"{clean[: MAX_LINE - 1]}…"
+    return clean if len(clean) <= MAX_LINE_CHARS else f"{clean[: MAX_LINE_CHARS - 1]}…"
 
 
 def _document(report: CheckReport) -> dict[str, Any]:
@@ -230,8 +227,8 @@ def _document(report: CheckReport) -> dict[str, Any]:
     names = (
         "app", "version", "software_version", "chain", "height", "claimed_tip", "lag", "peers", "exposed", "features",
     )  # fmt: skip
-    told = {name: getattr(outcome, name, None) for name in names}
-    height, tip = told["height"], told["claimed_tip"]
+    reported = {name: getattr(outcome, name, None) for name in names}
+    height, tip = reported["height"], reported["claimed_tip"]
     return {
         "url": report.node.url,
         "kind": report.node.kind,
@@ -242,8 +239,10 @@ def _document(report: CheckReport) -> dict[str, Any]:
         "address": observation.address,
         "duration_ms": round(observation.duration * 1000, 1),
         "latency_ms": None if observation.latency is None else round(observation.latency * 1000, 1),
-        **told,
-        "exposed": told["exposed"] or (),
-        "software_version": told["version"],  # as of all nodes, whose `version` is the record's
+        **reported,
+        "exposed": reported["exposed"] or (),
+        "software_version": reported[
+            "version"
+        ],  # as in other node documents, where `version` is the record's
         "lag": None if height is None or tip is None else tip - height,
     }

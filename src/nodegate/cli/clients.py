@@ -27,16 +27,16 @@ def show(
     by: Annotated[
         Literal["cost", "requests", "refusals", "open"],
         Option(
-            help="Sort by cost in a minute, requests in 10 s, refusals in a minute, or by open WebSockets and subscriptions."
+            help="Sort by cost per minute, requests per 10 s, refusals per minute, or open WebSockets and subscriptions."
         ),
     ] = "cost",
     options: JsonOptions,
 ) -> None:
-    """Show the clients that cost most, what they have open, and who is banned."""
+    """Show the most expensive clients, their open connections, and bans."""
     if context.invoked_subcommand is not None:
         return
 
-    document = options.ask(ClientsDocument, "GET", "clients", top=top, by=by)
+    document = options.call(ClientsDocument, "GET", "clients", top=top, by=by)
     if options.printed(document):
         return
     if document.clients:
@@ -47,9 +47,7 @@ def show(
         output.show(
             Listing(("BANNED", "UNTIL", "BY"), ((row.client, row.until, row.by) for row in document.bans))
         )
-    output.note(
-        f"and {hidden} more" if hidden else "" if document.clients else "no client has asked anything"
-    )
+    output.note(f"and {hidden} more" if hidden else "" if document.clients else "no client requests yet")
 
 
 @clients.command("ban")
@@ -63,9 +61,9 @@ def ban(
     options: JsonOptions,
 ) -> None:
     """Refuse all requests of a client for a while."""
-    wanted = {"client": address, "seconds": parse_span(span), "reason": reason}
-    row = options.ask(BanRow, "POST", "bans", document=wanted)
-    options.tell(row, f"{row.client} is banned until {row.until}")
+    payload = {"client": address, "seconds": parse_span(span), "reason": reason}
+    row = options.call(BanRow, "POST", "bans", document=payload)
+    options.report(row, f"{row.client} is banned until {row.until}")
 
 
 @clients.command("unban")
@@ -78,9 +76,9 @@ def unban(
     """Lift the ban of a client."""
     if (address is None) != everybody:
         raise typer.BadParameter("name one address, or --all")
-    lifted = options.ask(BansLifted, "DELETE", "bans", *([] if address is None else [address])).lifted
-    options.tell(
-        {"lifted": list(lifted)}, f"may ask again: {', '.join(lifted)}" if lifted else "nobody was banned"
+    lifted = options.call(BansLifted, "DELETE", "bans", *([] if address is None else [address])).lifted
+    options.report(
+        {"lifted": list(lifted)}, f"unbanned: {', '.join(lifted)}" if lifted else "nobody was banned"
     )
 
 

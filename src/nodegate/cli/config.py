@@ -24,14 +24,14 @@ def check(
     file: Annotated[Path, Argument(metavar="FILE", help="nodegate.toml to check.")],
     as_json: AsJson = False,
 ) -> None:
-    """Check a configuration without starting anything: file, line and key of every fault."""
+    """Validate a configuration without starting anything; shows file, line and key of every error."""
     try:
         settings, nodes = checked_settings(file, os.environ)
     except BadDocument as error:
         if not as_json:
             raise
         faults = list(map(asdict, error.faults))
-        findings = [{"level": "error", **fault} for fault in faults]  # as `policy check` has them
+        findings = [{"level": "error", **fault} for fault in faults]  # same format as `policy check`
         output.print_json({"file": str(file), "ok": False, "faults": faults, "findings": findings})
         raise typer.Exit(error.exit_code) from None
     if as_json:

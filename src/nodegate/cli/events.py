@@ -19,9 +19,9 @@ from nodegate.common.suggestions import did_you_mean
 from nodegate.core.views.events import EventRow, EventsDocument
 from nodegate.monitoring.telemetry.events import Kind
 
-WAIT = 30.0
-"""Seconds that one question of `--follow` waits for an answer."""
-RETRY = 2.0
+LONG_POLL_TIMEOUT = 30.0
+"""Seconds that one request of `--follow` waits for new events."""
+RETRY_INTERVAL = 2.0
 
 
 def events(
@@ -41,15 +41,15 @@ def events(
     ] = False,
     options: DaemonOptions,
 ) -> None:
-    """Show what happened: nodes up and down, bans, policies, alerts, what safety held back."""
-    begin = None if since is None else moment(since, time.time())
+    """Show events: nodes going up and down, bans, policies, alerts, withheld changes."""
+    begin = None if since is None else parse_since(since, time.time())
     known = [each.value for each in Kind]
     if unknown := [name for name in kind or () if name not in known]:
-        words = f"known: {', '.join(sorted(known))}{did_you_mean(unknown[0], known)}"
-        raise BadDocument.at("--kind", f"{unknown[0]!r} is no kind of event; {words}")
-    with options.client(timeout=WAIT + 15) as daemon:
-        look = partial(daemon.ask, EventsDocument, "GET", "events", kind=kind, node=node)
-        document = look(since=begin, limit=limit)
+        hint = f"known: {', '.join(sorted(known))}{did_you_mean(unknown[0], known)}"
+        raise BadDocument.at("--kind", f"{unknown[0]!r} is not a kind of event; {hint}")
+    with options.client(timeout=LONG_POLL_TIMEOUT + 15) as daemon:
+        fetch = partial(daemon.call, EventsDocument, "GET", "events", kind=kind, node=node)
+        document = fetch(since=begin, limit=limit)
         if as_json and not follow:
             output.print_json(document)
             return
@@ -57,32 +57,31 @@ def events(
         if not document.events and not follow:
             output.note("nothing has happened")
         while follow:
-            document = _next(look, document.last)
+            document = _next(fetch, document.last)
             _print(document.events, as_json)
 
 
-def _next(look: Callable[..., EventsDocument], last: int) -> EventsDocument:
-    """What comes after `last`. A daemon that is restarted meanwhile is waited for: it still has the same log."""
+def _next(fetch: Callable[..., EventsDocument], last: int) -> EventsDocument:
+    """Fetch the events after `last`. Retries while the daemon restarts, since it keeps its event log."""
     reported = False
     while True:
         try:
-            return look(after=last, wait=WAIT, limit=1000)
+            return fetch(after=last, wait=LONG_POLL_TIMEOUT, limit=1000)
         except Unavailable as error:
             if not reported:
                 output.note(f"{error}; trying again")
             reported = True
-            time.sleep(RETRY)
+            time.sleep(RETRY_INTERVAL)
 
 
-def moment(text: str, now: float) -> float:
-    """`15m` before `now`, or an ISO 8601 time (local unless it says otherwise), as seconds since the epoch.
-    Raises BadDocument."""
+def parse_since(text: str, now: float) -> float:
+    """Parse an age such as `15m`, or an ISO 8601 time (local by default), into Unix time. Raises BadDocument."""
     if (seconds := span_seconds(text)) is not None:
         return max(0.0, now - seconds)
     try:
         return max(0.0, datetime.fromisoformat(text).timestamp())
     except (ValueError, OverflowError) as error:
-        message = f"{text!r} is no time: write 15m, 2h, 1d, or 2024-05-01T12:00"
+        message = f"{text!r} is not a time: write 15m, 2h, 1d, or 2024-05-01T12:00"
         raise BadDocument.at("--since", message) from error
 
 

@@ -19,10 +19,10 @@ from nodegate.common.settings.alerts import url_fault
 from nodegate.common.settings.checks import ClientAddress
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.private import write_private
-from nodegate.core.health.chain import shown_chain
+from nodegate.core.health.chain import format_chain
 
 LISTEN = "*:14267"
-"""Where clients come in unless somebody wants it otherwise: a gateway is there for others."""
+"""Default listen address: all interfaces, since a gateway serves other hosts."""
 
 
 def init(
@@ -35,45 +35,44 @@ def init(
     ] = None,
     listen: Annotated[str, Option(metavar="ADDR", help="Address for clients, HOST:PORT.")] = LISTEN,
     alerts: Annotated[str, Option(metavar="URL", help="Webhook for alerts, such as Slack's.")] = "",
-    force: Annotated[bool, Option("--force", help="Replace FILE if it is there.")] = False,
+    force: Annotated[bool, Option("--force", help="Overwrite FILE if it exists.")] = False,
 ) -> None:  # fmt: skip
-    """Ask three questions, try the nodes, and write a configuration to start with. With --node nothing is asked."""
+    """Ask three questions, probe the nodes, and write a configuration to start with. --node skips the questions."""
     if file.exists() and not force:
-        raise Conflict(f"{file} is there already: --force replaces it, or name another FILE")
+        raise Conflict(f"{file} already exists: --force replaces it, or name another FILE")
     if node:
         nodes = with_kinds(node)
         if alerts and (fault := url_fault(alerts)):
             raise BadDocument.at("--alerts", fault)
     else:
-        nodes = ask("Where do your nodes answer? URLs, with blanks between", _Nodes)
-        listen = ask("Where shall clients come in? HOST:PORT; * is every address", ClientAddress, listen)
+        nodes = ask("Node URLs, separated by spaces", _Nodes)
+        listen = ask("Listen address for clients (HOST:PORT; * is every address)", ClientAddress, listen)
         alerts = ask("Which webhook gets alerts, such as Slack's? Empty for none", _Webhook, alerts)
     chains = mixed_chains(nodes)
     settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=[listen], chains=chains)
     if chains:
         pools = (
-            f"{name} at {routes_of(name, pool)[0]} for {shown_chain(pool.chain)}"
+            f"{name} at {routes_of(name, pool)[0]} for {format_chain(pool.chain)}"
             for name, pool in settings.pools.items()
             if pool.chain is not None
         )
         note(f"{mixed_chains_text(chains)}. Each chain gets its own pool: {', '.join(pools)}")
     text = document(settings, alerts)
-    # Whoever knows a webhook can write there, and whoever knows a node's key can use it up.
+    # Both are secrets: a webhook URL allows posting, and a node's key allows spending its quota.
     secret = bool(alerts) or any(node.key for node in settings.nodes)
     (write_private if secret else write)(file, text)
     note(f"{file} is written. Start the gateway with: nodegate up -c {file}")
 
 
 def document(settings: Settings, alerts: str) -> str:
-    """nodegate.toml with the listener, pools and nodes of `settings`, and a channel for alerts to the URL `alerts`, if there
-    is one."""
-    text = json.dumps  # a text of JSON is one of TOML
+    """Format nodegate.toml with the listener, pools and nodes of `settings`, and the webhook `alerts` if given."""
+    text = json.dumps  # a JSON string is a valid TOML string
     gateway = f"""\
 # The configuration of a gateway. After a change: nodegate config check FILE, and start it again.
 # All settings, with defaults and reasons, are in docs/configuration.md.
 
 [gateway]
-# Where clients come in, and a file with certificate chain and key for https.
+# Listen addresses for clients, and a file with certificate chain and key for https.
 listen = {text(list(settings.gateway.listen))}
 # tls_certificate = "gateway.pem"
 # Dashboard and admin API; keep them off the internet.
@@ -110,8 +109,8 @@ def _node(node: NodeSettings) -> str:
     return "\n".join(["[[nodes]]", *lines, ""])
 
 
-def _found(text: str) -> list[NamedNode]:
-    """The nodes with their kinds, once all have answered. Raises ValueError for those that do not."""
+def _detect_nodes(text: str) -> list[NamedNode]:
+    """Detect the kinds of the nodes. Raises ValueError for those that do not respond."""
     if not text:
         raise ValueError("name at least one, such as http://192.0.2.1:14265")
     try:
@@ -128,5 +127,5 @@ def _webhook(text: str) -> str:
     return text
 
 
-_Nodes = Annotated[str, AfterValidator(_found)]
+_Nodes = Annotated[str, AfterValidator(_detect_nodes)]
 _Webhook = Annotated[str, AfterValidator(_webhook)]

@@ -12,7 +12,7 @@ from typer import Option
 
 from nodegate.cli.common.options import State
 from nodegate.common.errors import BadDocument, NotFound
-from nodegate.core.access import WITH_PASSWORD, Role
+from nodegate.core.access import PASSWORD_ROLES, Role
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.web.dashboard.passwords import Passwords
 
@@ -26,52 +26,53 @@ RoleOption = Annotated[
 
 @password.command("set")
 def set_(*, role: RoleOption = "operator", state: State = None) -> None:
-    """Set the password of a role. It is valid at once, also for a running gateway, and ends all sessions that began
-    with the old one.
+    """Set the password of a role. It applies at once, even to a running gateway, and ends the role's old sessions.
 
-    It is asked for at the terminal, else read from standard input as one line.
+    It is prompted for at a terminal, and otherwise read from standard input as one line.
     """
-    who, known = _role(role), _passwords(state)
+    parsed_role, known = _role(role), _passwords(state)
     if sys.stdin.isatty():
 
         def good(typed: str) -> str:
-            known.check(who, typed)  # before it has to be typed again
+            known.check(parsed_role, typed)  # before the confirmation prompt
             return typed
 
         text = typer.prompt(
-            f"New password of the {who.value}", hide_input=True, confirmation_prompt=True, value_proc=good
+            f"New password of the {parsed_role.value}",
+            hide_input=True,
+            confirmation_prompt=True,
+            value_proc=good,
         )
     else:
         text = sys.stdin.readline().rstrip("\r\n")
-    known.put(who, text)
-    print(f"the password of the {who.value} is set, in {known.path}")
+    known.put(parsed_role, text)
+    print(f"the password of the {parsed_role.value} is set, in {known.path}")
 
 
 @password.command("remove")
 def remove(*, role: RoleOption = "operator", state: State = None) -> None:
     """Remove a role's password; the admin token still opens the dashboard."""
-    who, known = _role(role), _passwords(state)
-    if not known.remove(who):
-        raise NotFound(f"the {who.value} has no password")
-    print(f"the {who.value} has no password any more")
+    parsed_role, known = _role(role), _passwords(state)
+    if not known.remove(parsed_role):
+        raise NotFound(f"the {parsed_role.value} has no password")
+    print(f"the {parsed_role.value} has no password any more")
 
 
 @password.command("list")
 def list_(*, state: State = None) -> None:
     """List the roles that have a password."""
     known = _passwords(state).hashes()
-    for role in WITH_PASSWORD:
+    for role in PASSWORD_ROLES:
         print(f"{role.value}: {'set' if role in known else 'not set'}")
 
 
 def _role(name: str) -> Role:
-    if name not in WITH_PASSWORD:
-        raise BadDocument.at("--role", f"{name!r} is no role; there are {', '.join(WITH_PASSWORD)}")
+    if name not in PASSWORD_ROLES:
+        raise BadDocument.at("--role", f"{name!r} is not a role; there are {', '.join(PASSWORD_ROLES)}")
     return Role(name)
 
 
 def _passwords(state: Path | None) -> Passwords:
-
     directory = StateDir(state or default_state_dir(os.environ))
     directory.prepare()
     return Passwords(directory.path)

@@ -17,7 +17,7 @@ from typer import Argument, Option
 
 from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.output import ask, clean, console, note, print_json, table
-from nodegate.cli.common.waiting import staying
+from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.common.errors import Conflict, NotFound
 from nodegate.common.systemfile import write
 from nodegate.core.views.formats import plural
@@ -42,14 +42,14 @@ def provision(
         list[str] | None, Option(metavar="HOST", help="Only this host of the document; may be repeated.")
     ] = None,
     ask_sudo_password: Annotated[
-        bool, Option("--ask-sudo-password", help="Ask for the password that sudo asks for on the hosts.")
+        bool, Option("--ask-sudo-password", help="Prompt for the hosts' sudo password.")
     ] = False,
     json_: AsJson = False,
 ) -> None:  # fmt: skip
     """Set up bare Debian and Ubuntu hosts as hardened node hosts. A second run changes nothing.
 
-    SSH and firewall are changed under a timer on the host that puts them back, unless a new login works.
-    Exit code 0: all hosts are as wanted; 9: one was refused, as it would lock you out; 4: one cannot be reached;
+    SSH and firewall changes are rolled back by a timer on the host, unless a new login works.
+    Exit code 0: all hosts are set up; 9: one was refused, as it would lock you out; 4: one is unreachable;
     1: something failed on one.
     """
     if init:
@@ -59,7 +59,7 @@ def provision(
     password = typer.prompt("sudo password", hide_input=True, err=True) if ask_sudo_password else None
     options = run.Options(check=check, diff=diff, limit=tuple(limit or ()), sudo_password=password)
     with (
-        staying("the hosts keep what was changed; the same command goes on from there"),
+        note_on_interrupt("the hosts keep what was changed; the same command goes on from there"),
         _progress(check=check) as show,
     ):
         reports = run.provision(source, options, show)
@@ -71,13 +71,11 @@ def provision(
 
 
 def _write_draft(document: Path) -> None:
-    """Ask, and write the document and nodegate.toml beside it. Raises Conflict when one of them is there, NotFound without
-    a folder for them and for an operator without a key, Unavailable when they cannot be written."""
-    places = {"fleet.toml": document, "nodegate.toml": document.with_name("nodegate.toml")}
-    if there := [str(place) for place in places.values() if place.exists()]:
-        raise Conflict(
-            f"{', '.join(there)}: there already, and never overwritten; name another FILE, or edit it"
-        )
+    """Prompt for a host, and write the document with nodegate.toml beside it. Raises Conflict if either exists,
+    NotFound if the folder or an SSH key is missing, and Unavailable if writing fails."""
+    paths = {"fleet.toml": document, "nodegate.toml": document.with_name("nodegate.toml")}
+    if existing := [str(path) for path in paths.values() if path.exists()]:
+        raise Conflict(f"{', '.join(existing)}: already exists; name another FILE, or edit it")
     if not document.parent.is_dir():
         raise NotFound(f"there is no folder {document.parent}: make it first")
     if not (keys := own_keys()):
@@ -85,7 +83,7 @@ def _write_draft(document: Path) -> None:
     kind = ask(
         "Kind of node (iri, hornet, rebased, geth)", Literal["iri", "hornet", "rebased", "geth"], "iri"
     )
-    texts = fleet.draft(
+    drafts = fleet.draft(
         kind=kind,
         address=ask("Address of the host", fleet.Address),
         first_user=ask("Who can log in there now", fleet.User, "root"),
@@ -99,16 +97,16 @@ def _write_draft(document: Path) -> None:
         if kind in {"iri", "hornet"}
         else (),
     )
-    for name, text in texts.items():
-        write(places[name], text)
-        note(f"{places[name]} is written")
+    for name, text in drafts.items():
+        write(paths[name], text)
+        note(f"{paths[name]} is written")
     note(f"put {', '.join(fleet.needed_files(kind))} beside it, from {fleet.SOURCES[kind]}")
     note(f"then see what would change: nodegate provision {document} --check --diff")
 
 
 @contextmanager
 def _progress(*, check: bool) -> Iterator[Callable[[HostReport], None]]:
-    """Shows what each host is at, on standard error: a live line each on a terminal, else one line for each change."""
+    """Show progress on standard error: a live line per host on a terminal, otherwise a line per change."""
     live = sys.stderr.isatty()
     rows: dict[str, TaskID] = {}
     printed: dict[str, int] = {}

@@ -15,7 +15,7 @@ registrations = typer.Typer(no_args_is_help=True)
 
 Id = Annotated[str, Argument(metavar="ID", help="Registration, as `nodegate registrations list` shows it.")]
 Subject = Annotated[str, Argument(metavar="WHO", help="E-mail address, @domain, IP address or network.")]
-Reason = Annotated[str, Option("--reason", help="Why; the owner gets it by mail.")]
+Reason = Annotated[str, Option("--reason", help="Reason, which is mailed to the owner.")]
 
 
 @registrations.command("list")
@@ -30,7 +30,7 @@ def show(
     options: JsonOptions,
 ) -> None:
     """Show all registrations, and mail that could not be sent."""
-    document = options.ask(views.RegistrationsDocument, "GET", "registrations", state=only or None)
+    document = options.call(views.RegistrationsDocument, "GET", "registrations", state=only or None)
     if options.printed(document):
         return
     rows = [
@@ -57,23 +57,23 @@ def show(
 @registrations.command("approve")
 def approve(*, registration: Id, options: JsonOptions) -> None:
     """Let a waiting node join."""
-    row = options.ask(views.RegistrationRow, "POST", "registrations", registration, "approve")
+    row = options.call(views.RegistrationRow, "POST", "registrations", registration, "approve")
     later = "is approved, and joins as soon as the registry can be written"
-    options.tell(row, f"{row.url} {later if row.node is None else f'joins as {row.node}'}")
+    options.report(row, f"{row.url} {later if row.node is None else f'joins as {row.node}'}")
 
 
 @registrations.command("reject")
 def reject(*, registration: Id, reason: Reason = "", options: JsonOptions) -> None:
     """Reject a waiting node or remove an active one; its owner gets a mail."""
     given = {"reason": reason}
-    row = options.ask(views.RegistrationRow, "POST", "registrations", registration, "reject", document=given)
-    options.tell(row, f"{row.url} is rejected")
+    row = options.call(views.RegistrationRow, "POST", "registrations", registration, "reject", document=given)
+    options.report(row, f"{row.url} is rejected")
 
 
 @registrations.command("bans")
 def bans(*, options: JsonOptions) -> None:
-    """Show who may not register."""
-    document = options.ask(views.RegistrationBansDocument, "GET", "registrations", "bans")
+    """Show the owners and addresses that are banned from registering."""
+    document = options.call(views.RegistrationBansDocument, "GET", "registrations", "bans")
     if options.printed(document):
         return
     if document.bans:
@@ -87,12 +87,12 @@ def bans(*, options: JsonOptions) -> None:
 def ban(*, subject: Subject, reason: Reason = "", options: JsonOptions) -> None:
     """Ban an owner or an address: their registrations end, and new ones are ignored."""
     given = {"subject": subject, "reason": reason}
-    done = options.ask(views.RegistrationsEnded, "POST", "registrations", "bans", document=given)
-    options.tell(done, f"{done.ban.subject} is banned; {len(done.ended)} registrations ended")
+    done = options.call(views.RegistrationsEnded, "POST", "registrations", "bans", document=given)
+    options.report(done, f"{done.ban.subject} is banned; {len(done.ended)} registrations ended")
 
 
 @registrations.command("unban")
 def unban(*, subject: Subject, options: JsonOptions) -> None:
     """Lift a ban on registrations."""
-    row = options.ask(views.RegistrationBanRow, "DELETE", "registrations", "bans", subject)
-    options.tell(row, f"{row.subject} may register again")
+    row = options.call(views.RegistrationBanRow, "DELETE", "registrations", "bans", subject)
+    options.report(row, f"{row.subject} may register again")

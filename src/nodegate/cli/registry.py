@@ -1,4 +1,4 @@
-"""`nodegate registry`: decides on nodes that the registry has lost."""
+"""`nodegate registry`: restores or removes nodes that the registry has lost."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def restore(*, options: JsonOptions) -> None:
 
 @registry.command("confirm")
 def confirm(*, options: JsonOptions) -> None:
-    """Remove the nodes that the registry has lost: what it has now is right."""
+    """Accept the registry's current contents, and remove the nodes that it has lost."""
     _settle(options, "confirm", "let go")
 
 
 def _settle(options: JsonOptions, route: str, action: str) -> None:
-    settled = options.ask(LossSettled, "POST", "registry", route)
+    settled = options.call(LossSettled, "POST", "registry", route)
     if options.printed(settled):
         return
     if settled.nodes:

@@ -16,7 +16,7 @@ from nodegate.cli.up import ConfigFile
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.settings import load_settings
 from nodegate.common.settings.checks import checked_address
-from nodegate.common.systemfile.text import Unusable, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.tools.host.services import CONFIG, closed_to, own_program, uses_jit
 from nodegate.tools.render import Rendered
 from nodegate.tools.render.consul import ConsulHost, render_consul
@@ -33,7 +33,7 @@ Output = Annotated[
 
 
 def deliver(files: Iterable[Rendered], output: Path | None) -> None:
-    """Write or print the files, and say where each belongs. Raises Unavailable when the disk does not take one."""
+    """Write or print the files, with the install path of each. Raises Unavailable if a write fails."""
     for file in files:
         if output is None:
             print(f"# ---- {file.install} (mode {file.mode:04o})")
@@ -44,9 +44,7 @@ def deliver(files: Iterable[Rendered], output: Path | None) -> None:
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             draft.unlink(missing_ok=True)
-            draft.touch(
-                mode=0o600, exist_ok=False
-            )  # a secret is never readable by others, not even for a moment
+            draft.touch(mode=0o600, exist_ok=False)  # a secret must never be readable by others, even briefly
             draft.write_text(file.text, encoding="utf-8")
             draft.chmod(file.mode)
             draft.replace(path)
@@ -63,7 +61,7 @@ def keepalived(
     *,
     address: Annotated[
         list[str],
-        Option(help="A shared address with its prefix length, such as 192.0.2.100/24; may be repeated.")
+        Option(help="Virtual IP with its prefix length, such as 192.0.2.100/24; may be repeated.")
     ],
     interface: Annotated[str, Option(help="Network interface that carries it, such as eth0.")],
     own: Annotated[str, Option(help="This gateway's own address on that interface.")],
@@ -84,7 +82,7 @@ def keepalived(
     pool: Annotated[str | None, Option(help="Count only the nodes of this pool (default: all pools).")] = None,
     name: Annotated[str, Option(help="Name of the instance, and of this host in keepalived's log.")] = "nodegate",
     script_user: Annotated[
-        str, Option(help="Who runs the health script.")
+        str, Option(help="User that runs the health script.")
     ] = "root",
     health: Annotated[
         str | None, Option(metavar="ADDR", help="HOST:PORT of gateway.health (default: from the configuration file).")
@@ -92,7 +90,7 @@ def keepalived(
     config: ConfigFile = None,
     output: Output = None,
 ) -> None:  # fmt: skip
-    """Write keepalived's configuration for a shared address (VRRP), its health script and a drop-in for its unit.
+    """Write keepalived's configuration for a virtual IP (VRRP), its health script and a drop-in for its unit.
 
     The gateway must have `gateway.health` set. Firewalls between the gateways must let IP protocol 112 pass.
     """
@@ -112,12 +110,12 @@ def dns(
         list[str],
         Option(
             metavar="NAME=ADDRESS@LATITUDE,LONGITUDE",
-            help="A gateway and its place, such as frankfurt=192.0.2.11@50.1,8.7; may be repeated.",
+            help="A gateway and its location, such as frankfurt=192.0.2.11@50.1,8.7; may be repeated.",
         ),
     ],
     nameserver: Annotated[list[str], Option(help="A host on which gdnsd runs; may be repeated.")],
     database: Annotated[
-        str | None, Option(metavar="FILE", help="GeoIP2 database with cities: where clients are.")
+        str | None, Option(metavar="FILE", help="GeoIP2 city database for locating clients.")
     ] = None,
     network: Annotated[
         list[str] | None,
@@ -128,21 +126,21 @@ def dns(
     health_port: Annotated[
         int, Option(min=1, max=65535, help="Port of gateway.health on all gateways.")
     ] = 9781,
-    ready: Annotated[int, Option(min=0, help="Healthy nodes that a gateway needs to be named.")] = 1,
+    ready: Annotated[int, Option(min=0, help="Healthy nodes that a gateway needs to appear in DNS.")] = 1,
     pool: Annotated[
         str | None, Option(help="Count only the nodes of this pool (default: all pools).")
     ] = None,
-    ttl: Annotated[int, Option(min=5, max=3600, help="Seconds for which resolvers keep an answer.")] = 30,
+    ttl: Annotated[int, Option(min=5, max=3600, help="TTL of the DNS records, in seconds.")] = 30,
     listen: Annotated[
         list[str] | None,
         Option(
             metavar="ADDRESS",
-            help="Address of the name servers themselves (default: all of the host); may be repeated.",
+            help="Listen address of the name servers (default: all addresses); may be repeated.",
         ),
     ] = None,
     output: Output = None,
 ) -> None:
-    """Write gdnsd's configuration: one name that leads each client to the nearest healthy gateway.
+    """Write gdnsd's configuration for GeoDNS: one name that resolves to each client's nearest healthy gateway.
 
     Each gateway must have `gateway.health` set, on an address that the name servers reach.
     """
@@ -151,12 +149,12 @@ def dns(
     except ValueError as error:
         raise BadDocument.at("command line", str(error), key="--gateway") from None
     pairs = [text.rpartition("=") for text in network or ()]
-    wanted = NearestGateway(
+    geodns = NearestGateway(
         host=host.lower().rstrip("."), nameservers=nameserver, sites=sites, database=database,
         networks={where.strip(): name.strip() for where, _, name in pairs},
         health_port=health_port, pool=pool, ready=ready, ttl=ttl, listen=listen or (),
     )  # fmt: skip
-    deliver(render_dns(wanted), output)
+    deliver(render_dns(geodns), output)
 
 
 @render.command()
@@ -209,13 +207,13 @@ def systemd(
     Whether HAProxy needs ports below 1024, and its connection limit, are read from the file of --config.
     """
     gateway = load_settings(config, os.environ).gateway
-    place, file = Path(program) if program else own_program(), config.absolute() if config else CONFIG
-    for option, path, needed in (("--program", place, place), ("--config", file, file.parent)):
+    executable, file = Path(program) if program else own_program(), config.absolute() if config else CONFIG
+    for option, path, needed in (("--program", executable, executable), ("--config", file, file.parent)):
         if closed := closed_to(user, needed):
-            words = f"{path}: the user {user} may not enter {closed}. `nodegate install` puts all where services may read it"
-            raise BadDocument.at(option, words)
+            message = f"{path}: the user {user} may not enter {closed}. `nodegate install` puts all where services may read it"
+            raise BadDocument.at(option, message)
     host = Host.of(
-        gateway, program=str(place), jit=uses_jit(gateway), state=state, user=user, config=str(file)
+        gateway, program=str(executable), jit=uses_jit(gateway), state=state, user=user, config=str(file)
     )
     deliver(render_systemd(host), output)
 
@@ -238,7 +236,7 @@ def prometheus(
     ] = None,
     token_file: Annotated[
         str, Option(metavar="FILE", help="File with the token for metrics, on the machine of Prometheus.")
-    ] = "/etc/prometheus/nodegate.token",  # noqa: S107 -- a place, not a token
+    ] = "/etc/prometheus/nodegate.token",  # noqa: S107 -- a path, not a token
     interval: Annotated[int, Option(min=1, max=3600, help="Seconds between scrapes.")] = 15,
     alertmanager: Annotated[
         list[str] | None, Option(metavar="HOST:PORT", help="An Alertmanager that gets the alerts.")
@@ -271,11 +269,11 @@ def grafana(*, output: Output = None) -> None:
 
 
 def _health(given: str | None, config: ConfigFile) -> str:
-    """The address of the health listener. Raises BadDocument when nobody names it."""
+    """The address of the health listener. Raises BadDocument if it is not configured."""
     found = given or load_settings(config, os.environ).gateway.health
     if found is None:
-        words = 'set gateway.health = "127.0.0.1:9781" in nodegate.toml and name the file with --config'
-        raise BadDocument.at("command line", words, key="--health")
+        message = 'set gateway.health = "127.0.0.1:9781" in nodegate.toml and name the file with --config'
+        raise BadDocument.at("command line", message, key="--health")
     try:
         return checked_address(found)
     except ValueError as error:
@@ -283,12 +281,12 @@ def _health(given: str | None, config: ConfigFile) -> str:
 
 
 def _key(file: Path | None) -> str:
-    """The key in the file, which may be one that this command wrote; a new one without a file."""
+    """Read the gossip key from a file, which this command may have written; without a file, generate one."""
     if file is None:
         return base64.b64encode(secrets.token_bytes(32)).decode()
     try:
         lines = [line.strip() for line in read_text(file).splitlines()]
-    except Unusable as error:
+    except UnusableFile as error:
         raise error.of(file) from error
     found = [line for line in lines if line and not line.startswith("#")]
     return found[0].removeprefix("encrypt").lstrip(" =").strip('"') if len(found) == 1 else ""

@@ -1,4 +1,4 @@
-"""`nodegate scale`: the pools that nodegate scales."""
+"""`nodegate scale`: shows autoscaled pools."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nodegate.core.views.scaling import ScalingDocument, ScalingRow
 
 scale = typer.Typer(no_args_is_help=True)
 
-UNWELL = 1
+EXIT_PROVIDER_FAILED = 1
 """Exit code when the last command of a provider failed."""
 
 
@@ -28,12 +28,12 @@ def status(
     ] = False,
     options: JsonOptions,
 ) -> None:
-    """Show each pool's present and wanted size, the last action, and the next one.
+    """Show each pool's current and desired size, the last action, and the next one.
 
     Exit code 1 when the last command of a provider failed. Without a `[pools.NAME.scaling]` table there is
     nothing to show.
     """
-    document = options.ask(ScalingDocument, "GET", "scaling")
+    document = options.call(ScalingDocument, "GET", "scaling")
     if options.as_json:
         output.print_json(document)
     elif not document.pools:
@@ -46,7 +46,7 @@ def status(
                 print()
             output.console().print(output.facts_table(_facts(pool)))
     if any(pool.failures for pool in document.pools):
-        raise typer.Exit(UNWELL)
+        raise typer.Exit(EXIT_PROVIDER_FAILED)
 
 
 def _facts(pool: ScalingRow) -> dict[str, object]:

@@ -37,18 +37,18 @@ def sockets(
         Option("--port", "-p", min=1, max=65535, help="Port of the API; may be repeated. [default: 14265]"),
     ] = None,
     pid: Annotated[
-        int | None, Option(min=1, help="The node's process. [default: who listens on the port]")
+        int | None, Option(min=1, help="The node's process. [default: the port's listener]")
     ] = None,
     watch: Annotated[bool, Option("--watch", "-w", help="Refresh until Ctrl-C.")] = False,
     interval: Annotated[float, Option(min=0.1, help="Seconds between updates.")] = 2.0,
     owed_after: Annotated[
-        float, Option(min=0.01, help="Seconds after which a request counts as not answered.")
+        float, Option(min=0.01, help="Seconds until a request counts as unanswered.")
     ] = 10.0,
     close_wait: Annotated[
         str | None, Option(metavar="WARN,CRIT", help="Connections in CLOSE_WAIT. [default: 50,200]")
     ] = None,
     owed: Annotated[
-        str | None, Option(metavar="WARN,CRIT", help="Connections that wait for an answer. [default: 50,200]")
+        str | None, Option(metavar="WARN,CRIT", help="Connections awaiting a response. [default: 50,200]")
     ] = None,
     files: Annotated[
         str | None, Option(metavar="WARN,CRIT", help="Share of descriptors in use. [default: 0.8,0.95]")
@@ -102,8 +102,8 @@ def _bounds(name: str, text: str) -> Bounds:
         if not 0 <= warning <= critical:
             raise ValueError
     except ValueError:
-        words = f"{text!r}: two numbers such as 50,200, the first not above the second"
-        raise BadDocument.at("command line", words, key=f"--{name.replace('_', '-')}") from None
+        message = f"{text!r}: two numbers such as 50,200, the first not above the second"
+        raise BadDocument.at("command line", message, key=f"--{name.replace('_', '-')}") from None
     return warning, critical
 
 
@@ -143,7 +143,7 @@ def _table(readings: tuple[Reading, ...]) -> Group:
     table = Table(box=None, pad_edge=False, padding=(0, 1, 0, 0), header_style="bold")
     for name in ("PORT", "ESTAB", "CLOSE_WAIT", "OWED", "UNREAD", "BACKLOG", "FILES"):
         table.add_column(name, justify="right", no_wrap=True)
-    table.add_column("PROCESS", overflow="fold")  # the only one that gives way on a narrow terminal
+    table.add_column("PROCESS", overflow="fold")  # the only column that wraps on a narrow terminal
     table.add_column("STATE", no_wrap=True)
     notes = []
     for reading in readings:

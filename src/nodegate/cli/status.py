@@ -1,4 +1,4 @@
-"""`nodegate status`, `gateways`, `plan`, `routes` and `token`: what the gateway does now, and the key to it."""
+"""`nodegate status`, `gateways`, `plan`, `routes` and `token`: the gateway's current state, and its tokens."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import typer
 from typer import Option
 
 from nodegate.cli.common import output
-from nodegate.cli.common.connection import find_daemon, has_daemon, read_own
+from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_file
 from nodegate.cli.common.fleet import pools_listing
 from nodegate.cli.common.options import JsonOptions, State
 from nodegate.cli.common.output import Listing
@@ -21,17 +21,17 @@ from nodegate.core.views.formats import plural, span
 from nodegate.core.views.models import PlanDocument, StatusDocument
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 
-UNWELL = 1
+EXIT_UNHEALTHY = 1
 """Exit code when the gateway is starting or impaired."""
 
 
 def status(*, options: JsonOptions) -> None:
     """Show the state of the gateway, its registry, HAProxy and pools. Exit code 1 when something is wrong."""
-    document = options.ask(StatusDocument, "GET", "status")
+    document = options.call(StatusDocument, "GET", "status")
     if not options.printed(document):
         _show(document)
     if document.state != "ok":
-        raise typer.Exit(UNWELL)
+        raise typer.Exit(EXIT_UNHEALTHY)
 
 
 def _show(document: StatusDocument) -> None:
@@ -41,7 +41,7 @@ def _show(document: StatusDocument) -> None:
         "registry": document.registry.text,
         **{source.url: source.text for source in document.sources},
         "HAProxy": document.haproxy.text,
-        "last pass": f"{span(document.pass_age_seconds)} ago, took {document.pass_ms:.1f} ms",
+        "reconciled": f"{span(document.pass_age_seconds)} ago, took {document.pass_ms:.1f} ms",
         "plan": f"{plural(document.changes, 'change')}, {document.withheld} withheld",
     }
     if document.subscriptions is not None:
@@ -56,13 +56,13 @@ def _show(document: StatusDocument) -> None:
         screen.print(output.cell(f"! {fault}"), style="bold red")
 
 
-ALONE = 2
-"""Exit code when some gateway does not live, as a monitoring system reads it."""
+EXIT_GATEWAY_DOWN = 2
+"""Exit code if a gateway is down; monitoring systems read 2 as critical."""
 
 
 def gateways(*, options: JsonOptions) -> None:
     """Show the gateways of the cluster. Exit code 2 when one is down or something is wrong."""
-    document = options.ask(GatewaysDocument, "GET", "gateways")
+    document = options.call(GatewaysDocument, "GET", "gateways")
     if options.as_json:
         output.print_json(document)
     elif document.me is None:
@@ -76,17 +76,17 @@ def gateways(*, options: JsonOptions) -> None:
         for fault in faults_of(document):
             screen.print(output.cell(f"! {fault}"), style="bold red")
     if faults_of(document) or not all(row.alive for row in document.gateways):
-        raise typer.Exit(ALONE)
+        raise typer.Exit(EXIT_GATEWAY_DOWN)
 
 
 def faults_of(document: GatewaysDocument) -> list[str]:
-    """All that is wrong, those of the other gateways with their name."""
+    """All problems; those of other gateways are prefixed with their name."""
     others = [f"{row.name}: {row.fault}" for row in document.gateways if row.fault and not row.this]
     return [*document.faults, *others]
 
 
 def _gateways(document: GatewaysDocument) -> Listing:
-    """One row for each gateway; this one has a star."""
+    """One row per gateway; a star marks this one."""
     return Listing(
         ("GATEWAY", "CLIENTS", "ADMIN", "VERSION", "STATE", "SINCE", "POLICIES", "WHY"),
         (
@@ -102,15 +102,15 @@ def _gateways(document: GatewaysDocument) -> Listing:
 
 
 def _policies(row: GatewayRow) -> str:
-    """The versions, short; an exclamation mark where it is another one than here."""
+    """Abbreviated policy versions; `!` marks one that differs from this gateway's."""
     marks = {True: "!", False: ""}
-    texts = [f"{kind} {version[:8]}{marks[kind in row.differs]}" for kind, version in row.policies.items()]
-    return ", ".join(texts) or "-"
+    versions = [f"{kind} {version[:8]}{marks[kind in row.differs]}" for kind, version in row.policies.items()]
+    return ", ".join(versions) or "-"
 
 
 def plan(*, options: JsonOptions) -> None:
-    """Show what the next pass would change and why, and what safety withholds."""
-    document = options.ask(PlanDocument, "GET", "plan")
+    """Show pending HAProxy changes with their reasons, and those withheld by safety checks."""
+    document = options.call(PlanDocument, "GET", "plan")
     if options.printed(document):
         return
     screen = output.console()
@@ -121,7 +121,7 @@ def plan(*, options: JsonOptions) -> None:
     for text in document.refused:
         screen.print(output.cell(f"refused by HAProxy: {text}"), style="bold red")
     if not (document.changes or document.withheld or document.refused):
-        output.note("nothing to change: HAProxy does what is wanted")
+        output.note("nothing to change: HAProxy is up to date")
 
 
 def routes(*, options: JsonOptions) -> None:
@@ -137,10 +137,10 @@ def routes(*, options: JsonOptions) -> None:
 def token(
     *,
     metrics: Annotated[
-        bool, Option("--metrics", help="The token that opens the metrics alone, for Prometheus.")
+        bool, Option("--metrics", help="Print the metrics-only token, for Prometheus.")
     ] = False,
     new: Annotated[
-        bool, Option("--new", help="Make a new token first. The old one and its sessions end at once.")
+        bool, Option("--new", help="Rotate the token first. The old one and its sessions end at once.")
     ] = False,
     state: State = None,
 ) -> None:
@@ -149,7 +149,7 @@ def token(
     path = directory.metrics_token if metrics else directory.token
     if new:
         if not has_daemon(state) and not path.exists():
-            read_own(directory.admin, directory)  # tells that there is no gateway
+            read_state_file(directory.admin, directory)  # raises the error for a missing gateway
         print(renew_token(path))
     else:
-        print(read_own(path, directory) if metrics else find_daemon(state, None, None).token)
+        print(read_state_file(path, directory) if metrics else find_daemon(state, None, None).token)

@@ -20,7 +20,7 @@ from nodegate.common import redaction
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant
 from nodegate.common.settings import load_settings
-from nodegate.common.settings.nodes import FILE, is_reference
+from nodegate.common.settings.nodes import FILE_KEY_PREFIX, is_reference
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.tools.host import support as bundle
 from nodegate.tools.host.doctor.facts import Expect
@@ -29,7 +29,7 @@ from nodegate.tools.host.doctor.report import json_document
 from nodegate.tools.host.doctor.run import audit
 from nodegate.tools.host.support import Item
 
-USUAL = Path("/etc/nodegate/nodegate.toml")
+DEFAULT_CONFIG = Path("/etc/nodegate/nodegate.toml")
 
 
 def support(
@@ -49,26 +49,26 @@ def support(
     with_doctor: Annotated[bool, Option("--doctor/--no-doctor", help="audit this host as well")] = True,
     options: JsonOptions,
 ) -> None:
-    """Write a bundle with versions, settings, status, logs and an audit, secrets removed. Look through it before you
-    send it: addresses of clients and nodes stay in."""
+    """Write a bundle with versions, settings, status, logs and an audit, with secrets removed. Review it before you
+    send it: it still contains the addresses of clients and nodes."""
     now = Instant(time.time())
     name = time.strftime("nodegate-support-%Y%m%d-%H%M%S", time.gmtime(now))
     path = output or Path(f"{name}.tar.gz")
     directory = StateDir(options.state or default_state_dir(os.environ))
     target = _target(options)
-    settings = config or (USUAL if os.path.isfile(USUAL) else None)
+    settings = config or (DEFAULT_CONFIG if os.path.isfile(DEFAULT_CONFIG) else None)
     node = bundle.node_unit(unit)
     secrets = (directory.token, directory.metrics_token, *_files(directory.keys))
-    known = _known(settings, secrets, target, "" if node is None else bundle.unit_settings(node))
+    known = _known_secrets(settings, secrets, target, "" if node is None else bundle.unit_settings(node))
     items = _items(settings, directory.path, target, node, with_audit=with_doctor)
-    document, files = bundle.cleaned(items, known, at=now)
+    document, files = bundle.redact_items(items, known, at=now)
     bundle.write_bundle(path, files, at=now, folder=name)
     if not options.printed({"file": str(path), **document}):
         _show(document, path)
 
 
 def _target(options: DaemonOptions) -> Target | None:
-    """The running daemon; None, and a note, where there is none: a bundle is wanted most when it does not run."""
+    """The running daemon, or None with a note: a bundle is needed most when the daemon is not running."""
     try:
         return options.target()
     except NodegateError as error:
@@ -78,11 +78,10 @@ def _target(options: DaemonOptions) -> Target | None:
         return None
 
 
-def _known(
+def _known_secrets(
     settings: Path | None, secrets: Sequence[Path], target: Target | None, node: str
 ) -> tuple[str, ...]:
-    """Values that must not appear anywhere in the bundle: of settings, the files they name and those of `secrets`, the
-    environment, and the settings of the node."""
+    """Secrets to redact: from the settings, the files they name, `secrets`, the environment and the node's settings."""
     text = "" if settings is None else _text(settings)
     kept = [settings.parent / name for name in redaction.secret_files(text)] if settings is not None else []
     lines = [line.strip() for path in (*secrets, *kept) for line in _text(path).splitlines()]
@@ -90,29 +89,32 @@ def _known(
         *redaction.environment_secrets(os.environ),
         *redaction.secret_values(text),
         *redaction.secret_values(node),
-        *_declared(settings),
+        *_declared_secrets(settings),
         *lines,
     ]
     return tuple(
-        value for value in redaction.with_parts([*found, "" if target is None else target.token]) if value
+        value for value in redaction.with_url_parts([*found, "" if target is None else target.token]) if value
     )
 
 
-def _declared(settings: Path | None) -> tuple[str, ...]:
-    """What the settings call secret; nothing of a file that does not load, whose telling names still count."""
+def _declared_secrets(settings: Path | None) -> tuple[str, ...]:
+    """Secrets that the settings declare. Empty if they do not load; redaction by name still applies."""
     try:
         loaded = load_settings(settings, os.environ)
         keys = [node.key for node in loaded.nodes if node.key is not None]
         return (
             *redaction.declared_secrets(loaded),
-            *(_text(Path(key.removeprefix(FILE))).strip() if is_reference(key) else key for key in keys),
+            *(
+                _text(Path(key.removeprefix(FILE_KEY_PREFIX))).strip() if is_reference(key) else key
+                for key in keys
+            ),
         )
     except NodegateError:
         return ()
 
 
 def _files(folder: Path) -> list[Path]:
-    """What lies there; nothing where this user may not look, as then nothing of it gets into the bundle either."""
+    """List a folder. Empty if it is not readable, in which case none of it gets into the bundle either."""
     try:
         return list(folder.iterdir())
     except OSError:
@@ -120,7 +122,7 @@ def _files(folder: Path) -> list[Path]:
 
 
 def _text(path: Path) -> str:
-    """A file's text, empty where it cannot be read: what is not known is then still found by its name or form."""
+    """Read a file. Empty if it is not readable; its secrets are then still redacted by name or pattern."""
     try:
         return bundle.read_plain(path.resolve())
     except OSError:
@@ -135,7 +137,7 @@ def _items(
         yield Item(name="nodegate.toml", source="--config", missing="no settings file was named")
     else:
         yield bundle.one_file(settings, "nodegate.toml")
-    if os.path.isdir(state):  # Path's own raises for a closed directory above it
+    if os.path.isdir(state):  # Path.is_dir raises if a parent directory is not accessible
         yield from bundle.state_files(state)
     else:
         yield Item(name="state", source=str(state), missing="is not there, or may not be read by this user")

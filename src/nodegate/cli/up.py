@@ -20,7 +20,7 @@ from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.redaction import without_secrets
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.monitoring.telemetry.logs import configure_logging
-from nodegate.web.api.listen import bound
+from nodegate.web.api.listen import bind_listener
 
 if TYPE_CHECKING:
     from nodegate.common.settings import Settings
@@ -44,7 +44,9 @@ NodeOption = Annotated[
 SourceOption = Annotated[
     list[str] | None,
     Option(
-        "--source", metavar="URL", help="What lists nodes, such as docker:///run/docker.sock. Repeatable."
+        "--source",
+        metavar="URL",
+        help="Service discovery URL, such as docker:///run/docker.sock. Repeatable.",
     ),
 ]
 Listen = Annotated[
@@ -76,7 +78,7 @@ def up(
 
     if any(without_secrets(text) != text for text in node or []):
         note(
-            "a key in --node stood in the list of processes, which all users of this machine can read, until now. Keep it in "
+            "a key in --node was briefly visible in the list of processes, which all users of this machine can read. Keep it in "
             'a file: in nodegate.toml, url = "https://HOST/{key}" and key = "file:/etc/nodegate/keys/NAME"'
         )
     found = with_kinds(node or [])
@@ -94,7 +96,7 @@ def up(
     try:
         run(settings, directory, announce=lambda lines: note("\n".join(lines)))
     except Conflict as error:
-        if options := _options_beside(settings, directory):
+        if options := _second_gateway_options(settings, directory):
             raise Conflict(f"{error}\nfor a gateway beside the one that runs, add: {options}") from error
         raise
 
@@ -121,8 +123,8 @@ def down(state: State = None) -> None:
 
 
 STATE = Path("/var/lib/nodegate")
-PATIENCE = 30.0
-"""Seconds that a gateway may take until all is well, before its status is shown as it is."""
+READY_TIMEOUT = 30.0
+"""Seconds to wait for the gateway to become healthy before its status is shown anyway."""
 
 
 def install(
@@ -130,23 +132,23 @@ def install(
         Path | None,
         Argument(metavar="[FILE]", help="nodegate.toml to copy to /etc/nodegate (default: the one that is there).")
     ] = None,
-    force: Annotated[bool, Option("--force", help="Replace a configuration that is there.")] = False,
+    force: Annotated[bool, Option("--force", help="Replace an existing configuration.")] = False,
 ) -> None:  # fmt: skip
     """Run nodegate and its HAProxy as services of this host. Needs root and systemd.
 
-    nodegate is copied to /opt/nodegate if it lies in a home directory, where services may not read. Run it again after an
-    upgrade: HAProxy serves on meanwhile. Shows the gateway's status in the end, with its exit code: 1 when something is wrong.
+    nodegate is copied to /opt/nodegate if it is in a home directory, which services cannot read. Run it again after an
+    upgrade: HAProxy keeps serving. Ends by showing the gateway's status, with exit code 1 if something is wrong.
     """
     from nodegate.tools.host.services import install as install_services
 
-    install_services(file, replace=force, say=note)
+    install_services(file, replace=force, report=note)
     _wait_for(DaemonOptions(state=STATE))
     status(options=JsonOptions(state=STATE))
 
 
 def _wait_for(gateway: DaemonOptions) -> None:
-    """Until all is well and HAProxy has every change, or patience ends."""
-    deadline = time.monotonic() + PATIENCE
+    """Wait until the gateway is healthy and has no pending changes, or until the timeout."""
+    deadline = time.monotonic() + READY_TIMEOUT
     while time.monotonic() < deadline:
         with suppress(Unavailable), gateway.client() as daemon:
             status = daemon.status()
@@ -155,24 +157,27 @@ def _wait_for(gateway: DaemonOptions) -> None:
         time.sleep(0.2)
 
 
-def _options_beside(settings: Settings, directory: Path) -> str:
-    """Options that give this gateway free places where another program has its own; empty if nobody has."""
-    words = ["--state", f"{directory}-2"] if StateDir(directory).owner() is not None else []
+def _second_gateway_options(settings: Settings, directory: Path) -> str:
+    """Suggest options for a second gateway: a free state directory and free ports. Empty if nothing conflicts."""
+    args = ["--state", f"{directory}-2"] if StateDir(directory).owner() is not None else []
     admin, listen = (settings.gateway.admin,), settings.gateway.listen
-    own = {split_host_port(place)[1] for place in (*admin, *listen)}
-    for option, places in (("--admin", admin), ("--listen", listen)):
-        free = tuple(free_place(place, own) for place in places)
-        if free != places:
-            words += [word for place in free for word in (option, place)]
-    return shlex.join(words)
+    reserved = {split_host_port(address)[1] for address in (*admin, *listen)}
+    for option, addresses in (("--admin", admin), ("--listen", listen)):
+        free = tuple(free_address(address, reserved) for address in addresses)
+        if free != addresses:
+            args += [arg for address in free for arg in (option, address)]
+    return shlex.join(args)
 
 
-def free_place(place: str, own: set[int]) -> str:
-    """`place`, with the next port that nobody uses if its own is taken. Leaves out the ports in `own`, and adds to them."""
-    host, port = split_host_port(place)
-    for number in (port, *(other for other in range(port + 1, min(port + 20, 65536)) if other not in own)):
+def free_address(address: str, reserved: set[int]) -> str:
+    """Return `address`, with the next free port if its own is taken. Skips the ports in `reserved`, and adds to them."""
+    host, port = split_host_port(address)
+    for number in (
+        port,
+        *(other for other in range(port + 1, min(port + 20, 65536)) if other not in reserved),
+    ):
         with suppress(Conflict):
-            bound(free := host_port(host, number), key="", advice="").close()
-            own.add(number)
+            bind_listener(free := host_port(host, number), key="", advice="").close()
+            reserved.add(number)
             return free
-    return place
+    return address

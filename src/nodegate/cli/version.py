@@ -16,7 +16,7 @@ from nodegate.haproxy.runtime.binary import find_haproxy
 def version(as_json: AsJson = False) -> None:
     """Print the versions of nodegate, Python, and the HAProxy that would be started."""
     haproxy = None
-    with suppress(Unsafe):  # there is none that fits
+    with suppress(Unsafe):  # no suitable HAProxy
         haproxy = find_haproxy()
     versions = {
         "nodegate": __version__,
@@ -24,7 +24,7 @@ def version(as_json: AsJson = False) -> None:
         "haproxy": haproxy and haproxy.version,
     }
     if as_json:
-        fault = haproxy and haproxy.age_fault(datetime.now(UTC).date())
+        fault = haproxy and haproxy.age_warning(datetime.now(UTC).date())
         output.print_json({**versions, "haproxy_fault": fault})
         return
     for name, text in versions.items():

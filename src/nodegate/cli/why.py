@@ -18,7 +18,7 @@ from nodegate.monitoring.telemetry.access_log import find_lines
 def why(
     *,
     request_id: Annotated[
-        str, Argument(metavar="REQUEST-ID", help="From the answer's X-Request-Id, or from the log.")
+        str, Argument(metavar="REQUEST-ID", help="From the response's X-Request-Id, or from the log.")
     ],
     log: Annotated[
         Path | None,
@@ -26,15 +26,15 @@ def why(
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Explain how one request was answered: who asked what, which rule, which node, where the time went."""
-    if log is None and options.name_none():  # where none runs, the log that it left in the state directory
+    """Explain how one request was handled: client, method, rule, node, and where the time went."""
+    if log is None and options.no_daemon():  # no gateway runs: read its log in the state directory
         log = options.state or default_state_dir(os.environ)
     if log is not None:
-        # From the log alone: which policy ruled then, and its numbers, are not known.
+        # The log does not record the active policy or its limits.
         line, others = main_line(find_lines(log, request_id))
         found = explain(line, others=others)
     else:
-        found = options.ask(Explanation, "GET", "requests", request_id)
+        found = options.call(Explanation, "GET", "requests", request_id)
     if not options.printed(found):
         output.console().print(output.facts_table(_facts(found)))
 
@@ -43,7 +43,7 @@ def _facts(found: Explanation) -> dict[str, object]:
     total = "" if found.total_ms is None else f"{found.total_ms} ms"
     spent = ", ".join(f"{stretch.name} {stretch.ms} ms" for stretch in found.times)
     ended = found.termination
-    told = {
+    optional = {
         "rule": found.rule,
         "said": found.reason,
         "limit": found.limit,
@@ -53,7 +53,7 @@ def _facts(found: Explanation) -> dict[str, object]:
         "ended": None if ended is None else f"{ended.text} ({ended.code})",
     }
     facts: dict[str, object] = {"request": found.id, "asked": found.asked, "outcome": found.outcome}
-    facts |= {name: value for name, value in told.items() if value is not None}
+    facts |= {name: value for name, value in optional.items() if value is not None}
     others = "in its batch" if found.websocket is None else "in its WebSocket"
     for number, text in enumerate(found.batch):
         facts[others if number == 0 else " " * (number + 20)] = text

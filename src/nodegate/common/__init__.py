@@ -1,1 +1,1 @@
-"""What everything else stands on: values, contracts, settings, errors, files."""
+"""The bottom layer: data model, interfaces, settings, errors and file access."""

@@ -1,4 +1,4 @@
-"""Hosts and ports: apart, together, and in URLs. Hosts are without brackets wherever they stand alone."""
+"""Host and port parsing and formatting. An IPv6 host has brackets only before a port or in a URL."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ from urllib.parse import SplitResult, urlsplit
 from nodegate.common.errors import Unsafe
 
 WILDCARDS = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 -- compared, not bound
-"""Hosts that stand for every address of this machine, each with the loopback address that it includes."""
+"""Wildcard listen hosts, each with its loopback address."""
 _XN = re.compile(r"xn--[a-z0-9-]+")
-_IPV6_PLACE = re.compile(r"\[(?P<host>[^\]]*)\]:(?P<port>[0-9]+)")
+_IPV6_HOST_PORT = re.compile(r"\[(?P<host>[^\]]*)\]:(?P<port>[0-9]+)")
 
 
 def bracketed(host: str) -> str:
-    """The host as it stands before a port or in a URL: an IPv6 address in brackets."""
     return f"[{host}]" if ":" in host and not host.startswith("[") else host
 
 
@@ -27,7 +26,7 @@ def host_port(host: str, port: int) -> str:
 
 
 def ascii_host(host: str) -> str:
-    """A host name in any script as the network knows it: in its xn-- form. Raises ValueError where there is none."""
+    """Encode a host name as IDNA (xn--). Raises ValueError if that is impossible."""
     if host.isascii():
         return host
     import idna
@@ -35,15 +34,15 @@ def ascii_host(host: str) -> str:
     try:
         return idna.encode(host, uts46=True).decode("ascii")
     except idna.IDNAError as error:
-        raise ValueError(f"{host!r} cannot be the name of a host") from error
+        raise ValueError(f"{host!r} is not a valid host name") from error
 
 
-def as_typed(text: str) -> str:
-    """A URL or an e-mail address with its host in its own script instead of its xn-- form."""
-    return _XN.sub(_own_script, text)
+def decode_idna(text: str) -> str:
+    """Decode the IDNA (xn--) labels in a URL or an e-mail address."""
+    return _XN.sub(_decode_label, text)
 
 
-def _own_script(found: re.Match[str]) -> str:
+def _decode_label(found: re.Match[str]) -> str:
     import idna
 
     try:
@@ -52,13 +51,13 @@ def _own_script(found: re.Match[str]) -> str:
         return found[0]
 
 
-def split_host_port(place: str) -> tuple[str, int]:
-    """The parts of `HOST:PORT`, brackets removed. Raises Unsafe when it is not that."""
-    if (match := _IPV6_PLACE.fullmatch(place)) is not None:
+def split_host_port(address: str) -> tuple[str, int]:
+    """Split `HOST:PORT` and remove brackets. Raises Unsafe for any other format."""
+    if (match := _IPV6_HOST_PORT.fullmatch(address)) is not None:
         return match["host"], int(match["port"])
-    host, colon, port = place.rpartition(":")
+    host, colon, port = address.rpartition(":")
     if not colon or not (port.isascii() and port.isdigit()):
-        raise Unsafe(f"{place!r} is not HOST:PORT")
+        raise Unsafe(f"{address!r} is not HOST:PORT")
     return host, int(port)
 
 
@@ -71,33 +70,30 @@ def is_address(host: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether `host` is this machine itself for certain."""
+    """True for `localhost` and loopback addresses; names are not resolved."""
     return host == "localhost" or (is_address(host) and ip_address(host).is_loopback)
 
 
 def within(address: str, networks: Iterable[str]) -> bool:
-    """Whether the IP address lies in one of the networks."""
     return any(ip_address(address) in ip_network(text) for text in networks)
 
 
-def counted_as(address: str) -> str:
-    """What limits count the client or the node at an IP address by: the address, for IPv6 its /64 network, which is what one
-    household gets, and for an IPv4-mapped address that IPv4 address. Raises ValueError when it is no address."""
+def limit_key_of(address: str) -> str:
+    """The key that limits use for an IP address: the address itself for IPv4 and IPv4-mapped addresses, the /64
+    network (one household) for IPv6. Raises ValueError for an invalid address."""
     ip = ip_address(address.partition("%")[0])
     if ip.version == 4:
         return str(ip)
     return str(ip.ipv4_mapped or ip_network((int(ip) >> 64 << 64, 64)))
 
 
-def own_place(place: str) -> str:
-    """`HOST:PORT` at which this machine itself reaches what listens on `place`: on the loopback where that is every
-    address. Raises Unsafe as `split_host_port`."""
-    host, port = split_host_port(place)
+def local_host_port(address: str) -> str:
+    """The `HOST:PORT` to reach a local listener on: a wildcard host becomes loopback. Raises Unsafe if malformed."""
+    host, port = split_host_port(address)
     return host_port(WILDCARDS.get(host, host), port)
 
 
 def url_port(url: SplitResult) -> int:
-    """The port of an http or https URL, the scheme's own where it names none."""
     return url.port or (443 if url.scheme == "https" else 80)
 
 
@@ -107,7 +103,7 @@ def url_host_port(url: str) -> tuple[str, int]:
     return parts.hostname or "", url_port(parts)
 
 
-@lru_cache(maxsize=65_536)  # a fleet's worth: asked of every node in every pass
+@lru_cache(maxsize=65_536)  # sized for a fleet: called for every node in every reconciliation
 def url_path(url: str) -> str:
-    """The path of a checked URL, "" where it has none."""
+    """The path of a validated URL, "" if it has none."""
     return urlsplit(url).path

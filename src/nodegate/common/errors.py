@@ -1,7 +1,7 @@
-"""One tree of errors: who is at fault, in words an operator can act on.
+"""The exception hierarchy. Messages are written for operators to act on.
 
-Every error carries `code`, the HTTP status that the admin API answers with, and `exit_code`, what the
-command line exits with; both tables live here so that no boundary invents its own.
+Every error carries `code`, the admin API's HTTP status, and `exit_code`, the command line's exit status. Both are
+defined here so that no interface invents its own mapping.
 """
 
 from __future__ import annotations
@@ -23,31 +23,31 @@ class NodegateError(Exception):
 
 
 class Unavailable(NodegateError, code=503, exit_code=4):
-    """A component does not answer (registry, HAProxy, daemon); trying again later may help."""
+    """A component (registry, HAProxy, daemon) does not respond; a later retry may succeed."""
 
 
 class Refused(NodegateError, code=403, exit_code=5):
-    """The request is understood and not allowed, whoever asks again."""
+    """The request is valid but not allowed; retrying does not help."""
 
 
 class NotFound(NodegateError, code=404, exit_code=6):
-    """What was named does not exist."""
+    """The named object does not exist."""
 
 
 class Conflict(NodegateError, code=409, exit_code=7):
-    """Somebody else changed it first (compare-and-set lost), or the name is taken."""
+    """A concurrent change won the compare-and-set, or the name is taken."""
 
 
 class Malformed(NodegateError, code=502, exit_code=8):
-    """Bytes from outside do not mean what they should: a node's answer, HAProxy's reply, a record."""
+    """External data is invalid: a node's response, HAProxy's reply, a record."""
 
 
 class Unsafe(NodegateError, code=422, exit_code=9):
-    """Doing it would endanger service; says what to change or which switch overrides."""
+    """The action would endanger service; the message explains what to change or which option overrides."""
 
 
 def install_command(requirement: str) -> str:
-    """What adds a Python package to this nodegate, however it was installed."""
+    """The command that adds a Python package to this installation (pipx or pip)."""
     if (Path(sys.prefix) / "pipx_metadata.json").exists():
         return f"pipx inject nodegate '{requirement}'"
     return f"{sys.executable} -m pip install '{requirement}'"
@@ -55,7 +55,7 @@ def install_command(requirement: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """One thing wrong in a document an operator wrote.
+    """One error in a document written by an operator.
 
     `line` counts from 1 and is None where the document has no lines (a JSON body, an environment
     variable). `key` is the dotted path of the field, such as `pools.main.balance`.
@@ -67,12 +67,12 @@ class Fault:
     message: str
 
     def __str__(self) -> str:
-        place = f"{self.file}:{self.line}" if self.line is not None else self.file
-        return f"{place}: {self.key}: {self.message}" if self.key else f"{place}: {self.message}"
+        location = f"{self.file}:{self.line}" if self.line is not None else self.file
+        return f"{location}: {self.key}: {self.message}" if self.key else f"{location}: {self.message}"
 
 
 class BadDocument(NodegateError, code=422, exit_code=3):
-    """A document has faults; carries all of them, not only the first."""
+    """An invalid document; carries all its errors, not only the first."""
 
     def __init__(self, faults: Iterable[Fault]) -> None:
         self.faults = tuple(faults)
@@ -80,5 +80,4 @@ class BadDocument(NodegateError, code=422, exit_code=3):
 
     @classmethod
     def at(cls, file: str, message: str, *, line: int | None = None, key: str = "") -> BadDocument:
-        """The error of a document, or of an option or variable, with this one fault."""
         return cls([Fault(file=file, line=line, key=key, message=message)])

@@ -1,4 +1,4 @@
-"""What is installed by name, kinds of node above all, and the packages that bring it."""
+"""Plug-in discovery: the installed node kinds, alert channels and node sources, and their packages."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from nodegate.common.errors import Malformed
 from nodegate.common.suggestions import did_you_mean
 
 GROUP = "nodegate.protocols"
-"""The entry points whose names are the kinds of node."""
+"""Entry point group for node kinds."""
 ALERT_CHANNELS = "nodegate.alert_channels"
-"""Those whose names are the kinds of alert channel."""
+"""Entry point group for alert channel kinds."""
 SOURCES = "nodegate.sources"
-"""Those whose names are the schemes of the URLs of sources of nodes."""
+"""Entry point group for node sources, named by URL scheme."""
 
 
 @cache
-def claims(group: str = GROUP) -> Mapping[str, tuple[EntryPoint, ...]]:
-    """The entry points by name, in its order; the same package may be found more than once on the path."""
+def installed_plugins(group: str = GROUP) -> Mapping[str, tuple[EntryPoint, ...]]:
+    """The group's entry points, sorted by name, one per package: a package may be on the path more than once."""
     found: dict[str, dict[str, EntryPoint]] = {}
     for point in sorted(entry_points(group=group), key=lambda point: point.name):
         found.setdefault(point.name, {}).setdefault(package_name(point), point)
@@ -28,9 +28,8 @@ def claims(group: str = GROUP) -> Mapping[str, tuple[EntryPoint, ...]]:
 
 
 def load(group: str, name: str) -> Any:
-    """What that entry point leads to; nodegate's own goes before another package's. Raises Malformed, with the name of the
-    package, when it does not work."""
-    points = claims(group).get(name, ())
+    """Load an entry point, preferring nodegate's own. Raises Malformed, naming the package, on failure."""
+    points = installed_plugins(group).get(name, ())
     point = next((one for one in points if package_name(one) == "nodegate"), *points[:1])
     try:
         return point.load()
@@ -44,17 +43,16 @@ def package_name(point: EntryPoint) -> str:
 
 
 def package_of(kind: str) -> str:
-    """The package that brings `kind`, "" for an unknown one."""
-    return next(map(package_name, claims().get(kind, ())), "")
+    """The package that provides `kind`, "" if unknown."""
+    return next(map(package_name, installed_plugins().get(kind, ())), "")
 
 
 def installed_name(typed: str) -> str:
-    """The kind that `typed` is but for the case of its letters: `IRI` → `iri`. Any other text stays."""
-    known = claims()
+    """Match a kind case-insensitively: `IRI` → `iri`. An unknown name is returned unchanged."""
+    known = installed_plugins()
     return typed if typed in known else next((kind for kind in known if kind.lower() == typed.lower()), typed)
 
 
-def no_kind(typed: str, known: Iterable[str], of: str = "node") -> str:
-    """The sentence for a kind that is none of `known`."""
+def unknown_kind_message(typed: str, known: Iterable[str], of: str = "node") -> str:
     names = sorted(known)
-    return f"{typed!r} is no kind of {of}; known: {', '.join(names) or 'none installed'}{did_you_mean(typed, names)}"
+    return f"{typed!r} is not a kind of {of}; known: {', '.join(names) or 'none installed'}{did_you_mean(typed, names)}"

@@ -1,4 +1,4 @@
-"""The order in which people expect names with numbers."""
+"""Natural sort order for names with numbers."""
 
 from __future__ import annotations
 

@@ -13,16 +13,13 @@ _ADDRESS = re.compile(
     rf"|^(?:[\w-]+\.)+[\w-]+{_PORT}"
     rf"|^(?:[23][0-9a-f]{{3}}|f[cd][0-9a-f]{{2}}|fe80)(?:-[0-9a-f]{{1,4}}){{1,7}}{_PORT}"
 )
-"""What tells an address in an id: an IPv4 address, or a host with a port behind it, as in those that nodegate makes
-(`settings.default_id`). People who number their nodes rarely get to 80."""
+"""Matches an id that reveals an address: an IPv4 address, or a host followed by a port as in generated ids
+(`settings.default_id`). Ports start at 80, which hand-numbered nodes rarely reach."""
 
 
-@lru_cache(
-    maxsize=65_536
-)  # a fleet's worth: a map with all of them is written after each change of a single server
+@lru_cache(maxsize=65_536)  # sized for a fleet: the whole map is rewritten whenever one server changes
 def alias(name: str, key: str) -> str:
-    """What strangers may call the node of the server `name` (`Server.name`): its id, or where that tells an address, a name
-    that only `key` leads back from."""
+    """The public name for a `Server.name`: the node's id, or its HMAC with `key` if the id reveals an address."""
     node_id = name.partition(":")[0]
     if _ADDRESS.search(node_id) is None:
         return node_id

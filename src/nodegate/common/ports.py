@@ -1,4 +1,4 @@
-"""What nodegate needs of the outside, as contracts."""
+"""Interfaces to everything external: node kinds, node sources, registries, the cluster store and the clock."""
 
 from __future__ import annotations
 
@@ -22,19 +22,18 @@ from nodegate.common.model import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conventions:
-    """What clients, owners and operators take for granted with a kind of node.
+    """Defaults and conventions of a node kind: an adapter's optional attribute `conventions`.
 
-    An adapter may have them as its attribute `conventions`; one without has these defaults. `port` is where the nodes
-    listen when a host is given alone (None: no port is usual), `headers` what every client's library sends. `policy`
-    is the shipped policy document as package and file name (None: that of `http`), and `guarded` says that it is in
-    force unless a pool's settings say otherwise. `examination` are options for the one thorough look that a node gets
-    when its owner registers it, `single_question` those under which the first question alone tells whether a node
-    answers: Consul's own checks ask nothing else. `proof_of_work` are the options under which a probe asks whether the
-    node does proof of work for others (None: the kind has none).
+    `port` is the default port (None: there is none), `headers` are those that every client library sends. `policy` is
+    the shipped policy as package and file name (None: that of `http`); with `guarded` it is active unless a pool's
+    settings say otherwise.
 
-    `label` is the kind's name for owners (empty: the kind itself), `peers` tells operators where to find and change the
-    peers of nodes whose API has none, and `closed` what it may mean when a
-    node of this kind closes connections without an answer.
+    Three sets of probe options: `examination` for the thorough check when an owner registers a node; `single_question`
+    to make the first request a sufficient liveness check, since Consul's checks send no other; `proof_of_work` to test
+    whether the node offers remote proof of work (None: not applicable).
+
+    `label` is the kind's name for owners (empty: the kind itself). `peers` shows operators where to manage peers if
+    the node's API cannot. `closed` explains what it may mean when a node closes connections without a response.
     """
 
     port: int | None = None
@@ -50,8 +49,8 @@ class Conventions:
 
 
 class Adapter(Protocol):
-    """One kind of node: what to ask, how to read the answer. Pure, and found by entry point
-    (group `nodegate.protocols`, the name is the kind)."""
+    """A node kind: builds probe requests and parses the responses. Pure; loaded from the entry point group
+    `nodegate.protocols`, where the name is the kind."""
 
     kind: str
     traffic: Traffic
@@ -59,56 +58,55 @@ class Adapter(Protocol):
     """Defaults of the kind; a pool's settings override them field by field."""
 
     def faults(self, node: Node) -> tuple[str, ...]:
-        """What is wrong with the node's options, one sentence each that starts with the option's name;
-        empty when all is well."""
+        """Validate the node's options: one sentence per error, starting with the option's name."""
         ...
 
     def ask(self, node: Node, answers: tuple[Answer, ...]) -> tuple[Question, ...]:
-        """The next questions, given the answers so far; empty when there is nothing more to ask.
+        """The next requests, given the responses so far; empty when the probe is complete.
 
-        Called first with no answers. The caller appends the answers in order and calls again, so an
-        adapter can fall back (no batches? ask one by one) without keeping state.
+        First called with no responses. The caller appends them in order and calls again, so an adapter can
+        fall back (from a batch to single calls, say) without keeping state.
         """
         ...
 
     def read(self, node: Node, answers: tuple[Answer, ...]) -> Reading:
-        """All answers as a reading. A missing, null or ill-typed field is never a pass.
+        """Parse the responses into a reading. A missing, null or ill-typed field never counts as healthy.
 
-        Raises Malformed with the field's name when an answer does not mean what it must.
+        Raises Malformed, naming the field, for an invalid response.
         """
         ...
 
 
 @runtime_checkable
 class Learner(Protocol):
-    """What an adapter may do besides: learn from a node's answers what need not be tried again."""
+    """Optional adapter capability: learn from a node's responses which requests to skip."""
 
     def learned(self, node: Node, answers: tuple[Answer, ...]) -> Mapping[str, Scalar]:
-        """Options of the kind that spare this node useless questions, after a probe that could be read; empty for
-        none. They count for an hour, and less than those in the node's record."""
+        """Options that spare this node useless requests, after a successful probe; may be empty. They apply for an
+        hour, and options in the node's record take precedence."""
         ...
 
 
 class NodeSource(Protocol):
-    """What lists nodes beside the registry: a file, a name in DNS, a cluster's API. Read-only, and found by entry point
-    (group `nodegate.sources`, the name is the scheme of its URL).
+    """Service discovery beside the registry: a file, a DNS name, a cluster's API. Read-only; loaded from the entry
+    point group `nodegate.sources`, where the name is the URL scheme.
 
-    The class is called with the `SourceSettings` of one of `[[sources]]`, and raises ValueError for a URL or an option that
-    it cannot use.
+    The constructor takes the `SourceSettings` of one of `[[sources]]`, and raises ValueError for a bad URL or option.
     """
 
     options: Collection[str]
-    """The keys that it takes beside `url`, `pool` and `kind`."""
+    """The keys accepted besides `url`, `pool` and `kind`."""
 
     def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
-        """All its nodes, again after each change, and at least once a minute.
+        """Yield the complete node list: after each change, and at least once a minute. Empty means no nodes.
 
-        Each node is what an operator could write of it (`url`, `id`, `kind`, `weight`…); the values may be text. `pool`
-        and `kind` have the settings' values where it does not say them, and a kind that nobody says is found by asking. No `key` may come from people who must not read
-        the gateway's files. Intent `drain` is for nodes that are about to go. One that cannot be described has its `id` and, as
-        `fault`, a sentence that says why. Any exception means that the nodes are not
-        known now: the last list stays in force, and `lists` is called again. Those that come with nodegate raise a
-        NodegateError, with a sentence for the operator. An empty list means that there are none.
+        Each node has the fields that an operator could write (`url`, `id`, `kind`, `weight`…); values may be strings.
+        `pool` and `kind` default to the settings, and a kind given nowhere is detected by probing. `key` must never
+        come from people who may not read the gateway's files. Use intent `drain` for nodes that are terminating. For
+        an invalid node, give its `id` and the reason as `fault`.
+
+        Any exception means that the nodes are unknown: the last list stays active, and `lists` is called again.
+        Built-in sources raise a NodegateError with a message for the operator.
         """
         ...
 
@@ -134,7 +132,7 @@ class Registry(Protocol):
         return (await self.put_all([node]))[0]
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """As `put`, for all nodes or none: what it raises for one of them leaves the others unwritten, too."""
+        """Like `put`, but atomic for all nodes: if it raises, none is written."""
         ...
 
     async def delete(self, node_id: str, version: int) -> None:
@@ -145,8 +143,8 @@ class Registry(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One key. `version` is one that the key never had before: the token of compare-and-set. `flags` is a number that
-    whoever writes the key may choose, where the store has such."""
+    """One key. `version` is the compare-and-set token, never reused for the key. `flags` is a number chosen by the
+    writer, if the store supports it."""
 
     key: str
     value: bytes
@@ -163,36 +161,36 @@ class Listing:
     fresh: bool = True
 
 
-LONGEST_WAIT = Seconds(60.0)
+MAX_BLOCKING_WAIT = Seconds(60.0)
 
 
 class KeyValues(Protocol):
-    """What the gateways of a cluster keep together. All methods raise Unavailable when the store cannot be reached."""
+    """The key-value store shared by a cluster. All methods raise Unavailable when it cannot be reached."""
 
     async def get(self, key: str) -> Entry | None:
-        """The key now, None if there is none."""
+        """The key's current entry, None if it does not exist."""
         ...
 
-    async def below(self, prefix: str, *, index: int | None = None, wait: Seconds = LONGEST_WAIT) -> Listing:
-        """All keys that begin with `prefix`: now or, with an `index`, as soon as something there changed, at the latest
-        after `wait`."""
+    async def below(
+        self, prefix: str, *, index: int | None = None, wait: Seconds = MAX_BLOCKING_WAIT
+    ) -> Listing:
+        """List the keys with `prefix`. With `index`, first block until one of them changes, for at most `wait`."""
         ...
 
     async def put(self, key: str, value: bytes, *, version: int | None = None) -> int:
-        """Write the key if its version is `version` (0: there must be none; None: whatever it is).
+        """Write the key if its version is `version` (0: it must not exist; None: unconditionally).
 
         Returns the new version. Raises Conflict when the version differs; nothing is written then.
         """
         ...
 
     async def delete(self, key: str, *, version: int | None = None) -> None:
-        """Delete the key if its version is `version`. Raises NotFound when there is none, Conflict when its version
-        differs."""
+        """Delete the key if its version is `version`. Raises NotFound if it is missing, Conflict on a mismatch."""
         ...
 
 
 class Clock(Protocol):
-    """The time, for the edges that must fetch it."""
+    """The time source for code that is not pure."""
 
     def now(self) -> Instant:
         """Seconds since the epoch, never stepping back within one process."""

@@ -1,7 +1,7 @@
-"""Runs other programs: with limits on time and output, without a shell, in a process group of their own.
+"""Subprocesses: run with time and output limits, without a shell, in their own process group.
 
-What they read and write are files in memory, which a full disk does not prevent. Not pipes: a program need not read what it
-does not want, and what it leaves running in the background may hold on to what it was given.
+Standard streams are in-memory files, which work on a full disk. Pipes could block: a program need not read its input,
+and its background children may keep the descriptors open.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from typing import NamedTuple
 
 from nodegate.common.errors import Unavailable
 
-MOST_WRITTEN = 64 * 1024 * 1024
-"""Bytes that a program can write to one file. For more it gets an error."""
-ERRORS_KEPT = 4096
-"""Bytes of standard error that are looked at: the last ones, because the reason is usually at the end."""
-GRACE = 5.0
-"""Seconds that a program has after each signal that ends it."""
+MAX_OUTPUT_BYTES = 64 * 1024 * 1024
+"""Limit per output stream; writes beyond it fail."""
+STDERR_TAIL_BYTES = 4096
+"""Size of the tail of standard error that is kept; the reason for a failure is usually at the end."""
+EXIT_TIMEOUT = 5.0
+"""Seconds that a program has to exit after each signal."""
 
 
-class Ended(NamedTuple):
-    """How a program ended. `code` is its exit code, less than 0 for a signal, None when it took too long and was ended.
+class ProgramResult(NamedTuple):
+    """A program's result. `code` is the exit code: negative for a signal, None after a timeout.
     `output` is the beginning of its standard output, `errors` the end of its standard error."""
 
     code: int | None
@@ -38,17 +38,17 @@ class Ended(NamedTuple):
 async def run(
     command: Sequence[str], *, environ: Mapping[str, str], stdin: bytes, timeout: float,
     directory: Path | None = None, limit: int = 0, end_by: Sequence[signal.Signals] = (signal.SIGKILL,),
-) -> Ended:  # fmt: skip
-    """Run `command` for at most `timeout` seconds, and keep at most `limit` bytes of its output. One that takes longer, or
-    whose call is cancelled, is ended with all that it started, by these signals. Raises Unavailable when it cannot be started."""
-    with _to_read(stdin) as given, _to_write() as output, _to_write() as errors:
+) -> ProgramResult:  # fmt: skip
+    """Run `command` and keep at most `limit` bytes of its output. After `timeout` seconds or on cancellation, its
+    process group gets the `end_by` signals in turn. Raises Unavailable if it cannot be started."""
+    with _input_file(stdin) as source, _output_file() as output, _output_file() as errors:
         try:
             process = await asyncio.create_subprocess_exec(
-                *command, env=environ, cwd=directory, start_new_session=True, stdin=given, stdout=output, stderr=errors
+                *command, env=environ, cwd=directory, start_new_session=True, stdin=source, stdout=output, stderr=errors
             )  # fmt: skip
         except (OSError, ValueError) as error:
-            words = getattr(error, "strerror", None) or str(error)
-            raise Unavailable(f"{command[0]} cannot be started: {words}") from error
+            reason = getattr(error, "strerror", None) or str(error)
+            raise Unavailable(f"{command[0]} cannot be started: {reason}") from error
         code = None
         try:
             with suppress(TimeoutError):
@@ -56,8 +56,10 @@ async def run(
                     code = await process.wait()
         finally:
             if process.returncode is None:
-                await _end(process, end_by)
-        return Ended(code, _written(output, limit), _written(errors, ERRORS_KEPT, from_end=True))
+                await _terminate(process, end_by)
+        return ProgramResult(
+            code, _read_output(output, limit), _read_output(errors, STDERR_TAIL_BYTES, from_end=True)
+        )
 
 
 def spawn_detached(
@@ -79,40 +81,40 @@ def spawn_detached(
     return process.pid
 
 
-async def _end(process: asyncio.subprocess.Process, signals: Sequence[signal.Signals]) -> None:
+async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[signal.Signals]) -> None:
     for number in signals:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, number)
         with suppress(TimeoutError):
-            async with asyncio.timeout(GRACE):
+            async with asyncio.timeout(EXIT_TIMEOUT):
                 await process.wait()
                 return
 
 
 @contextmanager
-def _to_read(data: bytes) -> Iterator[int]:
-    with _file() as handle:
+def _input_file(data: bytes) -> Iterator[int]:
+    with _memory_file() as handle:
         os.write(handle, data)
         os.lseek(handle, 0, os.SEEK_SET)
         yield handle
 
 
 @contextmanager
-def _to_write() -> Iterator[int]:
-    with _file() as handle:
-        os.ftruncate(handle, MOST_WRITTEN)
+def _output_file() -> Iterator[int]:
+    with _memory_file() as handle:
+        os.ftruncate(handle, MAX_OUTPUT_BYTES)
         fcntl.fcntl(handle, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
         yield handle
 
 
-def _written(handle: int, count: int, *, from_end: bool = False) -> bytes:
-    """At most `count` bytes of what the program has written: it and this process share the place in the file."""
+def _read_output(handle: int, count: int, *, from_end: bool = False) -> bytes:
+    """Read at most `count` bytes of the program's output; it shares the file offset with this process."""
     end = os.lseek(handle, 0, os.SEEK_CUR)
     return os.pread(handle, min(count, end), max(0, end - count) if from_end else 0)
 
 
 @contextmanager
-def _file() -> Iterator[int]:
+def _memory_file() -> Iterator[int]:
     handle = os.memfd_create("nodegate", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:
         yield handle

@@ -1,9 +1,8 @@
-"""The one place that knows what a secret is, for logs, lists, messages, bundles, process lists and environments. Pure.
+"""Secret detection and redaction for logs, lists, messages, support bundles, process lists and environments. Pure.
 
-A text is cleaned by three nets, each for what slips through the others: values known to be secret (wherever they stand,
-also encoded), values beside a name that says so (TOML, JSON, YAML, environment, HAProxy, keepalived), and forms that are
-secrets wherever they appear. It would rather take too much: a report with a hole in it is mended by a question, a leaked
-key is not.
+Three filters back each other up: known secret values (anywhere, also encoded), values of keys with a sensitive name
+(TOML, JSON, YAML, environment, HAProxy, keepalived), and patterns that are always secret. It errs towards removing too
+much: a gap in a report costs a follow-up question, but a leaked key cannot be taken back.
 """
 
 from __future__ import annotations
@@ -16,32 +15,32 @@ from dataclasses import dataclass, field
 from re import Match, Pattern
 from urllib.parse import quote, urlsplit
 
-COOKIES = "nodegate_"
-"""What the names of all cookies begin with that nodegate gives: whoever has one is signed in."""
+COOKIE_PREFIX = "nodegate_"
+"""Name prefix of nodegate's cookies, all of which are credentials."""
 
 CONSUL_TOKEN = "CONSUL_HTTP_TOKEN"  # noqa: S105 -- the variable's name, as Consul's own tools have it
-VARIABLE = "env:"
-"""What a node's key begins with that is in a variable."""
+ENV_KEY_PREFIX = "env:"
+"""Prefix of a node key that refers to an environment variable."""
 
 _SECRET_OPTIONS = frozenset({"--token", "--key", "--header"})
 """Options of nodegate's commands whose value may be a secret."""
 
-SHORTEST_KEY = 8
-"""Characters of the shortest key that is found in a URL."""
+MIN_KEY_CHARS = 8
+"""Minimum length of a key detected in a URL."""
 _WORD = re.compile(r"[A-Za-z0-9_-]{16,}|(?<=/)[A-Za-z0-9_-]{8,}")
 _HEX = re.compile(r"(?=.*[0-9])(?=.*[a-f])[0-9a-f-]+", re.IGNORECASE)
 _RUN = re.compile(r"[A-Z]?[a-z]+|[A-Z]+|[0-9]+")
 _PAIR = re.compile(r"(?=([a-z0-9][a-z]))")
-_USUAL_PAIRS = frozenset(
+_COMMON_PAIRS = frozenset(
     ["ab", "ac", "ad", "ag", "ai", "al", "am", "an", "ap", "ar", "as", "at", "au", "ay", "ba", "be", "bi", "bl", "bo", "br", "bu", "ca", "ce", "ch", "ci", "ck", "cl", "co", "cp", "cr", "cs", "ct", "cu", "da", "dd", "de", "di", "dj", "dk", "do", "ea", "eb", "ec", "ed", "ee", "el", "em", "en", "ep", "er", "es", "et", "ev", "ew", "ex", "fa", "fi", "fl", "fo", "ga", "ge", "gi", "go", "gr", "ha", "he", "hi", "ho", "ia", "ib", "ic", "id", "ie", "if", "ig", "il", "im", "in", "io", "ip", "ir", "is", "it", "iv", "ja", "js", "ka", "ke", "ki", "la", "ld", "le", "li", "ll", "lo", "ls", "lt", "lu", "ma", "mc", "me", "mi", "ml", "mo", "mp", "na", "nc", "nd", "ne", "ng", "ni", "no", "ns", "nt", "oa", "ob", "oc", "od", "og", "ol", "om", "on", "oo", "op", "or", "os", "ot", "ou", "ow", "pa", "pe", "ph", "pi", "pl", "po", "pp", "pr", "ps", "pt", "py", "qu", "ra", "rc", "rd", "re", "ri", "rk", "rm", "ro", "rs", "rt", "ru", "rv", "ry", "sa", "sc", "sd", "se", "sh", "si", "sk", "so", "sp", "ss", "st", "su", "sy", "ta", "tc", "te", "th", "ti", "to", "tr", "ts", "tt", "tu", "ty", "ub", "ud", "ue", "ug", "ui", "ul", "um", "un", "up", "ur", "us", "ut", "va", "ve", "vi", "wa", "we", "wi", "xt", "yp", "ys", "yt"]
 )  # fmt: skip
-"""The 200 pairs of letters that make up 85 % of the names of programs, and 30 % of what a machine draws."""
+"""The 200 letter pairs that make up 85 % of program names, but only 30 % of random strings."""
 
-SHORTEST = 6
-"""Characters of a known value that is looked for everywhere; a shorter one would hit ordinary words."""
+MIN_SECRET_CHARS = 6
+"""Known secrets shorter than this are not searched for: they would match ordinary words."""
 
-LONG_PART = 12
-"""Characters from which on a part of a secret URL's path is no ordinary word."""
+MIN_SEGMENT_CHARS = 12
+"""From this length on, a path segment of a secret URL is treated as a secret itself."""
 
 _NAME = (
     r"[A-Za-z0-9_.-]*(?:passw(?:or)?d|passphrase|passwd|secret|token|api[_-]?key|apikey|access[_-]?key|private[_-]?key|"
@@ -50,12 +49,12 @@ _NAME = (
 _HARMLESS = re.compile(
     r"(?i)(?:_file|_path|_env|_bytes|_seconds|_age|_days|_at|_count|_total|_user|_url_seconds|modes?)$"
 )
-"""Endings of names whose value is a path, a number or a name: `token_file = "/etc/…"` says where, not what."""
+"""Suffixes of keys whose value is a path, a number or a name: `token_file = "/etc/…"` is no secret itself."""
 _VALUE = r'"""[\s\S]*?"""|\'\'\'[\s\S]*?\'\'\'|"(?:\\.|[^"\\\n])*"|\'[^\'\n]*\'|\[[^\]]*\]|(?:Bearer|Basic|Digest)\s+\S+|[^\s,;&}\]]+'
-_BESIDE = re.compile(
+_NAMED_SECRET = re.compile(
     rf"(?i)(?P<head>(?<![A-Za-z0-9_.-])[\"']?(?P<name>{_NAME})[\"']?\s*(?:=|:(?!//))\s*)(?P<value>{_VALUE})"
 )
-_KEPT = re.compile(
+_SECRET_FILE = re.compile(
     r"""(?i)\b[a-z_]*(?:password|token|secret|key|url)_file\s*=\s*["'](?P<path>[^"'\n]+)["']"""
 )
 _ARGUMENT = re.compile(
@@ -64,7 +63,7 @@ _ARGUMENT = re.compile(
 )
 
 
-FORMS: Mapping[str, Pattern[str]] = {
+SECRET_PATTERNS: Mapping[str, Pattern[str]] = {
     "private key": re.compile(r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----[\s\S]*?(?:-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----|\Z)"),
     "URL credentials": re.compile(r"(?<=://)(?P<secret>[^\s/@\"'<>]+)(?=@)"),
     "webhook": re.compile(r"(?i)https?://(?:hooks\.slack\.com/(?:services|workflows)/|discord(?:app)?\.com/api/webhooks/|api\.telegram\.org/bot|[\w.-]*webhook\.office\.com/)(?P<secret>[^\s\"'<>]+)"),
@@ -78,33 +77,31 @@ FORMS: Mapping[str, Pattern[str]] = {
     "seed": re.compile(r"(?<![A-Z9])[A-Z9]{81}(?![A-Z9])"),
     "32-byte key": re.compile(r"\b0x[0-9a-fA-F]{64}\b"),
 }  # fmt: skip
-"""What is a secret wherever it stands, by its kind; the group `secret` (else all of it) is replaced.
-An IRI seed has the form of an address, an EVM key that of a hash: both go, for nobody can tell them apart."""
+"""Patterns that are always secret, by kind; the group `secret` (else the whole match) is replaced.
+An IRI seed is indistinguishable from an address, and an EVM key from a hash, so those are removed too."""
 
 
 def looks_secret(word: str) -> bool:
-    """Whether a word is one that a machine has drawn: it is hexadecimal, letters and digits change all the time, or letters
-    follow each other that seldom do."""
-    if len(word) < SHORTEST_KEY or re.fullmatch("[A-Za-z0-9_-]+", word) is None:
+    """Guess if a word is random: hexadecimal, often alternating letters and digits, or full of rare letter pairs."""
+    if len(word) < MIN_KEY_CHARS or re.fullmatch("[A-Za-z0-9_-]+", word) is None:
         return False
     if _HEX.fullmatch(word):
         return True
-    if len(word) >= 2 * SHORTEST_KEY and len(word) < 4 * len(_RUN.findall(re.sub("[_-]", "", word))):
+    if len(word) >= 2 * MIN_KEY_CHARS and len(word) < 4 * len(_RUN.findall(re.sub("[_-]", "", word))):
         return True
     pairs = _PAIR.findall(word.lower())
-    rare = sum(pair not in _USUAL_PAIRS for pair in pairs)
+    rare = sum(pair not in _COMMON_PAIRS for pair in pairs)
     return rare >= 3 and 2 * rare > len(pairs)
 
 
 def without_secrets(text: str) -> str:
-    """A message that may quote URLs, without what is secret in them."""
     text = re.sub(r"(?<=://)[^/@\s'\"]*@", "", text)
     text = re.sub(r"(?<=\S)\?[^\s'\"]+=[^\s'\"]*", "?…", text)
     return _WORD.sub(lambda word: "…" if looks_secret(word[0]) else word[0], text)
 
 
 def shown_arguments(arguments: Sequence[str]) -> list[str]:
-    """The arguments of a nodegate command as everybody may see them."""
+    """The arguments of a nodegate command, with secrets redacted."""
     return [_shown(before, one) for before, one in zip(("", *arguments), arguments, strict=False)]
 
 
@@ -113,17 +110,20 @@ def _shown(before: str, argument: str) -> str:
     if equals and name in _SECRET_OPTIONS:
         return f"{name}=…"
     if before in _SECRET_OPTIONS:
-        return argument if argument.startswith((VARIABLE, "file:")) else "…"
-    # A URL may lack its scheme; what begins with a slash or a dot is a file.
+        return argument if argument.startswith((ENV_KEY_PREFIX, "file:")) else "…"
+    # A URL may lack its scheme; a leading slash or dot marks a file path.
     return (
         argument if "/" not in argument or argument.startswith(("/", ".", "~")) else without_secrets(argument)
     )
 
 
-def for_commands(environ: Mapping[str, str], keys: Iterable[str | None] = ()) -> dict[str, str]:
-    """The environment for a program of somebody else's: without nodegate's own variables, Consul's token and those that
-    nodes' `keys` name. What the operator has set for the program itself stays."""
-    ours = {CONSUL_TOKEN, *(key.removeprefix(VARIABLE) for key in keys if key and key.startswith(VARIABLE))}
+def subprocess_environ(environ: Mapping[str, str], keys: Iterable[str | None] = ()) -> dict[str, str]:
+    """The environment for an external program: without nodegate's variables, Consul's token and the variables that
+    node `keys` refer to. All others stay, since the operator may have set them for the program."""
+    ours = {
+        CONSUL_TOKEN,
+        *(key.removeprefix(ENV_KEY_PREFIX) for key in keys if key and key.startswith(ENV_KEY_PREFIX)),
+    }
     return {
         name: value
         for name, value in environ.items()
@@ -133,35 +133,35 @@ def for_commands(environ: Mapping[str, str], keys: Iterable[str | None] = ()) ->
 
 @dataclass(slots=True)
 class Redactor:
-    """Removes secrets and counts what it removed, by kind, in `counts`. `known` are values that must not appear."""
+    """Removes secrets and counts them by kind in `counts`. `known` are values that must not appear."""
 
     known: tuple[str, ...] = ()
     counts: Counter[str] = field(default_factory=Counter)
 
     def __call__(self, text: str) -> str:
-        """The text with `[removed: KIND]` in the place of each secret."""
+        """Replace each secret with `[removed: KIND]`."""
         for value in self._encoded():
             found = text.count(value)
             if found:
                 self.counts["known secret"] += found
                 text = text.replace(value, _mark("known secret"))
-        forms = list(FORMS.items())
+        forms = list(SECRET_PATTERNS.items())
         for kind, pattern in forms[:3]:
-            text = pattern.sub(self._form(kind), text)
-        text = _BESIDE.sub(self._beside, text)
+            text = pattern.sub(self._replacer(kind), text)
+        text = _NAMED_SECRET.sub(self._replace_named, text)
         text = _ARGUMENT.sub(self._argument, text)
         for kind, pattern in forms[3:]:
-            text = pattern.sub(self._form(kind), text)
+            text = pattern.sub(self._replacer(kind), text)
         return text
 
     def _encoded(self) -> list[str]:
-        """Known values and how they look in URLs and basic authentication, the longest first."""
-        values = {value for value in self.known if len(value) >= SHORTEST}
+        """The known values with their URL and base64 encodings, longest first."""
+        values = {value for value in self.known if len(value) >= MIN_SECRET_CHARS}
         values |= {quote(value, safe="") for value in values}
         values |= {base64.b64encode(value.encode()).decode() for value in values}
         return sorted(values, key=lambda value: (-len(value), value))
 
-    def _form(self, kind: str) -> Callable[[Match[str]], str]:
+    def _replacer(self, kind: str) -> Callable[[Match[str]], str]:
         def replace(match: Match[str]) -> str:
             secret = match.groupdict().get("secret") or match.group()
             if secret.startswith("[removed:"):
@@ -171,7 +171,7 @@ class Redactor:
 
         return replace
 
-    def _beside(self, match: Match[str]) -> str:
+    def _replace_named(self, match: Match[str]) -> str:
         value = match["value"]
         if _HARMLESS.search(match["name"]) or not _is_secret(value):
             return match.group()
@@ -187,9 +187,9 @@ class Redactor:
 
 
 def secret_values(text: str) -> tuple[str, ...]:
-    """The values that stand beside a telling name: what must not appear anywhere else either."""
+    """The values of keys with a sensitive name, which must be redacted elsewhere too."""
     found: list[str] = []
-    for match in _BESIDE.finditer(text):
+    for match in _NAMED_SECRET.finditer(text):
         if not _HARMLESS.search(match["name"]) and _is_secret(match["value"]):
             value = match["value"]
             found += re.findall(r'"(?:\\.|[^"\\])*"|\'[^\']*\'', value) if value.startswith("[") else [value]
@@ -197,12 +197,12 @@ def secret_values(text: str) -> tuple[str, ...]:
 
 
 def secret_files(text: str) -> tuple[str, ...]:
-    """The files that settings keep secrets in (`token_file`, `password_file`, `url_file` …): their content is known."""
-    return tuple(match["path"] for match in _KEPT.finditer(text))
+    """The secret files named in settings (`token_file`, `password_file`, `url_file` …), whose content is secret too."""
+    return tuple(match["path"] for match in _SECRET_FILE.finditer(text))
 
 
 def declared_secrets(value: object) -> tuple[str, ...]:
-    """What settings themselves call secret (SecretStr), however deep it lies."""
+    """All SecretStr values in the settings, recursively."""
     from pydantic import BaseModel, SecretStr  # takes longer to load than short commands run
 
     if isinstance(value, SecretStr):
@@ -216,9 +216,9 @@ def declared_secrets(value: object) -> tuple[str, ...]:
     return ()
 
 
-def with_parts(values: Iterable[str]) -> tuple[str, ...]:
-    """The values, and of a URL that is a secret also its path and the long parts of it: logs may hold those alone. Where
-    a URL is not of the web, as apprise's `tgram://TOKEN/CHAT`, what stands for the host may be a secret, too."""
+def with_url_parts(values: Iterable[str]) -> tuple[str, ...]:
+    """The values plus, for a secret URL, its path and long path segments, which logs may contain on their own. In a
+    non-HTTP URL, such as apprise's `tgram://TOKEN/CHAT`, the host part may be a secret too."""
     found = []
     for value in values:
         found.append(value)
@@ -227,12 +227,12 @@ def with_parts(values: Iterable[str]) -> tuple[str, ...]:
             path = parts.path.strip("/")
             is_host = parts.scheme in {"http", "https"} or "." in parts.netloc
             own = (path, *path.split("/"), "" if is_host else parts.netloc)
-            found += [part for part in own if len(part) >= LONG_PART]
+            found += [part for part in own if len(part) >= MIN_SEGMENT_CHARS]
     return tuple(found)
 
 
 def environment_secrets(environ: Mapping[str, str]) -> tuple[str, ...]:
-    """The values of variables with a telling name."""
+    """The values of variables with a sensitive name."""
     named = re.compile(rf"(?i){_NAME}")
     return tuple(
         value
@@ -242,7 +242,7 @@ def environment_secrets(environ: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _is_secret(value: str) -> bool:
-    """Whether a value hides anything: nothing, a number, a truth or what was already removed does not."""
+    """False for empty values, numbers, booleans and values that are already redacted."""
     bare = value.strip("\"'[] ")
     return (
         bool(bare)

@@ -1,10 +1,8 @@
-"""Routes that services bring along: which requests lead to which nodes, with what share, and what is done to a request on its
-way; and in which order they are compared with a request, as Fabio does it. Pure, whoever wrote the routes down.
+"""Service routes: targets, traffic shares, request rewriting and Fabio's matching order. Pure.
 
-All hosts that match are tried, the most specific first: hosts are compared as reversed strings, the greater
-one is the more specific (`z.abc.com` > `*.aaa.abc.com` > `*.abc.com`); routes for any host come last. Within
-a host paths are tried in reverse order of strings, longer prefixes first. A host that matches and has no
-path for the request falls through to the next host.
+All matching hosts are tried, the most specific first: hosts are compared as reversed strings, and the greater one is
+more specific (`z.abc.com` > `*.aaa.abc.com` > `*.abc.com`); routes for any host come last. Within a host, paths are
+tried in reverse string order, so longer prefixes come first. A host without a matching path falls through to the next.
 """
 
 from __future__ import annotations
@@ -21,19 +19,19 @@ Matcher = Literal["prefix", "iprefix", "glob"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Redirect:
-    """An answer 3xx. `url` may hold `$host` and `$path`, each once."""
+    """A 3xx response. `url` may contain `$host` and `$path`, each once."""
 
     code: int
     url: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Treatment:
-    """What is done to a request of a route, in the order of the fields; empty and None: nothing.
+class RouteActions:
+    """The actions applied to a route's requests, in field order; empty or None: no action.
 
-    `closed` says why nobody may use the route: its access rules could not be understood. `allow` and `deny`
-    are networks in CIDR form, of which one at most is given. `auth` names a scheme of the settings. `host` is
-    the Host header towards the node. `strip` and `prepend` are path prefixes.
+    `closed` explains why the route denies everybody: its access rules are invalid. `allow` and `deny` are CIDR networks;
+    at most one of them is set. `auth` names a scheme in the settings. `host` is the Host header sent to the node.
+    `strip` and `prepend` are path prefixes.
     """
 
     closed: str = ""
@@ -47,8 +45,8 @@ class Treatment:
 
     @property
     def id(self) -> str:
-        """A short name that only depends on what is done, "" for nothing."""
-        if self == _NOTHING:
+        """A short hash of the actions, "" if there are none."""
+        if self == _NO_ACTIONS:
             return ""
         parts = (
             "closed" if self.closed else "", " ".join(sorted(self.allow)), " ".join(sorted(self.deny)), self.auth,
@@ -57,23 +55,22 @@ class Treatment:
         return "t" + hashlib.sha256("\n".join(parts).encode()).hexdigest()[:10]
 
 
-_NOTHING = Treatment()
+_NO_ACTIONS = RouteActions()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """One node that a route leads to. `weight` is its fixed share of the route's requests (0: what the fixed
-    ones leave over is shared, in proportion to `part`). `pool` is the node's own pool, `kind` its kind.
-    `service`, `url`, `options` and `tags` are as they were registered, for whoever lists routes; `command` is all of it
-    as Fabio has it, which is the order of a route's targets. One node may be several targets of a route, with other
-    treatments or weights."""
+    """One node of a route. `weight` is its fixed share of the requests (0: it shares the remainder in proportion to
+    `part`). `pool` and `kind` are the node's. `service`, `url`, `options` and `tags` are as registered, for route
+    listings; `command` is the equivalent Fabio command, by which targets are sorted. A node may be several targets of
+    one route, with different actions or weights."""
 
     node_id: str
     pool: str
     kind: str
     weight: float = 0.0
     part: int = 1
-    treatment: Treatment = field(default_factory=Treatment)
+    treatment: RouteActions = field(default_factory=RouteActions)
     service: str = ""
     url: str = ""
     options: str = ""
@@ -92,34 +89,31 @@ class Route:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Variant:
-    """A share (0 to 1) of a route's requests that go to one pool and are treated alike."""
+    """A share (0 to 1) of a route's requests that go to one pool with the same actions."""
 
     pool: str
     share: float = 1.0
-    treatment: Treatment = field(default_factory=Treatment)
+    treatment: RouteActions = field(default_factory=RouteActions)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlacedRoute:
-    """A route whose targets have become pools of the gateway."""
-
     host: str
     path: str
     variants: tuple[Variant, ...]
 
 
-FULL = 256
-USUAL = 100
-"""HAProxy's greatest weight, and that of a node where none differs."""
+MAX_SERVER_WEIGHT = 256
+BASE_WEIGHT = 100
+"""HAProxy's maximum weight, and the weight of nodes with equal shares."""
 
 
 def shares(targets: Sequence[Target], out: Set[str] = frozenset()) -> tuple[float, ...]:
-    """Each target's share of a route's requests, all together 1 (unless all weights are 0).
+    """Each target's share of a route's requests; the sum is 1 unless all weights are 0.
 
-    Fixed weights are shares as they stand. They are brought to a sum of 1 when it is greater, or when nobody
-    has a dynamic one; else the rest is shared by those, in proportion to `part`, and a rest of 0 gives them
-    nothing. Nodes in `out` do not count, as if they were not there, unless all are out; they still get the
-    share that they would have.
+    Fixed weights are used as they are, but are normalised if their sum exceeds 1 or no target is dynamic. Otherwise
+    the dynamic targets split the remainder, which may be 0, in proportion to `part`. Nodes in `out` do not affect the
+    others' shares, unless all are out; each gets the share that it would have if it came back.
     """
     alive = [target for target in targets if target.node_id not in out]
     shared = iter(_shares(alive or targets))
@@ -147,12 +141,11 @@ def by_node(targets: Sequence[Target], shared: Sequence[float]) -> dict[str, flo
 
 
 def weights(shared: Mapping[str, float]) -> dict[str, int]:
-    """Shares as weights in the same proportions: `USUAL` for the smallest as long as there is room above it, at
-    least 1 for whatever is not 0."""
+    """Convert shares to weights: `BASE_WEIGHT` for the smallest if the largest then fits, at least 1 unless 0."""
     positive = [share for share in shared.values() if share > 0]
     if not positive:
         return dict.fromkeys(shared, 0)
-    least, factor = min(positive), min(USUAL, FULL * min(positive) / max(positive))
+    least, factor = min(positive), min(BASE_WEIGHT, MAX_SERVER_WEIGHT * min(positive) / max(positive))
     return {name: max(1, round(share / least * factor)) if share > 0 else 0 for name, share in shared.items()}
 
 
@@ -160,18 +153,17 @@ _SPECIAL = frozenset("*?[]{}\\")
 
 
 def is_glob(text: str) -> bool:
-    """Whether `text` has a character with a meaning of its own."""
     return not _SPECIAL.isdisjoint(text)
 
 
 ANY = "."
 IN_HOST = "[^/!]"
-"""What `*` and `?` stand for: any character, or any that may stand in a host. No host has a `!`, which the gateway
-puts before keys of a further table."""
+"""Regexes for a wildcard character: any character, or any host character. The latter excludes `!`, which the gateway
+uses to prefix the keys of an additional table."""
 
 
 _PART = re.compile(r"\*+|\[(?P<letters>.[^\]]*)\]|\\(?P<plain>.)|.", re.DOTALL)
-_ALONE = {
+_UNBALANCED = {
     "}": "has a } without its {",
     "]": "has a ] without its [",
     "[": "has a [ without its ]",
@@ -180,8 +172,8 @@ _ALONE = {
 
 
 def to_regex(glob: str, any_one: str = ANY) -> str:
-    """The glob as a regular expression without anchors, which HAProxy and Python read alike: `*` and `**` match anything, dots and
-    slashes too; `?`, `[a-z]`, `[!a]`, `{a,b}` and a backslash are as usual. Raises ValueError, in words, for what is none."""
+    """Translate a glob to an unanchored regex valid in both HAProxy and Python. `*` and `**` match anything, including
+    dots and slashes; `?`, `[a-z]`, `[!a]`, `{a,b}` and backslash work as usual. Raises ValueError for an invalid glob."""
     parts: list[str] = []
     braces = 0
     for found in _PART.finditer(glob):
@@ -195,8 +187,8 @@ def to_regex(glob: str, any_one: str = ANY) -> str:
         elif part == "{" or (braces and part in {",", "}"}):
             braces += {"{": 1, ",": 0, "}": -1}[part]
             parts.append({"{": "(?:", ",": "|", "}": ")"}[part])
-        elif part in _ALONE:
-            raise ValueError(f"{glob!r} {_ALONE[part]}")
+        elif part in _UNBALANCED:
+            raise ValueError(f"{glob!r} {_UNBALANCED[part]}")
         else:
             parts.append(re.escape(found["plain"] or part))
     if braces:
@@ -222,10 +214,10 @@ AnyRoute = Route | PlacedRoute
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rules:
-    """How requests are compared with routes. `tls`: clients speak TLS, so 443 and not 80 is the port that needs
-    no mention. `exact_port`: a port in the Host header must be in the route too; else a route that has this
-    very host and port comes first, and the port does not count for the others. `glob_hosts`: hosts may be globs."""
+class MatchOptions:
+    """Route matching options. `tls`: clients use TLS, so the default port is 443, not 80. `exact_port`: a port in the
+    Host header must be in the route too; otherwise a route with that exact host and port comes first, and the others
+    ignore the port. `glob_hosts`: hosts may be globs."""
 
     matcher: Matcher = "prefix"
     tls: bool = False
@@ -234,7 +226,7 @@ class Rules:
 
 
 def normal_host(host: str, *, tls: bool) -> str:
-    """A host as it is compared: lower-case, without the scheme's own port and a final dot."""
+    """Normalise a host: lower-case, without the default port and a trailing dot."""
     host = host.strip().lower()
     return host.removesuffix(":443" if tls else ":80").rstrip(".")
 
@@ -244,20 +236,18 @@ def host_key(host: str) -> tuple[bool, str]:
     return bool(host), host[::-1]
 
 
-def in_order(routes: Iterable[AnyRoute], rules: Rules) -> list[AnyRoute]:
-    """The routes in the order in which they are tried."""
+def in_order(routes: Iterable[AnyRoute], rules: MatchOptions) -> list[AnyRoute]:
     return sorted(
         routes, key=lambda route: (host_key(normal_host(route.host, tls=rules.tls)), route.path), reverse=True
     )
 
 
-def is_glob_host(host: str, rules: Rules) -> bool:
-    """Whether a route's host has to be matched, and not only compared."""
+def is_glob_host(host: str, rules: MatchOptions) -> bool:
     return rules.glob_hosts and is_glob(host)
 
 
-def host_matches(pattern: str, host: str, rules: Rules) -> bool:
-    """Whether a route for `pattern` is one for `host`, which is normal already."""
+def host_matches(pattern: str, host: str, rules: MatchOptions) -> bool:
+    """Match a route's host `pattern` against an already normalised `host`."""
     if not pattern:
         return True
     wanted = normal_host(pattern, tls=rules.tls)

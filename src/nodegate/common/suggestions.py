@@ -1,4 +1,4 @@
-"""What somebody meant who mistyped a name, a URL or an address. Pure."""
+"""Spelling suggestions for mistyped names, URLs and addresses. Pure."""
 
 from __future__ import annotations
 
@@ -9,44 +9,43 @@ from collections.abc import Iterable
 
 _SCHEME = re.compile(r"([a-z]{3,7})[:;.]{0,2}[/\\]+", re.IGNORECASE)
 
-_ALIKE = 0.61
-"""The least ratio of difflib: one wrong letter in a word of three has more."""
+_MIN_SIMILARITY = 0.61
+"""Minimum difflib ratio; a three-letter word with one wrong letter still passes."""
 
 
 def did_you_mean(typed: str, known: Iterable[str]) -> str:
-    """`; did you mean 'NAME'?` with the one of `known` that is spelt most like `typed`, in whatever case; empty if none
-    is alike. Names with other numbers are other things: `eu-3` is no mistyped `eu-1`."""
+    """`; did you mean 'NAME'?` for the closest of `known`, ignoring case; empty if none is close. Names with other
+    numbers are not suggested: `eu-3` is not a typo for `eu-1`."""
     spelt: dict[str, list[str]] = {}
     for name in known:
         if _has_numbers_of(typed, name):
             spelt.setdefault(name.lower(), []).append(name)
-    if not (close := difflib.get_close_matches(typed.lower(), spelt, n=1, cutoff=_ALIKE)):
+    if not (close := difflib.get_close_matches(typed.lower(), spelt, n=1, cutoff=_MIN_SIMILARITY)):
         return ""
     (meant,) = difflib.get_close_matches(typed, spelt[close[0]], n=1, cutoff=0.0)
     return f"; did you mean {meant!r}?"
 
 
 def _has_numbers_of(typed: str, name: str) -> bool:
-    """Whether the digits are the same but for their order and one that is missing or too many."""
+    """True if the digits are the same, apart from their order and one missing or extra digit."""
     one, other = (Counter(re.findall(r"[0-9]", text)) for text in (typed, name))
     return not one or ((one - other) + (other - one)).total() <= 1
 
 
-def meant_url(typed: str) -> str | None:
-    """`typed` with the scheme that it was meant to have: `http://HOST` for `http:/HOST` or `htp://HOST`. None if nothing is
-    wrong with the scheme, or there is none."""
+def suggest_url(typed: str) -> str | None:
+    """Fix a mistyped scheme: `http://HOST` for `http:/HOST` or `htp://HOST`. None if it is correct or absent."""
     found = _SCHEME.match(typed)
     close = difflib.get_close_matches(found[1].lower(), ("http", "https"), n=1) if found else []
     if not found or not close:
         return None
-    mended = f"{close[0]}://{typed[found.end() :]}"
-    return None if mended.lower() == typed.lower() else mended
+    fixed = f"{close[0]}://{typed[found.end() :]}"
+    return None if fixed.lower() == typed.lower() else fixed
 
 
-def meant_address(typed: str, usual: str) -> str:
-    """HOST:PORT for a host or a port alone, or a URL; what is missing is as in `usual`."""
-    place = typed.rpartition("://")[2].rstrip("/")
+def suggest_address(typed: str, usual: str) -> str:
+    """Complete a bare host, a bare port or a URL to HOST:PORT, with the missing part from `usual`."""
+    address = typed.rpartition("://")[2].rstrip("/")
     host, _, port = usual.rpartition(":")
-    if re.fullmatch(r":?[0-9]+", place):
-        return f"{host}:{place.removeprefix(':')}"
-    return place if re.search(r":[0-9]+$", place) else f"{place}:{port}"
+    if re.fullmatch(r":?[0-9]+", address):
+        return f"{host}:{address.removeprefix(':')}"
+    return address if re.search(r":[0-9]+$", address) else f"{address}:{port}"

@@ -1,1 +1,1 @@
-"""Pure decisions: which nodes serve, which requests pass, and a pass as documents."""
+"""Pure decision logic: node health, routing plans, policies, scaling, and the API's documents."""

@@ -1,7 +1,4 @@
-"""Who may see and change what, for every surface: the admin API, the dashboard, and the owners' page.
-
-`docs/access.md` has the same as a table.
-"""
+"""Access control for the admin API, the dashboard and the owners' page. `docs/access.md` has it as a table."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from nodegate.common.model import Intent, Node
 
 
 class Right(Enum):
-    """What one may do with the fleet as a whole."""
+    """A fleet-wide permission."""
 
     METRICS = "read the metrics"
     LOOK = "see nodes, clients, events and alerts"
@@ -24,7 +21,7 @@ class Right(Enum):
 
 
 class Role(StrEnum):
-    """Who somebody is, by the token or password that was shown."""
+    """A user's role, determined by the token or password."""
 
     OPERATOR = "operator"
     VIEWER = "viewer"
@@ -42,26 +39,28 @@ _RIGHTS = {
 
 
 def role_of(token: str, tokens: Mapping[Role, str]) -> Role | None:
-    """The role whose token this is, in a time that tells nothing of it; None for a wrong one."""
-    given = token.encode("utf-8", "replace")
-    return next((role for role, known in tokens.items() if compare_digest(given, known.encode())), None)
+    """Look up a token's role with constant-time comparisons; None for an invalid token."""
+    presented = token.encode("utf-8", "replace")
+    return next(
+        (role for role, expected in tokens.items() if compare_digest(presented, expected.encode())), None
+    )
 
 
-WITH_PASSWORD = (Role.OPERATOR, Role.VIEWER)
-"""The roles of people, who log in to the dashboard."""
+PASSWORD_ROLES = (Role.OPERATOR, Role.VIEWER)
+"""The roles that can log in to the dashboard."""
 
 
 def api_right(path: str) -> Right:
-    """What a request to the admin API needs. Only metrics have a token of their own: all else is for operators."""
+    """The permission that an admin API path requires. Only metrics have their own token; the rest is for operators."""
     return Right.METRICS if path in {"/metrics", "/metrics/haproxy"} else Right.CHANGE
 
 
-# Owners may take back what they have decided themselves. What an operator has decided about a node holds until an
-# operator takes it back, so that neither the owner's page nor a new registration ends it.
+# Owners can undo their own decisions. An operator's decision about a node holds until an operator undoes it:
+# neither the owner's page nor a new registration overrides it.
 
 
-def as_owner_wants(node: Node, intent: Intent) -> Node:
-    """The node after its owner has chosen the intent. Raises Refused where an operator has decided."""
+def with_owner_intent(node: Node, intent: Intent) -> Node:
+    """Apply an intent chosen by the node's owner. Raises Refused if that would override an operator."""
     if stopped_by_operator(node) and intent is not Intent.REMOVE:
         done = "paused" if node.intent is Intent.DRAIN else "removed"
         raise Refused(f"The operator of this fleet has {done} your node.")
@@ -69,16 +68,15 @@ def as_owner_wants(node: Node, intent: Intent) -> Node:
 
 
 def stopped_by_operator(node: Node) -> bool:
-    """Whether a node is not to serve because an operator wants so."""
     return node.intent is not Intent.SERVE and not node.by_owner
 
 
-def decided_by_operator(node: Node | None, weight: int | None) -> str:
-    """What an operator has decided about a registered node, "" for nothing. None is a node that is gone. `weight` is
-    what the registration page has given it, None once an operator has set another one."""
+def operator_override(node: Node | None, weight: int | None) -> str:
+    """Describe how an operator has overridden a registered node, or return "". `node` is None if it was deleted.
+    `weight` is the one assigned by the portal, None once an operator has set another."""
     if node is None or stopped_by_operator(node):
         done = "drained" if node is not None and node.intent is Intent.DRAIN else "removed"
         return f"an operator has {done} this node"
     if node.weight != weight or node.tier != 1 or node.maxconn is not None:
-        return "an operator has set what this node gets"
+        return "an operator has changed this node's traffic settings"
     return ""

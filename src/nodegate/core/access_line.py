@@ -1,7 +1,4 @@
-"""Lines of the access log: one JSON object for each request. Pure.
-
-A line may hold whatever a client sent: every value is read with care, and nothing here trusts it.
-"""
+"""Access log parsing: one JSON object per request. Lines hold client input, so every value is validated. Pure."""
 
 from __future__ import annotations
 
@@ -15,20 +12,20 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
 
 VERDICTS = ("served", "refused", "failed")
-"""What became of a request: a node answered it, a rule or limit stopped it, or no answer could be had."""
+"""Request outcomes: served, stopped by a rule or limit, or no response could be obtained."""
 
 ABSENT = ("", "-")
-"""How HAProxy writes a value that there is not."""
+"""How HAProxy logs a missing value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessLine:
-    """One request. `cost` is in units, times are in milliseconds; None: there is no such value, because the
-    request did not come that far.
+    """One request. `cost` is in units, times are in milliseconds; None means that the request did not get that far.
 
-    `client` is who asked, behind trusted proxies; `peer` the other end of the connection; `key` the name of
-    the API key. `websocket` names the WebSocket that the call came through. `http` is the HTTP method, `method` what was called in the terms of the kind. `reason` is
-    what the client was told; `cache` is `hit` for an answer from the cache; `moved` says that a further try went to another node.
+    `client` is the originating address behind trusted proxies, `peer` the other end of the connection, `key` the API
+    key's name. `websocket` identifies the WebSocket that carried the call. `http` is the HTTP method, `method` the API
+    method. `reason` is the message sent to the client, `cache` is `hit` for a cache hit, and `moved` means that a retry
+    went to another node.
     """
 
     at: Instant
@@ -64,12 +61,14 @@ class AccessLine:
     body: str | None = None
 
 
-_TEXTS = [each.name for each in fields(AccessLine) if each.type == "str | None" and each.name != "class_"]
-_NUMBERS = [each.name for each in fields(AccessLine) if each.type == "int | None"]
+_STRING_FIELDS = [
+    each.name for each in fields(AccessLine) if each.type == "str | None" and each.name != "class_"
+]
+_NUMBER_FIELDS = [each.name for each in fields(AccessLine) if each.type == "int | None"]
 
 
 def parse_line(line: bytes | str) -> AccessLine:
-    """One line of the log. Raises Malformed with what is wrong; unknown fields are left alone."""
+    """Parse one log line, ignoring unknown fields. Raises Malformed."""
     try:
         data = json.loads(line)
     except (ValueError, RecursionError) as error:
@@ -80,23 +79,23 @@ def parse_line(line: bytes | str) -> AccessLine:
     verdict = _required(data, "verdict")
     if verdict not in VERDICTS:
         raise Malformed(f"verdict is {verdict!r}, not one of {', '.join(VERDICTS)}")
-    group = _text(data, "class")  # of a request that the guard refused this is the status
-    found: dict[str, Any] = {name: _text(data, name) for name in _TEXTS}
-    found |= {name: _number(data, name) for name in _NUMBERS}
+    group = _string(data, "class")  # for a request that the guard refused, this field holds the status
+    values: dict[str, Any] = {name: _string(data, name) for name in _STRING_FIELDS}
+    values |= {name: _number(data, name) for name in _NUMBER_FIELDS}
     return AccessLine(
-        at=instant(time),
+        at=parse_instant(time),
         time=time,
-        id=_text(data, "id") or "",  # what is no request at all gets no id
-        client=_text(data, "client") or _text(data, "peer") or "",
+        id=_string(data, "id") or "",  # input that is not an HTTP request gets no id
+        client=_string(data, "client") or _string(data, "peer") or "",
         verdict=verdict,
         class_=None if group is None or group.isdigit() else group,
         moved=isinstance(retries := data.get("retries"), str) and retries.startswith("+"),
-        **found,
+        **values,
     )
 
 
-def instant(time: str) -> Instant:
-    """An ISO 8601 time with its zone. Raises Malformed."""
+def parse_instant(time: str) -> Instant:
+    """Parse an ISO 8601 time with a time zone. Raises Malformed."""
     try:
         moment = datetime.fromisoformat(time)
         if moment.tzinfo is None:
@@ -106,31 +105,31 @@ def instant(time: str) -> Instant:
         raise Malformed(f"time is {time[:40]!r}, not an ISO 8601 time in UTC") from error
 
 
-def document(line: AccessLine) -> dict[str, Any]:
-    """The line as the log has it, without what is not known."""
-    names = ("time", "id", "client", "verdict", *_TEXTS, *_NUMBERS)
+def line_fields(line: AccessLine) -> dict[str, Any]:
+    """The line with the log's field names, without unknown values."""
+    names = ("time", "id", "client", "verdict", *_STRING_FIELDS, *_NUMBER_FIELDS)
     known = {name: getattr(line, name) for name in names} | {"class": line.class_}
     return {name: value for name, value in known.items() if value is not None}
 
 
 def _required(data: Mapping[str, Any], name: str) -> str:
-    value = _text(data, name)
+    value = _string(data, name)
     if value is None:
         raise Malformed(f"the line has no {name}")
     return value
 
 
-def _text(data: Mapping[str, Any], name: str) -> str | None:
+def _string(data: Mapping[str, Any], name: str) -> str | None:
     value = data.get(name)
     if value is None or value in ABSENT:
         return None
     if not isinstance(value, str):
-        raise Malformed(f"{name} is not a text")
+        raise Malformed(f"{name} is not a string")
     return value
 
 
 def _number(data: Mapping[str, Any], name: str) -> int | None:
-    """A whole number; HAProxy writes -1 for a time that never came, and `+` before tries at another node."""
+    """Parse an integer. HAProxy logs -1 for a stage never reached, and prefixes `+` to retries on another node."""
     value = data.get(name)
     if isinstance(value, str):
         text = value.removeprefix("+")

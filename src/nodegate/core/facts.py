@@ -1,4 +1,4 @@
-"""What a pass knows, as one value that all its steps read: first those of `health`, then those of `planner`."""
+"""The inputs of one reconciliation, as one value that `health` and then `planner` read."""
 
 from __future__ import annotations
 
@@ -7,50 +7,48 @@ from dataclasses import dataclass, field, replace
 
 from nodegate.common.model import (
     Criteria,
-    Granted,
+    FleetHealth,
     Instant,
     Inventory,
-    Judgement,
+    NodeHealth,
     Observation,
+    ProviderState,
     Routing,
     Seconds,
-    Verdict,
 )
 from nodegate.common.settings import Settings
 
-_NOTHING = Routing(skeleton="")
+_NO_ROUTING = Routing(config_hash="")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PassFacts:
-    """All of it is as it is `now`; `judgement` is the last one until the nodes are judged anew.
+class ReconcileFacts:
+    """The state at `now`. `judgement` is the previous one until health is evaluated again.
 
-    `observations` are the latest by node id, without those of nodes whose records have changed since. `criteria` are by pool name.
-    `ages` are for how long observations count of nodes that are asked seldom, by node id; infinity is for those that are not
-    asked at all. `chains` are those that pools remember, by pool name. Other pools `may_elect` one, unless the other gateways
-    have yet to be asked for theirs.
+    `observations` are the latest by node id, except for nodes whose records have changed since. `ages` gives, by node id,
+    the maximum age of observations for rarely probed nodes (infinity: not probed at all). `criteria` and the remembered
+    `chains` are by pool name. Pools without a chain `may_elect` one once the other gateways have been queried for theirs.
 
-    The rest is known once HAProxy has answered: `running` is all that it does, `main` the same without the servers of other lanes
-    than the main one. The clients of `affine` pools stay with one node each. `granted` is what providers let their nodes have."""
+    The rest is filled in once HAProxy has responded: `running` is its whole routing, `main` only the main lanes.
+    `affine` are the pools with sticky sessions, and `granted` is what providers allow their nodes."""
 
     now: Instant
     settings: Settings
     inventory: Inventory
-    judgement: Judgement
+    judgement: FleetHealth
     observations: Mapping[str, Observation] = field(default_factory=dict)
     criteria: Mapping[str, Criteria] = field(default_factory=dict)
     ages: Mapping[str, Seconds] = field(default_factory=dict)
     chains: Mapping[str, str] = field(default_factory=dict)
     may_elect: bool = True
 
-    running: Routing = _NOTHING
-    main: Routing = _NOTHING
+    running: Routing = _NO_ROUTING
+    main: Routing = _NO_ROUTING
     affine: Set[str] = frozenset()
-    granted: Granted = field(default_factory=Granted)
+    granted: ProviderState = field(default_factory=ProviderState)
 
-    def with_verdicts(self, verdicts: Mapping[str, Verdict]) -> PassFacts:
-        """The same with these in place of what was thought of their nodes."""
-        if not verdicts:
+    def with_health(self, health_by_node: Mapping[str, NodeHealth]) -> ReconcileFacts:
+        if not health_by_node:
             return self
-        known = self.judgement
-        return replace(self, judgement=replace(known, verdicts={**known.verdicts, **verdicts}))
+        previous = self.judgement
+        return replace(self, judgement=replace(previous, verdicts={**previous.verdicts, **health_by_node}))

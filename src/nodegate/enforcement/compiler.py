@@ -1,4 +1,4 @@
-"""A policy as what HAProxy enforces: lanes, maps, and the size of a buffer. Pure."""
+"""The policy compiler: turns a policy into the lanes, maps and buffer size with which HAProxy enforces it. Pure."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from dataclasses import replace
 from nodegate.common.model.lanes import (
     ARCHIVE_LANE,
     BLOCKS_LANE,
+    HISTORY_FEATURES,
     HISTORY_LANE,
     LONGEST_HISTORY,
     MAIN_LANE,
-    PAST,
     RECEIPTS_LANE,
     UPGRADE_LANE,
-    LaneShape,
+    LaneConfig,
 )
-from nodegate.core.policy.reasons import GATEWAY_ANSWERS, REFUSED_UNITS, suspect
+from nodegate.core.policy.reasons import GATEWAY_RESPONSES, REFUSED_UNITS, bannable_rules
 from nodegate.core.policy.values import UNLISTED, ClassLimits, Cors, Method, Policy
-from nodegate.enforcement.program import guard_entries, room
+from nodegate.enforcement.program import guard_entries, request_buffer_bytes
 from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.firewall.policies import (
     GUARD,
@@ -27,28 +27,28 @@ from nodegate.haproxy.config.firewall.policies import (
     PROXY,
     TEXTS,
     UNLIMITED,
-    Enforcement,
-    own_map,
+    EnforcedPolicy,
+    policy_map,
 )
-from nodegate.haproxy.config.relay.subscriptions import most_key
+from nodegate.haproxy.config.relay.subscriptions import limit_key
 
-MAX_HEAD_RESERVE = 2048
+BUFFER_RESERVE_BYTES = 2048
 """Bytes of HAProxy's buffer beyond head and body: its rewrite reserve and the request line."""
 
 
-def enforce(policy: Policy, name: str | None = None) -> Enforcement:
-    """A policy as lanes, maps and a buffer size for HAProxy, which knows it by `name` (None: by its kind)."""
+def compile_policy(policy: Policy, name: str | None = None) -> EnforcedPolicy:
+    """Compile a policy for HAProxy, which knows it by `name` (by default, its kind)."""
     name = name or policy.kind
     program = guard_entries(policy, name)
-    return Enforcement(
+    return EnforcedPolicy(
         name=name,
         style=_style(policy),
         version=program[name].split(" ")[0],
         lanes=lanes(policy),
         refused_units=REFUSED_UNITS,
-        suspect=suspect(policy),
+        suspect=bannable_rules(policy),
         maps=_maps(policy, name, program),
-        buffer=room(policy) + MAX_HEAD_RESERVE,
+        buffer=request_buffer_bytes(policy) + BUFFER_RESERVE_BYTES,
         proxied=bool(policy.client.trusted_proxies),
         cached=frozenset(
             policy.lane(name, method)
@@ -65,41 +65,45 @@ def _style(policy: Policy) -> Style:
     return Style.JSON_RPC if policy.form == "jsonrpc" else Style.PLAIN
 
 
-def lanes(policy: Policy) -> dict[str, LaneShape]:
-    """The bulkheads that requests go through, by name."""
+def lanes(policy: Policy) -> dict[str, LaneConfig]:
     methods: dict[str, dict[str, Method]] = {}
     unlisted = {UNLISTED: policy.unlisted} if policy.default == "allow" else {}
     for name, method in (*policy.methods.items(), *unlisted.items()):
         if not method.deny and not method.subscription:
             methods.setdefault(policy.lane(name, method), {})[name] = method
-    found = {name: _lane(policy, each) for name, each in sorted(methods.items())}
-    # What is old is on disk: a node gets as many of these calls at once as heavy ones.
-    shared = policy.classes.get("heavy", ClassLimits())
-    heavy = LaneShape(concurrency=shared.concurrency, queue_timeout=shared.queue_timeout)
-    several = [method for each in methods.values() for method in each.values()]
+    lane_configs = {name: _lane(policy, each) for name, each in sorted(methods.items())}
+    # Old data is on disk, so these lanes have the concurrency limit of heavy calls.
+    limits = policy.classes.get("heavy", ClassLimits())
+    heavy = LaneConfig(concurrency=limits.concurrency, queue_timeout=limits.queue_timeout)
+    all_methods = [method for each in methods.values() for method in each.values()]
     for lane, arguments in (
-        (ARCHIVE_LANE, [method.state for method in several]),
-        (BLOCKS_LANE, [method.blocks for method in several]),
-        (RECEIPTS_LANE, [method.receipts for method in several]),
+        (ARCHIVE_LANE, [method.state for method in all_methods]),
+        (BLOCKS_LANE, [method.blocks for method in all_methods]),
+        (RECEIPTS_LANE, [method.receipts for method in all_methods]),
     ):
         if any(argument is not None for argument in arguments):
-            found[lane] = replace(heavy, feature=PAST[lane])
-    if any(method.history for method in several):
-        main = found.get("heavy", found.get(MAIN_LANE, LaneShape(concurrency=None, queue_timeout=None)))
-        # IRI's nodes do not tell what they have: any of them may have it.
-        told = policy.form != "command"
-        found[HISTORY_LANE] = replace(
-            main, feature=LONGEST_HISTORY if told else None, stateless=not told, historic=()
+            lane_configs[lane] = replace(heavy, feature=HISTORY_FEATURES[lane])
+    if any(method.history for method in all_methods):
+        main = lane_configs.get(
+            "heavy", lane_configs.get(MAIN_LANE, LaneConfig(concurrency=None, queue_timeout=None))
+        )
+        # IRI nodes do not report their history, so any of them may have the data.
+        reports_history = policy.form != "command"
+        lane_configs[HISTORY_LANE] = replace(
+            main,
+            feature=LONGEST_HISTORY if reports_history else None,
+            stateless=not reports_history,
+            historic=(),
         )
     if policy.head.websocket:
-        # A WebSocket stays for hours: it must not hold a place that reads need.
-        found[UPGRADE_LANE] = LaneShape(concurrency=None, queue_timeout=5.0)
-    return found
+        # A WebSocket stays open for hours: it must not occupy a slot that reads need.
+        lane_configs[UPGRADE_LANE] = LaneConfig(concurrency=None, queue_timeout=5.0)
+    return lane_configs
 
 
-def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneShape:
+def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
     first = next(iter(methods.values()))
-    return LaneShape(
+    return LaneConfig(
         concurrency=policy.lane_concurrency(first),
         queue_timeout=policy.classes.get(first.class_, ClassLimits()).queue_timeout,
         stateless=first.class_ == "pow",
@@ -118,34 +122,34 @@ def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, di
             f"{name}/ban/after": str(budget.ban_after or UNLIMITED),
             f"{name}/ban/seconds": str(budget.ban_seconds),
             "connections": str(client.max_connections or UNLIMITED),
-            most_key(name): str(client.max_subscriptions),
+            limit_key(name): str(client.max_subscriptions),
         },
         TEXTS: {
-            **{rule: answer.line for rule, answer in GATEWAY_ANSWERS.items()},
-            **_cors_texts(policy, name),
+            **{rule: response.line for rule, response in GATEWAY_RESPONSES.items()},
+            **_cors_headers(policy, name),
         },
-        own_map("networks", name): _networks(policy),
-        own_map("proxies", name): {**_no_relatives(proxies), **proxies},
-        own_map("cors", name): _cors_origins(policy.cors),
+        policy_map("networks", name): _networks(policy),
+        policy_map("proxies", name): {**_ipv4_lookalikes(proxies), **proxies},
+        policy_map("cors", name): _cors_origins(policy.cors),
     }
 
 
 def _networks(policy: Policy) -> dict[str, str]:
-    """The networks' standing; when only listed ones are served, all others are closed."""
-    listed = {network: word for word, texts in policy.client.networks.items() for network in texts}
+    """The status of each network. With an allowlist, all other networks are closed."""
+    listed = {network: status for status, networks in policy.client.networks.items() for network in networks}
     others = (
-        dict.fromkeys(("0.0.0.0/0", "::/0"), "closed") if policy.client.allowed else _no_relatives(listed)
+        dict.fromkeys(("0.0.0.0/0", "::/0"), "closed") if policy.client.allowed else _ipv4_lookalikes(listed)
     )
     return {**others, **listed}
 
 
-def _no_relatives(listed: Mapping[str, str]) -> dict[str, str]:
-    """Entries that keep IPv6 addresses from being taken for IPv4 ones. What HAProxy finds in no IPv6 network it looks
-    up again by the IPv4 address within, as which 6to4 (RFC 3056) and compatible addresses (RFC 4291) count too."""
+def _ipv4_lookalikes(listed: Mapping[str, str]) -> dict[str, str]:
+    """Entries that keep IPv6 addresses from matching IPv4 networks. If no IPv6 network matches, HAProxy retries with
+    the embedded IPv4 address, also for 6to4 (RFC 3056) and IPv4-compatible addresses (RFC 4291)."""
     return dict.fromkeys(("2002::/16", "::/96"), "open") if any("." in network for network in listed) else {}
 
 
-def _cors_texts(policy: Policy, name: str) -> dict[str, str]:
+def _cors_headers(policy: Policy, name: str) -> dict[str, str]:
     if policy.cors is None:
         return {}
     methods = ",".join(sorted(verb.upper() for verb in policy.head.http))
@@ -157,7 +161,7 @@ def _cors_texts(policy: Policy, name: str) -> dict[str, str]:
 
 
 def _cors_origins(cors: Cors | None) -> dict[str, str]:
-    """Patterns of origins: `*` for everybody, `\\0` for those that are told their own name."""
+    """Origin patterns, each with its Allow-Origin value: `*` for everybody, `\\0` to echo the origin."""
     if cors is None:
         return {}
     if "*" in cors.origins:

@@ -1,8 +1,4 @@
-"""The verdict on one request as values: who asks, and what the native guard says of the request itself.
-
-`nodegate.haproxy.guard` is that guard, the same one as in HAProxy. Its lines are made into names, numbers and sentences here,
-for those who try requests without traffic.
-"""
+"""Dry runs: validates a request without traffic, with the same native guard that HAProxy uses."""
 
 from __future__ import annotations
 
@@ -11,19 +7,18 @@ from dataclasses import asdict, dataclass, field, fields
 from functools import lru_cache
 from typing import Any
 
-from nodegate.common.addresses import counted_as
+from nodegate.common.addresses import limit_key_of
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import CLASS_ORDER, Class, Policy, Rate
-from nodegate.enforcement.program import policy_texts
-from nodegate.haproxy.guard import verdict as native
+from nodegate.enforcement.program import program_parts
+from nodegate.haproxy.guard.decision import AllowedCall, CachedFor, Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
-from nodegate.haproxy.guard.verdict import CachedFor, Outcome, Place, RefusalField, Verdict
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardRequest:
-    """One request as HAProxy sees it. `target` is path and query as sent; header names in any case.
-    `peer` is the address of the TCP connection (None: not looked at), `heights` are those of the pool."""
+    """A request as HAProxy sees it. `target` is the path and query as sent; header names may have any case.
+    `peer` is the TCP connection's address (None skips the network rules); `heights` are the pool's."""
 
     method: str = "POST"
     target: bytes = b"/"
@@ -35,8 +30,8 @@ class GuardRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Client:
-    """`address` is the client's (None: not looked at), `counted_as` what its counters are keyed by: IPv6
-    clients by their /64, which is what one household gets. `key` is the name of its API key."""
+    """An identified client. `address` is None if it was not checked. `counted_as` is the key of its counters: for
+    IPv6 the /64, which is what one household gets. `key` is the name of its API key."""
 
     address: str | None = None
     counted_as: str | None = None
@@ -45,11 +40,11 @@ class Client:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
-    """What the data plane has to know of a request that is let through.
+class RequestFacts:
+    """The data plane's view of an allowed request.
 
-    `methods` are those of all its calls. In a batch the worst element (class, then cost) gives method, class, lane and rates.
-    `lane` is the bulkhead; `timeout` and `cache` are seconds, of a batch whose calls are all cached the least.
+    In a batch, the heaviest call (by class, then cost) determines method, class, lane and rates; `methods` lists all.
+    `timeout` and `cache` are in seconds; a batch whose calls are all cached has their shortest `cache`.
     """
 
     method: str
@@ -64,7 +59,7 @@ class Facts:
     rate_overall: Rate
 
     def document(self) -> dict[str, Any]:
-        """Ready for JSON: cost in units, timeout and cache in seconds, rates per window."""
+        """A JSON document: cost in units, timeout and cache in seconds, rates per window."""
         document = {each.name.rstrip("_"): getattr(self, each.name) for each in fields(self)}
         return document | {"rate": _windows(self.rate), "rate_overall": _windows(self.rate_overall)}
 
@@ -74,10 +69,9 @@ def _windows(rate: Rate) -> dict[str, int]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GuardVerdict:
-    """What becomes of a request; `rule`, `status`, `code` (JSON-RPC's), `reason` and `method` (None: not known) speak for a
-    refusal. `facts` are those of a request that may go to a node; `calls` are the verdicts on the calls of a batch that is
-    split."""
+class DryRunResult:
+    """The result of a dry run. A refusal has `rule`, `status`, `code` (JSON-RPC's), `reason` and `method` (None if
+    unknown); a request that may go to a node has `facts`; a split batch has one result per call in `calls`."""
 
     outcome: Outcome = Outcome.REFUSED
     rule: str = ""
@@ -85,8 +79,8 @@ class GuardVerdict:
     code: int = 0
     reason: str = ""
     method: str | None = None
-    facts: Facts | None = None
-    calls: tuple[GuardVerdict, ...] = ()
+    facts: RequestFacts | None = None
+    calls: tuple[DryRunResult, ...] = ()
     client: Client = field(default_factory=Client)
 
     @property
@@ -94,102 +88,101 @@ class GuardVerdict:
         return self.outcome is not Outcome.REFUSED
 
     def document(self) -> dict[str, Any]:
-        """Ready for JSON: the verdict, who asks, and why it is refused, or the facts of what is allowed."""
-        calls = [{"verdict": call._word, **call._grounds()} for call in self.calls]
-        document = {"verdict": self._word, "client": asdict(self.client), **self._grounds()}
+        """A JSON document: the verdict, the client, and the reason for a refusal or the facts of an allowed request."""
+        calls = [{"verdict": call._verdict, **call._details()} for call in self.calls]
+        document = {"verdict": self._verdict, "client": asdict(self.client), **self._details()}
         return {**document, "calls": calls} if calls else document
 
     @property
-    def _word(self) -> str:
+    def _verdict(self) -> str:
         return "allow" if self.allowed else "refuse"
 
-    def _grounds(self) -> dict[str, Any]:
+    def _details(self) -> dict[str, Any]:
         if not self.allowed:
             return {name: getattr(self, name) for name in ("rule", "status", "reason", "method")}
         return {"outcome": self.outcome.name.lower()} if self.facts is None else self.facts.document()
 
 
-def guard(policy: Policy, request: GuardRequest) -> GuardVerdict:
-    """The verdict on `request`: network first, then key, head and body. Raises GuardUnavailable, nothing else, whatever
-    the bytes."""
+def validate_request(policy: Policy, request: GuardRequest) -> DryRunResult:
+    """Validate `request`: network first, then key, head and body. Raises only GuardUnavailable, for any input."""
     heights, peer = request.heights, request.peer or ""
-    known = _guard_of(policy)
-    found = native.read(
-        known.judge(request.method, request.target, request.headers, request.body, heights=heights, peer=peer)
+    native = _guard_of(policy)
+    decision = native.validate(
+        request.method, request.target, request.headers, request.body, heights=heights, peer=peer
     )
-    is_split = found.outcome in {Outcome.SPLIT, Outcome.SINGLE}
-    if not is_split and not (found.passes and found.id.startswith("[")):
-        return _verdict(policy, found)
-    said = known.calls(request.headers, request.body, heights=heights, peer=peer)
-    calls = [call.verdict for call in native.read_calls(said, request.body)]
+    is_split = decision.outcome in {Outcome.SPLIT, Outcome.SINGLE}
+    if not is_split and not (decision.allowed and decision.is_batch):
+        return _result(policy, decision)
+    calls = [
+        call.decision
+        for call in native.validate_calls(request.headers, request.body, heights=heights, peer=peer)
+    ]
     if not is_split:
-        return _verdict(policy, found, tuple(call.call.method for call in calls))
-    verdicts = tuple(_verdict(policy, call) for call in calls)
-    return GuardVerdict(outcome=Outcome.SPLIT, calls=verdicts, client=_client(found))
+        return _result(policy, decision, tuple(each.call.method for each in calls))
+    results = tuple(_result(policy, each) for each in calls)
+    return DryRunResult(outcome=Outcome.SPLIT, calls=results, client=_client(decision))
 
 
-def judge_body(policy: Policy, body: bytes) -> tuple[str | None, str | None, int]:
-    """The rule that refuses a body of which no call is let through; else the gravest method of those that are, and what they
-    cost together."""
-    known = _guard_of(policy)
-    whole = native.read(known.judge_body(body))
-    if whole.outcome is Outcome.REFUSED:
-        return whole.refusal(RefusalField.RULE), None, 0
-    if whole.passes:
-        return None, whole.call.method, whole.call.cost
-    calls = [call.verdict for call in native.read_calls(known.calls((), body), body)]
-    if not (accepted := [call.call for call in calls if call.passes]):
-        return calls[0].refusal(RefusalField.RULE), None, 0
+def validate_body(policy: Policy, body: bytes) -> tuple[str | None, str | None, int]:
+    """Return (rule, None, 0) if all calls are refused, else (None, heaviest method, total cost) of the allowed ones."""
+    native = _guard_of(policy)
+    whole = native.validate_body(body)
+    calls = (
+        [whole]
+        if whole.allowed or whole.refusal
+        else [call.decision for call in native.validate_calls((), body)]
+    )
+    if not (accepted := [each.call for each in calls if each.allowed]):
+        return next(each.refusal.rule for each in calls if each.refusal), None, 0
     lead = max(accepted, key=lambda call: (CLASS_ORDER.index(call.class_), call.cost))
     return None, lead.method, sum(call.cost for call in accepted)
 
 
 @lru_cache(maxsize=32)
 def _guard_of(policy: Policy) -> Guard:
-    return Guard(policy.kind, policy_texts(policy))
+    return Guard(policy.kind, program_parts(policy))
 
 
-def _verdict(policy: Policy, found: Verdict, names: tuple[str, ...] = ()) -> GuardVerdict:
-    """The verdict on what is not split. `names` are the methods of a batch that stays whole."""
-    client = _client(found)
-    if found.passes:
-        facts = _facts(policy, found, names or (found.call.method,))
-        return GuardVerdict(outcome=Outcome.ALLOWED, facts=facts, client=client)
-    if found.outcome is not Outcome.REFUSED:
-        return GuardVerdict(outcome=found.outcome, client=client)
-    method = found.refusal(RefusalField.METHOD)
-    return GuardVerdict(
-        rule=found.refusal(RefusalField.RULE),
-        status=int(found.refusal(RefusalField.STATUS)),
-        code=int(found.refusal(RefusalField.CODE)),
-        reason=found.refusal(RefusalField.REASON),
-        method=None if method == "-" else method,
-        client=client,
-    )
+def _result(policy: Policy, decision: Decision, names: tuple[str, ...] = ()) -> DryRunResult:
+    """The result for a request that is not split. `names` are the methods of a batch."""
+    client = _client(decision)
+    if decision.allowed:
+        facts = _facts(policy, decision, decision.allowed, names or (decision.call.method,))
+        return DryRunResult(outcome=Outcome.ALLOWED, facts=facts, client=client)
+    if refusal := decision.refusal:
+        return DryRunResult(
+            rule=refusal.rule,
+            status=refusal.status,
+            code=refusal.code,
+            reason=refusal.reason,
+            method=refusal.method,
+            client=client,
+        )
+    return DryRunResult(outcome=decision.outcome, client=client)
 
 
-def _client(found: Verdict) -> Client:
-    address = found.client if found.client not in {"", "-"} else None
+def _client(decision: Decision) -> Client:
+    address = decision.client if decision.client not in {"", "-"} else None
     return Client(
         address=address,
-        counted_as=counted_as(address) if address is not None else None,
-        trusted=address is not None and not found.account,
-        key=None if found.key == "-" else found.key,
+        counted_as=limit_key_of(address) if address is not None else None,
+        trusted=address is not None and not decision.account,
+        key=None if decision.key == "-" else decision.key,
     )
 
 
-def _facts(policy: Policy, found: Verdict, names: tuple[str, ...]) -> Facts:
-    call, line = found.call, found.line
+def _facts(policy: Policy, decision: Decision, allowed: AllowedCall, names: tuple[str, ...]) -> RequestFacts:
+    call = decision.call
     method = policy.method(call.method)
-    is_cached = Place.CACHED_FOR.of(line) not in {CachedFor.NOTHING, CachedFor.SOME}
-    return Facts(
+    is_cached = allowed.cached_for not in {CachedFor.NOTHING, CachedFor.SOME}
+    return RequestFacts(
         method=call.method,
         methods=names,
         class_=method.class_,
         lane=call.lane,
         cost=call.cost,
-        idempotent=Place.IDEMPOTENT.of(line) == "1",
-        timeout=found.fact(Place.TIMEOUT) / 1000,
+        idempotent=allowed.idempotent,
+        timeout=allowed.timeout_ms / 1000,
         cache=min(policy.cached(name, policy.method(name)) for name in names) if is_cached else 0,
         rate=method.rate,
         rate_overall=method.rate_overall,

@@ -1,9 +1,8 @@
-"""A policy as the guard's program, in map entries for HAProxy.
+"""The guard's program: a policy compiled into entries of an HAProxy map. Pure.
 
-It is a set of JSON texts, one per map entry, under keys that carry the version (the digest
-of all of them). A map transaction makes all visible at once; a reader that meets a version whose entries it
-cannot all find keeps the one it has. Texts of the policy (patterns, sentences) are in hex, so that no entry
-needs an escape.
+Each entry is a JSON string, under a key that contains the version (a digest of all entries). A map transaction
+publishes them atomically; a reader that cannot find all entries of a version keeps its current one. Patterns and
+messages are hex-encoded, so that no entry needs escaping.
 """
 
 from __future__ import annotations
@@ -15,33 +14,50 @@ from typing import Any
 
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.patterns import Atom, Segment, parse_path, parse_pattern
-from nodegate.core.policy.reasons import RULES, about_any, about_arg, about_range, place, status_of
-from nodegate.core.policy.values import CLASS_ORDER, LONGEST_READ, UNLISTED, ArgRule, ItemRule, Method, Policy
-from nodegate.haproxy.config.firewall.policies import LONGEST_PAST, MOST_TRANSACTIONS, WHOLE_REQUEST
+from nodegate.core.policy.reasons import (
+    RULES,
+    describe_any_of,
+    describe_arg,
+    describe_range,
+    format_arg_path,
+    status_of,
+)
+from nodegate.core.policy.values import (
+    CLASS_ORDER,
+    MAX_INSPECTED_BODY_BYTES,
+    UNLISTED,
+    ArgRule,
+    ItemRule,
+    Method,
+    Policy,
+)
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, MAX_TRANSACTIONS
 
-SHORT_BODY = 6144
-"""Bytes of a body for which there is room beside the largest head."""
+SMALL_BODY_BYTES = 6144
+"""A body of this size fits into the buffer beside the largest head."""
 
 
-def room(policy: Policy) -> int:
-    """Bytes of head and body that surely fit into a buffer. What a REST API gives from a node with a longer history has to, too."""
+def request_buffer_bytes(policy: Policy) -> int:
+    """Bytes of head and body that a buffer must hold. So must a REST response from a node with more history."""
     reads = (method.history and "get" in method.http for method in policy.methods.values())
-    longest = LONGEST_PAST if policy.form == "rest" and any(reads) else 0
+    history_bytes = MAX_HISTORY_BYTES if policy.form == "rest" and any(reads) else 0
     head = policy.head
-    return max(WHOLE_REQUEST, head.max_bytes + max(SHORT_BODY, head.max_url_bytes or 0), longest)
+    return max(
+        MAX_BUFFERED_BYTES, head.max_bytes + max(SMALL_BODY_BYTES, head.max_url_bytes or 0), history_bytes
+    )
 
 
 def guard_entries(policy: Policy, name: str | None = None) -> dict[str, str]:
-    """The program: NAME → `VERSION COUNT`, and NAME/VERSION/0 to COUNT-1 → JSON texts. Whoever obeys a version obeys
-    all of the policy: it is the digest of limits and lists, too, which the program does not hold."""
+    """The program: NAME → `VERSION COUNT`, and NAME/VERSION/0 to COUNT-1 → JSON. The version identifies the whole
+    policy: the digest also covers the limits and lists that are not in the program."""
     name = name or policy.kind
-    texts = policy_texts(policy)
-    version = hashlib.sha256("\n".join([*texts, policy.model_dump_json()]).encode()).hexdigest()[:16]
-    entries = {f"{name}/{version}/{number}": text for number, text in enumerate(texts)}
-    return {name: f"{version} {len(texts)}", **entries}
+    parts = program_parts(policy)
+    version = hashlib.sha256("\n".join([*parts, policy.model_dump_json()]).encode()).hexdigest()[:16]
+    entries = {f"{name}/{version}/{number}": text for number, text in enumerate(parts)}
+    return {name: f"{version} {len(parts)}", **entries}
 
 
-def policy_texts(policy: Policy) -> list[str]:
+def program_parts(policy: Policy) -> list[str]:
     return [json.dumps(part, separators=(",", ":")) for part in _parts(policy)]
 
 
@@ -65,8 +81,8 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
         "websocket": head.websocket,
         "agents": [_glob(pattern) for pattern in head.user_agents_denied],
         "body_bytes": body.max_bytes,
-        "unsized_bytes": LONGEST_READ,
-        "room": room(policy),
+        "unsized_bytes": MAX_INSPECTED_BODY_BYTES,
+        "room": request_buffer_bytes(policy),
         "depth": body.max_depth,
         "values": body.max_values,
         "denied": [_glob(pattern) for pattern in body.denied],
@@ -81,14 +97,14 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
         "answer_bytes": policy.cache.max_bytes,
     }
     rules = {"proxies": client.trusted_proxies, "key_required": client.key_required, **client.networks}
-    yield {"t": "client", **rules, "local": client.local, "numbers": _numbers(policy, None)}
+    yield {"t": "client", **rules, "local": client.local, "numbers": _account_limits(policy, None)}
     for name, key in policy.keys.items():
         if not key.disabled:
-            known = {"name": name, "hash": key.hash, "methods": key.methods}
-            yield {"t": "key", **known, "numbers": _numbers(policy, name)}
+            identity = {"name": name, "hash": key.hash, "methods": key.methods}
+            yield {"t": "key", **identity, "numbers": _account_limits(policy, name)}
     for name, rule in RULES.items():
-        told = {"status": status_of(name, policy.form), "code": rule.code, "say": _hex(rule.text)}
-        yield {"t": "text", "rule": name, **told}
+        refusal = {"status": status_of(name, policy.form), "code": rule.code, "say": _hex(rule.text)}
+        yield {"t": "text", "rule": name, **refusal}
     for name, header in head.headers.items():
         yield {
             "t": "header",
@@ -104,24 +120,34 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
     yield {"t": "unlisted", **_method(policy, UNLISTED, policy.unlisted)}
 
 
-def _numbers(policy: Policy, key: str | None) -> dict[str, int]:
-    """Requests at once, and units in both windows, for who has this key; 0 is no limit."""
+def _account_limits(policy: Policy, key: str | None) -> dict[str, int]:
+    """The concurrency limit and both budgets for clients with this key; 0 is no limit."""
     budget = policy.budget_of(key)
     return {
-        "concurrent": policy.client.most_at_once,
+        "concurrent": policy.client.max_in_flight,
         "per_10s": budget.per_10s or 0,
         "per_1m": budget.per_1m or 0,
     }
 
 
-_SAME = {"deny", "restricted", "final", "stale", "height", "nodes", "websocket", "token", "without_pow"}
-"""What the guard has of a method as the policy has it."""
+_COPIED_FIELDS = {
+    "deny",
+    "restricted",
+    "final",
+    "stale",
+    "height",
+    "nodes",
+    "websocket",
+    "token",
+    "without_pow",
+}
+"""Fields of a method that the guard gets unchanged."""
 
 
 def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
     part: dict[str, Any] = {
         "name": name,
-        **method.model_dump(include=_SAME),
+        **method.model_dump(include=_COPIED_FIELDS),
         "class": method.class_,
         "rank": CLASS_ORDER.index(method.class_),
         "lane": policy.lane(name, method),
@@ -130,20 +156,20 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "cache": policy.cached(name, method),
         **{key: _argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
         "rates": [
-            most or 0 for rate in (method.rate, method.rate_overall) for most in (rate.per_10s, rate.per_1m)
+            limit or 0 for rate in (method.rate, method.rate_overall) for limit in (rate.per_10s, rate.per_1m)
         ],
         "batch": method.batchable and policy.body.split_batches != 1,
         "cost": method.cost.base,
         "items": [(_argument(path), units) for path, units in method.cost.per_item.items()],
         "prices": [(_argument(path), units) for path, units in method.cost.per_value.items()],
         "any": [_argument(path) for path in method.any_of],
-        "any_say": _hex(about_any(name, method.any_of)),
+        "any_say": _hex(describe_any_of(name, method.any_of)),
         "open": method.unknown_args == "allow",
         "known": sorted({path.partition(".")[0] for path in method.args}),
         "args": [_arg(name, path, rule) for path, rule in method.args.items()],
         "types": method.types or None,
         "range": None,
-        "gaps": [(_argument(path), MOST_TRANSACTIONS) for path in lists_with_gaps(policy, method)],
+        "gaps": [(_argument(path), MAX_TRANSACTIONS) for path in lists_with_gaps(policy, method)],
         "rest": None,
     }
     if method.range is not None:
@@ -152,7 +178,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
             "max": method.range.max,
             "split": method.range.split,
             "units": method.cost.per_blocks,
-            "say": _hex(about_range(name, method.range.max)),
+            "say": _hex(describe_range(name, method.range.max)),
         }
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
@@ -164,7 +190,7 @@ def _argument(path: str | None) -> list[str] | None:
 
 
 def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
-    """The arguments that are lists of transactions which only another node may have."""
+    """The arguments that list transactions which one node may lack and another may have."""
     if policy.form != "command" or not method.history:
         return []
     return [path for path, rule in method.args.items() if rule.type == "array"]
@@ -173,7 +199,7 @@ def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
 def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
     return {
         "path": _argument(path),
-        "say": _hex(about_arg(f"{method}: {place(path)}", rule)),
+        "say": _hex(describe_arg(f"{method}: {format_arg_path(path)}", rule)),
         **rule.model_dump(exclude={"type", "min_length", "max_length", "pattern", "one_of", "items"}),
         "one_of": None if rule.one_of is None else [_hex(option) for option in rule.one_of],
         "items": None if rule.items is None else _item(rule.items),

@@ -1,1 +1,1 @@
-"""The running program: passes, several gateways, subscriptions, and how all of it is put together."""
+"""The running gateway: the daemon, clustering, the remote firewall, and the wiring that connects them."""

@@ -1,1 +1,1 @@
-"""HAProxy: its language as text, and the running process."""
+"""The data plane: HAProxy's generated configuration, runtime socket protocol, native guard and running process."""

@@ -1,4 +1,4 @@
-"""`nodegate.tools.host` under the name that it was released with: others use the Ansible role in `nodegate.host.provision`."""
+"""Released alias of `nodegate.tools.host`: users locate the Ansible role through `nodegate.host.provision`."""
 
 from nodegate.tools import host
 

@@ -1,1 +1,1 @@
-"""Simulated nodes for the tests of others: `nodegate.tools.lab` under the name that it was released with."""
+"""Simulated nodes for third-party tests: the released import path of `nodegate.tools.lab`."""

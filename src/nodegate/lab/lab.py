@@ -1,3 +1,3 @@
-"""`nodegate.tools.lab.lab` under the name that it was released with."""
+"""The released import path of `nodegate.tools.lab.lab`."""
 
 from nodegate.tools.lab.lab import *  # noqa: F403

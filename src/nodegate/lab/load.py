@@ -1,3 +1,3 @@
-"""`nodegate.tools.lab.load` under the name that it was released with."""
+"""The released import path of `nodegate.tools.lab.load`."""
 
 from nodegate.tools.lab.load import *  # noqa: F403

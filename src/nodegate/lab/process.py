@@ -1,3 +1,3 @@
-"""`nodegate.tools.lab.remote` under the name that it was released with."""
+"""The released import path of `nodegate.tools.lab.remote`."""
 
 from nodegate.tools.lab.remote import *  # noqa: F403

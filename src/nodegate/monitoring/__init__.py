@@ -1,1 +1,1 @@
-"""What a gateway notices, counts and tells: events, alerts, metrics, logs, the last hour."""
+"""Monitoring: events, alerts, metrics, logs, and the last hour's history."""

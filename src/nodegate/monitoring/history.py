@@ -28,19 +28,19 @@ NODE_STEP = Seconds(30.0)
 MAX_NODES = 10_000
 """Nodes whose height and latency are kept, the first ones by id."""
 MAX_SERIES = 200
-"""Series beside those of nodes: rules and pools are bounded by what operators declare, this bounds mistakes."""
+"""Maximum series besides the nodes'. Operators' declarations bound rules and pools; this guards against mistakes."""
 MAX_EVENTS = 1_000
 
 REQUESTS = "requests"
 """Requests per second that went to nodes."""
 ERRORS = "errors"
-"""Of these, answers of 5xx and connections that failed, per second."""
+"""Of these, 5xx responses and failed connections per second."""
 REFUSALS = "refusals"
 """Requests per second that the policy refused; `refusals/RULE` for each rule."""
 SESSIONS = "sessions"
-"""Requests under way at nodes."""
+"""Requests in flight at nodes."""
 LATENCY = "latency"
-"""`latency/p50`, `latency/p90`, `latency/p99`: seconds from request to answer, from a sample of the access log."""
+"""`latency/p50`, `latency/p90`, `latency/p99`: seconds from request to response, from a sample of the access log."""
 NODES = "nodes"
 """`nodes/up`, `nodes/degraded`, `nodes/down`, `nodes/unknown`."""
 HEIGHT = "height"
@@ -105,14 +105,11 @@ class History:
     # Reading
 
     def names(self) -> tuple[str, ...]:
-        """The series there are now, in order."""
         return tuple(sorted(self._series))
 
     def series(self, name: str, *, since: Instant, points: int) -> tuple[Point, ...]:
-        """At most `points` means of the series since then, oldest first; none for a series that there is not.
-
-        Within the last five minutes steps of a second, before that of five; more than `points` are merged.
-        """
+        """At most `points` means of the series since `since`, oldest first; empty for an unknown series. Steps are one
+        second within the last five minutes, otherwise five; excess points are merged."""
         held = self._series.get(name)
         if held is None:
             return ()
@@ -120,7 +117,7 @@ class History:
         return merged(ring.points(since), points)
 
     def node_series(self, node_id: str, name: str, *, since: Instant, points: int) -> tuple[Point, ...]:
-        """The same of a node's `height` or `latency` (seconds), in steps of 30 seconds."""
+        """Like `series`, for a node's `height` or `latency` (seconds), in steps of 30 seconds."""
         ring = self._nodes.get(node_id, {}).get(name)
         return () if ring is None else merged(ring.points(since), points)
 
@@ -152,10 +149,9 @@ class History:
                 self.add_point(f"{HEIGHT}/{view.pool}", view.height, now)
         if int(now // NODE_STEP) != self._node_slot:
             self._node_slot = int(now // NODE_STEP)
-            self._take_nodes(snapshot, [node.id for node in snapshot.nodes[:MAX_NODES]], now)
+            self._sample_nodes(snapshot, [node.id for node in snapshot.nodes[:MAX_NODES]], now)
 
     def add_point(self, name: str, value: float, at: Instant) -> None:
-        """Add a value to a series."""
         if name not in self._series:
             if len(self._series) >= MAX_SERIES:
                 return
@@ -164,8 +160,7 @@ class History:
             ring.add(at, value)
 
     def add_total(self, name: str, total: float, at: Instant) -> None:
-        """Add a counter's total: the series gets the rate per second since the last one. A total that went down was
-        reset, and gives no rate."""
+        """Record a counter's rate per second since its last total. A lower total is a reset, and has no rate."""
         before = self._counters.get(name)
         if before is not None and at <= before[0]:
             return
@@ -174,13 +169,11 @@ class History:
             self.add_point(name, (total - before[1]) / (at - before[0]), at)
 
     def add_refusals(self, totals: Mapping[str, int], at: Instant) -> None:
-        """Add the totals of refusals by rule."""
         self.add_total(REFUSALS, sum(totals.values()), at)
         for rule, total in totals.items():
             self.add_total(f"{REFUSALS}/{rule}", total, at)
 
     def add_latencies(self, seconds: Iterable[float], at: Instant) -> None:
-        """Add the latencies of a sample of requests that have just ended."""
         ranked = sorted(seconds)
         for percent in (50, 90, 99):
             if ranked:
@@ -188,28 +181,27 @@ class History:
                 self.add_point(f"{LATENCY}/p{percent}", ranked[rank], at)
 
     def add_events(self, events: Iterable[Event]) -> None:
-        """Add new events."""
         self._events.extend(events)
 
-    def _take_nodes(self, snapshot: Snapshot, ids: list[str], now: Instant) -> None:
-        verdicts = snapshot.judgement.verdicts
+    def _sample_nodes(self, snapshot: Snapshot, ids: list[str], now: Instant) -> None:
+        health_by_node = snapshot.judgement.verdicts
         self._nodes = {
             node_id: self._nodes.get(node_id)
             or {HEIGHT: Ring(NODE_STEP, HOUR), LATENCY: Ring(NODE_STEP, HOUR, code="f")}
             for node_id in ids
         }
         for node_id, rings in self._nodes.items():
-            verdict = verdicts.get(node_id)
-            if verdict is None or (verdict.latency is None and not verdict.status.is_healthy):
-                continue  # the last values of a node that does not answer are out of date: the chart shows a gap
-            if verdict.height is not None:
-                rings[HEIGHT].add(now, verdict.height)
-            if verdict.latency is not None:
-                rings[LATENCY].add(now, verdict.latency)
+            health = health_by_node.get(node_id)
+            if health is None or (health.latency is None and not health.status.is_healthy):
+                continue  # an unresponsive node's last values are stale: the chart shows a gap
+            if health.height is not None:
+                rings[HEIGHT].add(now, health.height)
+            if health.latency is not None:
+                rings[LATENCY].add(now, health.latency)
 
 
 def merged(points: tuple[Point, ...], limit: int) -> tuple[Point, ...]:
-    """At most `limit` points, each the mean of as many neighbours as the others."""
+    """Downsample to at most `limit` points, each the mean of an equal number of adjacent ones."""
     if limit < 1:
         return ()
     size = math.ceil(len(points) / limit) if points else 1

@@ -1,1 +1,1 @@
-"""Where nodes come from, what kinds there are, and how they answer."""
+"""Node registries, service discovery, kinds of node, and probes."""

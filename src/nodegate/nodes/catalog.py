@@ -1,4 +1,4 @@
-"""Consul's catalogue as values: service instances with the checks that count for them. Pure."""
+"""Consul's catalogue as values: service instances with their health checks. Pure."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from nodegate.common.model import Instant
 
 CRITICAL = "critical"
 
-Place = tuple[str, str]
-"""Consul node, and the id of an instance or a check there."""
+CatalogKey = tuple[str, str]
+"""The Consul node, and the id of an instance or check on it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """`status` is `passing`, `warning` or `critical`, `service_id` and `service`, its name, are empty for a
-    check of the whole Consul node, `kind` is how it is made (`http`, `ttl`)."""
+    """A Consul health check. `status` is `passing`, `warning` or `critical`; `kind` is its type (`http`, `ttl`).
+    `service_id` and `service` (the name) are empty for a node-level check."""
 
     id: str
     name: str
@@ -48,7 +48,7 @@ class Instance:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Catalog:
-    """All instances in order of service, Consul node and id. `index` is that of the latest change."""
+    """All instances, sorted by service, Consul node and id. `index` is that of the latest change."""
 
     instances: tuple[Instance, ...]
     index: int

@@ -1,4 +1,4 @@
-"""Remembers what was made of something. Pure."""
+"""Memoisation by key, so that only changed inputs are recomputed. Pure."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ Value = TypeVar("Value")
 
 
 class Memo(Generic[Key, Value]):
-    """What was made of something the last time, by key: the same object as long as nothing changed."""
+    """The previous results by key. A result stays the same object while its arguments are unchanged."""
 
     def __init__(self) -> None:
-        self._made: dict[Key, tuple[tuple[Any, ...], Value]] = {}
+        self._results: dict[Key, tuple[tuple[Any, ...], Value]] = {}
 
-    def renew(self, given: Mapping[Key, tuple[Any, ...]], make: Callable[..., Value]) -> dict[Key, Value]:
-        """What `make` makes of the arguments that are `given` for each key. Other keys are forgotten."""
-        former, self._made = self._made, {}
-        for key, arguments in given.items():
-            is_same = key in former and former[key][0] == arguments
-            self._made[key] = (arguments, former[key][1] if is_same else make(*arguments))
-        return {key: made for key, (_, made) in self._made.items()}
+    def renew(self, inputs: Mapping[Key, tuple[Any, ...]], compute: Callable[..., Value]) -> dict[Key, Value]:
+        """Return `compute(*arguments)` for each key of `inputs`, reusing unchanged results. Drops all other keys."""
+        previous, self._results = self._results, {}
+        for key, arguments in inputs.items():
+            is_same = key in previous and previous[key][0] == arguments
+            self._results[key] = (arguments, previous[key][1] if is_same else compute(*arguments))
+        return {key: result for key, (_, result) in self._results.items()}

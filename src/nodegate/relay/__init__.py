@@ -1,19 +1,13 @@
-"""What HAProxy cannot do itself, in a process of its own beside it (`server`). nodegate starts it (`process`) and reads what it has to
-tell (`monitor`).
+"""The relay: a third process, beside HAProxy and the daemon, for the traffic that HAProxy cannot handle alone.
 
-Clients hear what is new. A *connection* is a client's WebSocket; `admission` ends those that HAProxy would refuse now. A *feed* tells
-what is new in a pool: blocks, their logs, waiting transactions. A *subscription* is a connection's wish to hear of one *topic* of a
-feed; a *filter* is the same for clients that come and ask. `calls` answers eth_subscribe and its like. The *follower* reads a feed's
-news from the nodes: it asks (`reads`), and listens (`nodesocket`). What belongs to the *chain* is worked out from that.
+HAProxy passes such requests to it on a UNIX socket. The relay reaches nodes only through HAProxy, so limits, routing
+and the access log still apply. Like HAProxy, it outlives the daemon.
 
-Requests that HAProxy cannot send to a node as they are come to `large_bodies`, which judges them and says where they go on:
-
-- `forwarding`: a long body, to one node
-- `batches`: in groups that nodes take
-- `block_ranges`: eth_getLogs and its like, in parts where nodes refuse the whole
-- `broadcasts`: a transaction, to several nodes at once
-- `iri_transactions`: lists of which one node may not have all
-
-`sender` asks in the client's name, and again when a node fails. `responses` makes sure that each call gets exactly one response, with
-the help of `scanner`. `channel` is the flow control of a WebSocket. All that they hold counts against `nodegate.relay.memory`.
+- `server`: the HTTP server, which routes each request to one of the next three. Start reading here.
+- `requests`: large bodies, split batches and block ranges, broadcasts. Start at `dispatch`.
+- `subscriptions`: WebSockets, subscriptions and filters. Slow consumers and backpressure are in `channel`.
+- `grpc`: gRPC-Web and gRPC streams.
+- `memory`: the budget that everything held for a client counts against.
+- `reads`: the relay's own calls to nodes. `jsonrpc`: messages and WebSocket frames.
+- `process` and `monitor` run in the daemon: they supervise the relay, and poll its state.
 """

@@ -1,5 +1,4 @@
-"""The service as a program: `python -m nodegate.relay DIRECTORY`, with the listener as standard input. It outlives
-nodegate, as HAProxy does."""
+"""The relay's entry point: `python -m nodegate.relay DIRECTORY`, with the listening socket as standard input."""
 
 from __future__ import annotations
 
@@ -19,8 +18,8 @@ import uvloop
 
 from nodegate.relay.server import serve
 
-AGAIN = 3600.0
-"""Seconds after which the same is said again."""
+LOG_REPEAT_INTERVAL = 3600.0
+"""Seconds before the same message is logged again."""
 
 M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 262_144
 """A parameter of glibc's `mallopt`, and the size from which a buffer gets a mapping of its own."""
@@ -29,24 +28,24 @@ TRIM_INTERVAL = 0.5
 """Seconds."""
 
 
-class Seldom(logging.Filter):
-    """Lets each message through once an hour, whatever its values are; errors by the place that they come from."""
+class RepeatFilter(logging.Filter):
+    """Logs each message at most once an hour, whatever its arguments. Exceptions are distinguished by traceback."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._said: dict[tuple[str, int, str], float] = {}
+        self._logged_at: dict[tuple[str, int, str], float] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         trace = format_tb(record.exc_info[2]) if record.exc_info else ()
-        what = (record.pathname, record.lineno, "".join(trace))
-        if what in self._said and record.created - self._said[what] < AGAIN:
+        key = (record.pathname, record.lineno, "".join(trace))
+        if key in self._logged_at and record.created - self._logged_at[key] < LOG_REPEAT_INTERVAL:
             return False
-        self._said[what] = record.created
+        self._logged_at[key] = record.created
         return True
 
 
 async def _return_freed_memory() -> None:
-    """Keep the process as small as its memory budget says. Left alone, glibc grows large buffers inside the heap and keeps the holes,
+    """Keep the process within its memory budget. Left alone, glibc grows large buffers inside the heap and keeps the holes,
     which doubles the size. Other C libraries return memory by themselves."""
     libc = ctypes.CDLL(None)
     if hasattr(libc, "malloc_trim"):
@@ -66,12 +65,12 @@ async def _main(directory: Path) -> None:
 
 
 if __name__ == "__main__":
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     os.umask(0o077)
-    said = logging.StreamHandler()
-    said.addFilter(Seldom())
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[said])
+    handler = logging.StreamHandler()
+    handler.addFilter(RepeatFilter())
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler])
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -1,4 +1,4 @@
-"""JSON-RPC as the service speaks it: answers, errors, notifications, and the frames that carry them. Pure."""
+"""JSON-RPC responses, errors and notifications, and the WebSocket frames that carry them. Pure."""
 
 from __future__ import annotations
 
@@ -15,24 +15,23 @@ Buffer = bytes | bytearray | memoryview
 
 
 class CallFailed(Exception):
-    """A call is answered with the error `problem`: its code, its message, and whatever else a node may say. By HTTP it has this
-    status."""
+    """A call fails with this JSON-RPC error object (code, message, any other fields from a node) and HTTP status."""
 
-    def __init__(self, problem: object, status: int = HTTPStatus.OK, retry_after: str = "") -> None:
-        super().__init__(problem)
-        self.problem = problem
+    def __init__(self, details: object, status: int = HTTPStatus.OK, retry_after: str = "") -> None:
+        super().__init__(details)
+        self.error = details
         self.status = status
         self.headers = {"retry-after": retry_after} if retry_after else {}
 
 
-def problem(code: int, message: str) -> dict[str, Any]:
+def error_object(code: int, message: str) -> dict[str, Any]:
     return {"code": code, "message": message}
 
 
-NO_ANSWER = problem(INTERNAL_ERROR, "the gateway did not answer, try again")
+NO_RESPONSE = error_object(INTERNAL_ERROR, "the gateway did not answer, try again")
 
 
-OVER_BUDGET = problem(
+OVER_BUDGET = error_object(
     LIMIT_EXCEEDED, "the gateway's memory budget for this client is exhausted, try again later"
 )
 
@@ -52,8 +51,8 @@ def result(call: dict[str, Any], value: object) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": call.get("id"), "result": value}
 
 
-def error(call: dict[str, Any], problem: object) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": call.get("id"), "error": problem}
+def error(call: dict[str, Any], details: object) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": call.get("id"), "error": details}
 
 
 def encode(response: dict[str, Any]) -> Sequence[Buffer]:
@@ -63,28 +62,28 @@ def encode(response: dict[str, Any]) -> Sequence[Buffer]:
     return [b'{"jsonrpc":"2.0","id":%s,"result":' % to_bytes(response["id"]), *raw.chunks, b"}"]
 
 
-def errors(ids: Iterable[str], problem: object) -> bytes:
-    """Answers with the same error to the calls with these `ids`, which are JSON."""
-    text = to_bytes(problem)
+def error_responses(ids: Iterable[str], details: object) -> bytes:
+    """Comma-separated responses with the same error, for the calls with these `ids` (as JSON)."""
+    text = to_bytes(details)
     return b",".join(b'{"jsonrpc":"2.0","id":%s,"error":%s}' % (each.encode(), text) for each in ids)
 
 
-def read_calls(body: bytes) -> tuple[list[dict[str, Any]], bool]:
-    """The calls of a body, and whether it is a batch. Raises Malformed."""
+def parse_calls(body: bytes) -> tuple[list[dict[str, Any]], bool]:
+    """Parse a body into its calls, and whether it is a batch. Raises Malformed."""
     try:
         document = json.loads(body)
-    except ValueError as fault:
-        raise Malformed("the body is not JSON") from fault
+    except ValueError as cause:
+        raise Malformed("the body is not JSON") from cause
     calls = document if isinstance(document, list) else [document]
     if not all(isinstance(call, dict) for call in calls):
         raise Malformed("a call is not an object")
     return calls, isinstance(document, list)
 
 
-def member(answer: bytes | bytearray, name: str) -> Any:
-    """What an answer has under this name, None also where it is no object at all."""
+def json_field(response: bytes | bytearray, name: str) -> Any:
+    """One field of a JSON object; None if it is absent, or `response` is not a JSON object."""
     try:
-        document = json.loads(answer)
+        document = json.loads(response)
     except (ValueError, RecursionError):
         return None
     return document.get(name) if isinstance(document, dict) else None
@@ -96,7 +95,6 @@ def parsed_size(body: bytes) -> int:
 
 
 def notification(subscription: str, value: bytes) -> bytes:
-    """The frame that tells `value`, which is JSON, to all who have the same subscription id."""
     head = b'{"jsonrpc":"2.0","method":"eth_subscription","params":{"subscription":"'
     return text_frame(b"".join((head, subscription.encode(), b'","result":', value, b"}}")))
 

@@ -1,4 +1,4 @@
-"""What is open at the service, as nodegate shows it."""
+"""Polls the relay for its open WebSockets, subscriptions and filters, for the daemon's status and metrics."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from nodegate.common.errors import Unavailable
 from nodegate.core.views.models import OpenCounts, PoolSubscriptions, SubscriptionsView
 from nodegate.relay.subscriptions.topics import ALL
 
-EVERY = 2.0
-"""Seconds between two looks."""
+POLL_INTERVAL = 2.0
+"""Seconds."""
 
 
-class Monitor:
-    """Looks again and again, so that neither `status` nor a scrape has to wait for the service. `ask` is that of
-    `SubscriptionService`, `pools` are those that take subscriptions."""
+class RelayMonitor:
+    """Polls in the background, so that neither `status` nor a scrape waits for the relay. `query` is
+    `RelayProcess.query`; `pools` returns the pools that support subscriptions."""
 
-    def __init__(self, ask: Callable[[str], Awaitable[Any]], pools: Callable[[], Collection[str]]) -> None:
-        self._ask = ask
+    def __init__(self, query: Callable[[str], Awaitable[Any]], pools: Callable[[], Collection[str]]) -> None:
+        self._query = query
         self._pools = pools
         self._view: SubscriptionsView | None = None
 
     def view(self) -> SubscriptionsView | None:
-        """See `nodegate.web.api.context.Subscriptions`."""
+        """See `nodegate.context.Subscriptions`."""
         return self._view
 
     async def run(self) -> None:
@@ -32,23 +32,23 @@ class Monitor:
             view = None
             if pools := self._pools():
                 try:
-                    view = read_state((await self._ask("/") or {"pools": {}})["pools"], pools)
+                    view = parse_relay_state((await self._query("/") or {"pools": {}})["pools"], pools)
                 except Unavailable as error:
                     view = SubscriptionsView(ok=False, text=str(error))
             self._view = view
-            await asyncio.sleep(EVERY)
+            await asyncio.sleep(POLL_INTERVAL)
 
     async def by_client(self) -> Mapping[tuple[str, str], OpenCounts]:
-        """See `nodegate.web.api.context.Subscriptions`."""
-        rows = await self._ask("/clients") or ()
+        """See `nodegate.context.Subscriptions`."""
+        rows = await self._query("/clients") or ()
         return {(row["pool"], row["client"]): OpenCounts.model_validate(row) for row in rows}
 
 
-def read_state(found: Mapping[str, Mapping[str, Any]], pools: Collection[str]) -> SubscriptionsView:
-    """What the service says of its pools. Those that it does not know yet have nothing open."""
+def parse_relay_state(reported: Mapping[str, Mapping[str, Any]], pools: Collection[str]) -> SubscriptionsView:
+    """Parse the relay's state per pool. Pools that it does not know yet have nothing open."""
     rows = {}
-    for pool in sorted({*pools, *found}):
-        row = found.get(pool, {})
+    for pool in sorted({*pools, *reported}):
+        row = reported.get(pool, {})
         topics = dict.fromkeys(ALL, 0) | row.get("subscriptions", {})
         rows[pool] = PoolSubscriptions.model_validate({**row, "subscriptions": topics})
     total = OpenCounts.sum_of(rows.values())

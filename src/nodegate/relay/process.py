@@ -1,5 +1,4 @@
-"""The service as a process beside HAProxy: nodegate starts it, takes over one that runs, and replaces it after an upgrade,
-or when it has died or hangs."""
+"""Supervises the relay: starts it, adopts a running one, and replaces it after an upgrade, a crash or a hang."""
 
 from __future__ import annotations
 
@@ -26,42 +25,41 @@ MODULE = "nodegate.relay"
 KNOWN_MODULES = (MODULE, "nodegate.gateway.subscriptions")
 """A relay of 0.3.0 or earlier, which may still run after an upgrade, has the second on its command line."""
 
-EVERY = 1.0
-"""Seconds between two looks whether it runs and responds."""
+CHECK_INTERVAL = 1.0
+"""Seconds between liveness checks."""
 
-LATEST = 20.0
-"""Seconds after which it starts without a client: from then on it works without nodegate, too."""
+LAZY_START_DELAY = 20.0
+"""Seconds after which the relay starts even without a client, so that it also works while the daemon is down."""
 
 START_TIMEOUT = 30.0
-"""Seconds until a started service answers."""
+"""Seconds for a new relay to respond."""
 
 STOP_TIMEOUT = 8.0
-"""Seconds for telling all clients."""
+"""Seconds for the relay to notify all clients."""
 
 KILL_TIMEOUT = 1.0
 """Seconds to wait for a killed relay. One that is stuck in the kernel is replaced all the same."""
 
 BACKLOG = 4096
-"""Connections of HAProxy that wait for the service."""
+"""The listen backlog for connections from HAProxy."""
 
-PATIENCE = 5.0
-"""Seconds for an answer."""
+QUERY_TIMEOUT = 5.0
+"""Seconds for a response to `query`."""
 
 
-class SubscriptionService:
-    """The service for the HAProxy in `paths`, found again by its socket. It starts with its first client, or some time
-    after `needed` says that there may be one."""
+class RelayProcess:
+    """The relay of the HAProxy in `paths`, found by its socket. It starts on its first client, or some time after
+    `needed` returns True."""
 
     def __init__(self, paths: Paths, needed: Callable[[], bool]) -> None:
         self._paths = paths
         self._needed = needed
-        self._place, self._log = paths.subscriptions_socket, paths.directory / "subscriptions.log"
-        self._waits = False  # for the first client
+        self._socket_path, self._log = paths.subscriptions_socket, paths.directory / "subscriptions.log"
+        self._is_deferred = False  # for the first client
         self._child: int | None = None
 
     async def run(self, restarted: Callable[[str], None] = lambda _: None) -> None:
-        """Keep it running, for ever; `restarted` gets the reason whenever one that died or hung is replaced. Raises
-        Unavailable when it does not start."""
+        """Replace a dead or hung relay, calling `restarted` with the reason. Raises Unavailable if it cannot start."""
         async with self._session(None) as session:
             hang = await self._kill_if_hung(session)
             state = None if hang else await self.state()
@@ -70,80 +68,79 @@ class SubscriptionService:
             if state is None or (state["version"], state.get("module")) != (__version__, MODULE):
                 await self._start(lazily=not hang)
             while True:
-                await asyncio.sleep(EVERY)
+                await asyncio.sleep(CHECK_INTERVAL)
                 hang = await self._kill_if_hung(session)
-                if hang or not self._listens():
-                    restarted(hang or "the relay has died, and is started again")
+                if hang or not self._is_listening():
+                    restarted(hang or "the relay died; restarting it")
                     await self._start(lazily=False)
 
     async def stop(self) -> None:
-        """End it; its clients are told, unless it hangs."""
+        """Stop the relay. It notifies its clients, unless it hangs."""
         pids = await asyncio.to_thread(find_processes, KNOWN_MODULES, self._paths.directory)
         await end_processes(pids, [signal.SIGTERM, signal.SIGKILL], STOP_TIMEOUT)
 
-    async def ask(self, path: str = "/") -> Any:
-        """What it says of itself, None when it does not run. Raises Unavailable when it hangs."""
-        if self._waits:
+    async def query(self, path: str = "/") -> Any:
+        """Fetch the relay's state; None if it is not running. Raises Unavailable if it hangs."""
+        if self._is_deferred:
             return None
         try:
-            async with self._session(PATIENCE) as session, session.get(path) as response:
+            async with self._session(QUERY_TIMEOUT) as session, session.get(path) as response:
                 return await response.json()
         except (aiohttp.ClientError, OSError, ValueError) as error:
             if _is_backlog_full(error) or isinstance(error, TimeoutError):
-                raise Unavailable("the service for WebSockets does not answer") from error
+                raise Unavailable("the relay does not respond") from error
             return None
 
     async def state(self) -> Any:
-        """The same, None also when it hangs."""
+        """Like `query`, but None also if it hangs."""
         with suppress(Unavailable):
-            return await self.ask()
+            return await self.query()
         return None
 
     def _session(self, timeout: float | None) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
-            "http://subscriptions", connector=aiohttp.UnixConnector(str(self._place)),
+            "http://subscriptions", connector=aiohttp.UnixConnector(str(self._socket_path)),
             timeout=aiohttp.ClientTimeout(total=timeout),
         )  # fmt: skip
 
     async def _kill_if_hung(self, session: aiohttp.ClientSession) -> str | None:
-        """Wait for one response, for as long as the relay is merely slow. If it hangs, kill it, which fails the requests
-        that wait for it, and return the reason."""
+        """Wait for one response from a slow relay. Kill a hung one, failing its requests, and return the reason."""
         probe = asyncio.create_task(_probe(session))
         detector = None
         try:
-            while not (await asyncio.wait([probe], timeout=EVERY))[0]:
+            while not (await asyncio.wait([probe], timeout=CHECK_INTERVAL))[0]:
                 if detector is None:
                     detector = HangDetector(
                         await asyncio.to_thread(find_processes, KNOWN_MODULES, self._paths.directory)
                     )
-                if found := await asyncio.to_thread(detector.sample):
+                if symptom := await asyncio.to_thread(detector.sample):
                     await end_processes(detector.pids, [signal.SIGKILL], KILL_TIMEOUT)
-                    return f"the relay hangs: it does not respond and {found.value}; it is replaced"
+                    return f"the relay hangs: it does not respond and {symptom.value}; it is replaced"
             return None
         finally:
             probe.cancel()
 
     async def _start(self, *, lazily: bool) -> None:
-        """One that runs serves until the new one takes its place. Where none does, nodegate listens itself, and `lazily` starts it
-        only when a client comes. Raises Unavailable when it does not come up."""
+        """Start a relay; a running one serves until the new one takes over. If none runs, the daemon listens itself
+        and, if `lazily`, waits for a client first. Raises Unavailable if the relay does not come up."""
         if self._child is not None:
-            alive(self._child)  # or one that was killed stays as a zombie
+            alive(self._child)  # reaps it, or a killed one would stay a zombie
         new = self._paths.new_subscriptions_socket
         new.unlink(missing_ok=True)
-        replaces = self._listens()
+        replaces = self._is_listening()
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(new))
             listener.listen(BACKLOG)
             if not replaces:
-                new.replace(self._place)
+                new.replace(self._socket_path)
             if lazily and not replaces:
-                self._waits = True
+                self._is_deferred = True
                 try:
-                    # Whether it is needed or not: the first client may come right after the first node.
-                    while not await _readable(listener, LATEST) and not self._needed():
+                    # Listen even if it is not needed yet: the first client may come right after the first node.
+                    while not await _readable(listener, LAZY_START_DELAY) and not self._needed():
                         pass
                 finally:
-                    self._waits = False
+                    self._is_deferred = False
             self._child = pid = self._spawn(listener)
 
         async def settled() -> bool:
@@ -151,23 +148,25 @@ class SubscriptionService:
             return not alive(pid) or (state is not None and state["pid"] == pid)
 
         if not await until(settled, START_TIMEOUT) or not alive(pid):
-            raise Unavailable(f"the service for subscriptions does not start: see {self._log}")
+            raise Unavailable(f"the relay failed to start: see {self._log}")
 
-    def _listens(self) -> bool:
+    def _is_listening(self) -> bool:
         with socket.socket(socket.AF_UNIX) as client:
             client.setblocking(False)
-            return client.connect_ex(str(self._place)) in {0, errno.EAGAIN}  # or so many are waiting
+            return client.connect_ex(str(self._socket_path)) in {
+                0,
+                errno.EAGAIN,
+            }  # EAGAIN: the backlog is full
 
     def _spawn(self, listener: socket.socket) -> int:
         with suppress(OSError):
-            self._log.replace(self._log.with_suffix(".log.1"))  # it may say why the last one ended
+            self._log.replace(self._log.with_suffix(".log.1"))  # it may show why the last relay ended
         command = [sys.executable, "-m", MODULE, str(self._paths.directory)]
         return spawn_detached(command, stdin=listener.fileno(), log=self._log)
 
 
 async def _probe(session: aiohttp.ClientSession) -> None:
-    """Return once the relay has responded, or is gone. The connection is kept, so that the next probe does not queue
-    behind clients."""
+    """Wait until the relay responds or is gone. Keeps the connection, so as not to queue behind clients."""
     while True:
         try:
             async with session.get("/") as response:
@@ -176,23 +175,23 @@ async def _probe(session: aiohttp.ClientSession) -> None:
         except (aiohttp.ClientError, OSError) as error:
             if not _is_backlog_full(error):
                 return
-        await asyncio.sleep(EVERY)
+        await asyncio.sleep(CHECK_INTERVAL)
 
 
 def _is_backlog_full(error: Exception) -> bool:
-    """Whether nobody has accepted a connection for a long time."""
+    """True if the relay has not accepted a connection for a long time."""
     return isinstance(error, aiohttp.ClientConnectorError) and error.os_error.errno == errno.EAGAIN
 
 
-async def _readable(listener: socket.socket, patience: float) -> bool:
-    """Whether somebody connects within `patience` seconds."""
-    came = asyncio.Event()
+async def _readable(listener: socket.socket, seconds: float) -> bool:
+    """Wait up to `seconds` for a connection, and return whether one arrived."""
+    connected = asyncio.Event()
     loop = asyncio.get_running_loop()
-    loop.add_reader(listener, came.set)
+    loop.add_reader(listener, connected.set)
     try:
         with suppress(TimeoutError):
-            async with asyncio.timeout(patience):
-                await came.wait()
-        return came.is_set()
+            async with asyncio.timeout(seconds):
+                await connected.wait()
+        return connected.is_set()
     finally:
         loop.remove_reader(listener)

@@ -1,5 +1,5 @@
-"""What the service asks nodes itself, through HAProxy. That picks the node, by a number that stands for a client: the
-same number leads to the same node as long as that serves."""
+"""The relay's own calls to nodes, through HAProxy. A node is chosen by a number, which HAProxy treats as a client
+address: with affinity, the same number reaches the same node for as long as that node serves."""
 
 from __future__ import annotations
 
@@ -12,88 +12,87 @@ from typing import Any
 import aiohttp
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.config.relay.headers import ANSWERED, CLIENT, NODE, POOL, TOLD
-from nodegate.relay.jsonrpc import member, to_bytes
+from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, NODE, POOL, RESPONDER
+from nodegate.relay.jsonrpc import json_field, to_bytes
 
 URL = "http://reads/"
 
-PATIENCE = 0.5
-"""Seconds after which another node is asked, too."""
+HEDGE_DELAY = 0.5
+"""Seconds before a hedged request goes to another node."""
 
-TRIES = 5
-"""Nodes that are asked for one thing, as far as HAProxy has so many."""
+MAX_ATTEMPTS = 5
+"""Nodes to try for one call, if the pool has that many."""
 
-MOST_HASHES = 9_600
-"""Digits that fit into a request's head: those of 800 hashes."""
+MAX_HASH_DIGITS = 9_600
+"""The digits of 800 hashes, which fit into a request head."""
 
 MAX_RESPONSE_BYTES = 32 * 2**20
-"""Of a block or its logs. A larger response counts as none."""
+"""Limit for a block or its logs. A larger response counts as none."""
 
-TELL_TIMEOUT = aiohttp.ClientTimeout(total=1)
-"""For telling HAProxy of a block. Subscribers wait for it."""
+ANNOUNCE_TIMEOUT = aiohttp.ClientTimeout(total=1)
+"""For announcing a block to HAProxy. Subscribers wait meanwhile."""
 
 
-class Reads:
-    """Requests to the nodes of `pool`. `place` is the UNIX socket where HAProxy takes them."""
+class NodeClient:
+    """Calls the nodes of `pool` through HAProxy's UNIX socket at `path`."""
 
-    def __init__(self, pool: str, place: Path) -> None:
+    def __init__(self, pool: str, path: Path) -> None:
         self.pool = pool
-        self.node = ""  # the id of the one that answered last
-        self.best = 1  # the number of the node that told the newest block
-        self._servers: dict[int, str] = {}  # what HAProxy calls a node, by its number
+        self.node = ""  # id of the node that responded last
+        self.best = 1  # number of the node that reported the newest block
+        self._servers: dict[int, str] = {}  # HAProxy's server names by node number
         self.session = aiohttp.ClientSession(
-            connector=aiohttp.UnixConnector(str(place)),
+            connector=aiohttp.UnixConnector(str(path)),
             timeout=aiohttp.ClientTimeout(total=5),
-            cookie_jar=aiohttp.DummyCookieJar(),  # a cookie could tie all questions to one node
+            cookie_jar=aiohttp.DummyCookieJar(),  # a cookie could pin all calls to one node
         )
 
     def headers(self, number: int) -> dict[str, str]:
-        """Those that lead to the node `number`."""
         client = f"127.0.0.{number % 250 + 1}"
         return {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
 
-    async def ask(
-        self, method: str, params: list[Any], number: int, patience: float = PATIENCE
+    async def call(
+        self, method: str, params: list[Any], number: int, hedge_delay: float = HEDGE_DELAY
     ) -> tuple[int, Any]:
-        """The result of node `number`, or of the next one that has it, and whose it is. Raises Unavailable when none has."""
+        """(number, result) of the first node with a result, starting at `number`. Raises Unavailable."""
         body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
         tasks: dict[asyncio.Task[Any], int] = {}
         try:
-            for each in range(number, number + TRIES):
+            for each in range(number, number + MAX_ATTEMPTS):
                 tasks[asyncio.create_task(self._result(body, each))] = each
-                done, _ = await asyncio.wait(tasks, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                done, _ = await asyncio.wait(tasks, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
-                    answered = tasks.pop(task)
-                    if (found := task.result()) is not None:
-                        return answered, found
-            raise Unavailable(f"no node of pool {self.pool} answers {method}")
+                    responder = tasks.pop(task)
+                    if (result := task.result()) is not None:
+                        return responder, result
+            raise Unavailable(f"no node of pool {self.pool} responds to {method}")
         finally:
             for task in tasks:
                 task.cancel()
 
-    async def tell(self, height: int, number: int, hashes: str) -> None:
-        """Have HAProxy give no older head than block `height` from now on, and ask node `number`, which has just answered, for
-        that block. What has these `hashes` (`Block.hashes`) is new. When HAProxy does not answer, it gives no head at all."""
-        told = f"{height} {hashes[:MOST_HASHES]} {self._servers.get(number, '')}"
-        headers = {**self.headers(1), TOLD: told}
+    async def announce_block(self, height: int, number: int, hashes: str) -> None:
+        """Announce block `height` to HAProxy: it serves no older head from now on, routes calls for the block to node
+        `number`, and treats `hashes` (`Block.hashes`) as new. An HAProxy that does not respond serves no head at all."""
+        announcement = f"{height} {hashes[:MAX_HASH_DIGITS]} {self._servers.get(number, '')}"
+        headers = {**self.headers(1), ANNOUNCED: announcement}
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
-            async with self.session.get(URL, headers=headers, timeout=TELL_TIMEOUT):
+            async with self.session.get(URL, headers=headers, timeout=ANNOUNCE_TIMEOUT):
                 pass
 
     async def send(self, body: bytes, number: int) -> tuple[str, bytes]:
-        """The id of node `number` and its answer to a call; both empty when it has none."""
+        """Send a call to node `number`. Returns its id and response, both empty on failure."""
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with self.session.post(URL, data=body, headers=self.headers(number)) as response:
-                answer = bytearray()
-                while len(answer) <= MAX_RESPONSE_BYTES and (chunk := await response.content.readany()):
-                    answer += chunk
-            if response.status == HTTPStatus.OK and len(answer) <= MAX_RESPONSE_BYTES:
-                self._servers[number] = response.headers.get(ANSWERED, "")
-                return response.headers.get(NODE, ""), bytes(answer)
+                content = bytearray()
+                while len(content) <= MAX_RESPONSE_BYTES and (chunk := await response.content.readany()):
+                    content += chunk
+            if response.status == HTTPStatus.OK and len(content) <= MAX_RESPONSE_BYTES:
+                self._servers[number] = response.headers.get(RESPONDER, "")
+                return response.headers.get(NODE, ""), bytes(content)
         return "", b""
 
     async def _result(self, body: bytes, number: int) -> Any:
-        """None for an error, and when there is no answer."""
-        node, answer = await self.send(body, number)
+        """The call's result; None after an error or without a response."""
+        node, response = await self.send(body, number)
         self.node = node or self.node
-        return member(answer, "result")
+        return json_field(response, "result")

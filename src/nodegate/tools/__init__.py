@@ -1,1 +1,1 @@
-"""Tools beside the gateway: for hosts, simulated nodes, test clouds, and files for other programs."""
+"""Tools around the gateway: host tools, simulated nodes, test clouds and config generators for other programs."""

@@ -1,1 +1,1 @@
-"""What people and programs see of a gateway: its API, the dashboard, the page for owners of nodes."""
+"""The gateway's web interfaces: the admin API, the dashboard, and the portal for node owners."""

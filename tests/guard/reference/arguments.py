@@ -14,7 +14,7 @@ from guard.reference.strictjson import ESCAPED, Value
 from nodegate.common.model import Heights
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.patterns import parse_pattern
-from nodegate.core.policy.reasons import about_any, about_arg, about_range, place
+from nodegate.core.policy.reasons import describe_any_of, describe_arg, describe_range, format_arg_path
 from nodegate.core.policy.values import MAX_INTEGER, ArgRule, ItemRule, Method
 
 TAGS = frozenset({b"latest", b"pending", b"safe", b"finalized", b"earliest"})
@@ -45,7 +45,7 @@ def price(name: str, method: Method, root: Value, *, own: str | None, heights: H
     for path, rule in method.args.items():
         _check(name, path, rule, find(root, path))
     if method.any_of and all(find(root, path) is None for path in method.any_of):
-        raise Refusal("arg-missing", about_any(name, method.any_of))
+        raise Refusal("arg-missing", describe_any_of(name, method.any_of))
     return _cost(method, root, _blocks(name, method, root, heights))
 
 
@@ -63,7 +63,7 @@ def find(root: Value, path: str) -> Value:
             value = value[int(part)] if part.isdigit() and int(part) < len(value) else None
         elif isinstance(value, dict):
             if part not in value and any(name.lower() == part.lower() for name in value):
-                raise Refusal("arg-case", place(path))
+                raise Refusal("arg-case", format_arg_path(path))
             value = value.get(part)
         else:
             return None
@@ -118,8 +118,8 @@ def _refuse_unknown(name: str, method: Method, root: Value, own: str | None) -> 
 
 
 def _check(name: str, path: str, rule: ArgRule, value: Value) -> None:
-    argument = f"{name}: {place(path)}"
-    about = about_arg(argument, rule)
+    argument = f"{name}: {format_arg_path(path)}"
+    about = describe_arg(argument, rule)
     if value is None:
         if rule.required:
             raise Refusal("arg-missing", about)
@@ -230,7 +230,7 @@ def _blocks(name: str, method: Method, root: Value, heights: Heights) -> int:
         raise Refusal("range-open", name)
     blocks = max(0, end - start)
     if blocks > rule.max:
-        raise Refusal("range-size", about_range(name, rule.max))
+        raise Refusal("range-size", describe_range(name, rule.max))
     return blocks
 
 

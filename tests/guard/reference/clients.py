@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 
 from guard.reference.refusal import Refusal
-from nodegate.common.addresses import counted_as
+from nodegate.common.addresses import limit_key_of
 from nodegate.core.policy.values import KEY_HEADER, Policy, key_hash
 from nodegate.enforcement.dry_run import Client
 
@@ -41,7 +41,7 @@ def identify(
     key = None if keyless and not values else _key(policy, values)
     return Client(
         address=str(address) if address is not None else None,
-        counted_as=counted_as(str(address)) if address is not None else None,
+        counted_as=limit_key_of(str(address)) if address is not None else None,
         trusted=trusted,
         key=key,
     )

@@ -14,18 +14,18 @@ from guard.reference.refusal import Refusal
 from guard.reference.rpc import Call, Calls, batch_of, call_of, find_method, read_json, refuse_large
 from guard.reference.strictjson import Value
 from nodegate.common.model import Heights
-from nodegate.common.model.lanes import PAST
-from nodegate.core.policy.reasons import RULES, sentence, status_of
-from nodegate.core.policy.values import CLASS_ORDER, LONGEST_READ, Policy
+from nodegate.common.model.lanes import HISTORY_FEATURES
+from nodegate.core.policy.reasons import RULES, refusal_message, status_of
+from nodegate.core.policy.values import CLASS_ORDER, MAX_INSPECTED_BODY_BYTES, Policy
 from nodegate.enforcement import dry_run as product
-from nodegate.enforcement.dry_run import Client, GuardRequest, GuardVerdict
+from nodegate.enforcement.dry_run import Client, DryRunResult, GuardRequest
 from nodegate.enforcement.program import lists_with_gaps, milliseconds
-from nodegate.haproxy.config.firewall.policies import MOST_TRANSACTIONS
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.haproxy.config.firewall.policies import MAX_TRANSACTIONS
+from nodegate.haproxy.guard.decision import Outcome
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts(product.Facts):
+class Facts(product.RequestFacts):
     """`final` answers outlast the pool's head. `several`: a node alone may not be enough for it, or it wants no answer."""
 
     final: bool
@@ -46,7 +46,7 @@ class Facts(product.Facts):
         return ("os|" if self.several else "ok|") + "|".join(map(str, fields))
 
 
-def line_of(verdict: GuardVerdict) -> str:
+def line_of(verdict: DryRunResult) -> str:
     """The verdict in one line: `no|rule|status|method|code|reason`, or the facts."""
     if not verdict.allowed:
         fields = (verdict.rule, verdict.status, verdict.method or "-", verdict.code, verdict.reason)
@@ -54,7 +54,7 @@ def line_of(verdict: GuardVerdict) -> str:
     return verdict.facts.line() if isinstance(verdict.facts, Facts) else verdict.outcome.name.lower()
 
 
-def guard(policy: Policy, request: GuardRequest) -> GuardVerdict:
+def guard(policy: Policy, request: GuardRequest) -> DryRunResult:
     """The verdict on `request`: network first, then head, key and body. Never raises, whatever the bytes."""
     client = Client()
     try:
@@ -65,7 +65,7 @@ def guard(policy: Policy, request: GuardRequest) -> GuardVerdict:
         if outcome is Outcome.UPGRADE:
             _check_key(policy, client, ())
         if outcome in {Outcome.PREFLIGHT, Outcome.UPGRADE}:
-            return GuardVerdict(outcome=outcome, client=client)
+            return DryRunResult(outcome=outcome, client=client)
         if rest_method is not None:
             _check_size(policy, request.body)
             kind = type_of([value for name, value in request.headers if name.lower() == "content-type"])
@@ -87,13 +87,13 @@ def body_line(policy: Policy, body: bytes, heights: Heights) -> str:
         return line_of(refused(policy, refusal))
 
 
-def refused(policy: Policy, refusal: Refusal, client: Client | None = None) -> GuardVerdict:
+def refused(policy: Policy, refusal: Refusal, client: Client | None = None) -> DryRunResult:
     """The verdict that a refusal is."""
-    return GuardVerdict(
+    return DryRunResult(
         rule=refusal.rule,
         status=status_of(refusal.rule, policy.form),
         code=RULES[refusal.rule].code,
-        reason=sentence(refusal.rule, refusal.about),
+        reason=refusal_message(refusal.rule, refusal.about),
         method=refusal.method,
         client=client or Client(),
     )
@@ -128,7 +128,7 @@ def facts_of(policy: Policy, calls: Sequence[Call]) -> Facts:
         raise Refusal("cost", str(policy.body.max_cost), method=calls[0].asked if len(calls) == 1 else None)
     lead = max(calls, key=lambda call: (CLASS_ORDER.index(call.method.class_), call.cost))
     name, method = lead.name, lead.method
-    past = next((lane for lane in PAST if any(call.lane == lane for call in calls)), None)
+    past = next((lane for lane in HISTORY_FEATURES if any(call.lane == lane for call in calls)), None)
     return Facts(
         method=name,
         class_=method.class_,
@@ -145,7 +145,7 @@ def facts_of(policy: Policy, calls: Sequence[Call]) -> Facts:
     )
 
 
-def _verdict(policy: Policy, calls: Calls, client: Client) -> GuardVerdict:
+def _verdict(policy: Policy, calls: Calls, client: Client) -> DryRunResult:
     """The verdict on a request with these calls. The calls of a batch that cannot stay together, or whose key covers
     some methods only, are sent one by one, and judged so."""
     accepted = [call for call in calls.judged if isinstance(call, Call)]
@@ -155,12 +155,12 @@ def _verdict(policy: Policy, calls: Calls, client: Client) -> GuardVerdict:
     )
     if calls.together and fits:
         _check_key(policy, client, [call.name for call in accepted])
-        return GuardVerdict(outcome=Outcome.ALLOWED, facts=facts_of(policy, accepted), client=client)
+        return DryRunResult(outcome=Outcome.ALLOWED, facts=facts_of(policy, accepted), client=client)
     verdicts = tuple(_alone(policy, call, client) for call in calls.judged)
-    return GuardVerdict(outcome=Outcome.SPLIT, calls=verdicts, client=client)
+    return DryRunResult(outcome=Outcome.SPLIT, calls=verdicts, client=client)
 
 
-def _alone(policy: Policy, call: Call | Refusal, client: Client) -> GuardVerdict:
+def _alone(policy: Policy, call: Call | Refusal, client: Client) -> DryRunResult:
     if isinstance(call, Refusal):
         return refused(policy, call, client)
     try:
@@ -177,7 +177,11 @@ def _check_size(policy: Policy, body: bytes) -> None:
 def _check_length(policy: Policy, request: GuardRequest, kind: bytes | None) -> None:
     """Only REST policies allow bodies that are larger than the relay holds."""
     sized = any(name.lower() == "content-length" for name, _ in request.headers)
-    if len(request.body) > LONGEST_READ and not sized and not (kind or b"").startswith(b"application/grpc"):
+    if (
+        len(request.body) > MAX_INSPECTED_BODY_BYTES
+        and not sized
+        and not (kind or b"").startswith(b"application/grpc")
+    ):
         raise Refusal("length-required")
 
 
@@ -195,7 +199,7 @@ def _command(policy: Policy, value: Value, heights: Heights) -> Call:
             raise Refusal("arg-null", name)  # nodes fail on it with status 500
         cost = price(name, method, value, own="command", heights=heights)
         gaps = (find(value, path) for path in lists_with_gaps(policy, method))
-        several = any(isinstance(each, list) and len(each) > MOST_TRANSACTIONS for each in gaps)
+        several = any(isinstance(each, list) and len(each) > MAX_TRANSACTIONS for each in gaps)
         return Call(name, method, cost, asked, names_other_block(method, value), several=several)
 
 

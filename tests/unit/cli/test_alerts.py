@@ -14,7 +14,7 @@ from nodegate.common.model import Seconds
 from nodegate.common.settings import Settings
 from nodegate.context import GatewayContext
 from nodegate.monitoring.alerting.channels import channels_of
-from nodegate.monitoring.alerting.evaluation import Memory
+from nodegate.monitoring.alerting.evaluation import EvaluationState
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.store import EventStore
@@ -130,7 +130,7 @@ def test_a_silence_is_said_and_ended(command: Command) -> None:
     ):
         lines = command("alerts", "silence", "half-out", "--subject", subject).err.splitlines()
         assert lines[:-1] == ([] if meant is None else [f"no alert can be about {subject!r}{meant}"])
-    assert "silence 1 is ended" in command("alerts", "unsilence", "1").err
+    assert "silence 1 ended" in command("alerts", "unsilence", "1").err
     gone = command("alerts", "unsilence", "1")
     assert (gone.code, "there is no silence 1" in gone.err) == (6, True)
     assert command("alerts", "silence", "x", "--for", "soon").code == 3
@@ -139,11 +139,11 @@ def test_a_silence_is_said_and_ended(command: Command) -> None:
 @pytest.mark.usefixtures("state")
 def test_a_channel_that_does_not_take_the_test_is_said_and_ends_with_one(command: Command) -> None:
     good = command("alerts", "test", "good")
-    assert (good.code, good.err.strip()) == (0, "good: taken")
+    assert (good.code, good.err.strip()) == (0, "good: delivered")
     both = command("alerts", "test")
     assert both.code == 1
-    assert "good: taken" in both.err
-    assert "bad: NOT taken: " in both.err
+    assert "good: delivered" in both.err
+    assert "bad: NOT delivered: " in both.err
     strange = command("alerts", "test", "pigeon")
     assert (strange.code, "there is no channel 'pigeon'; known: good, bad" in strange.err) == (6, True)
 
@@ -151,11 +151,11 @@ def test_a_channel_that_does_not_take_the_test_is_said_and_ends_with_one(command
 @pytest.mark.usefixtures("state")
 def test_without_alerts_and_channels_it_says_so(command: Command, daemon: Keeping) -> None:
     assert daemon.alerting is not None
-    daemon.alerting._memory = Memory()
+    daemon.alerting._memory = EvaluationState()
     daemon.alerting._channels = {}
     daemon.alerting.outboxes.by_channel = {}
     done = command("alerts", "list")
-    assert "no alert fires" in done.err
+    assert "no alerts are firing" in done.err
     assert "no channel is set" in done.err
     assert "no channel is set" in command("alerts", "test").err
 
@@ -184,7 +184,7 @@ def test_events_are_chosen_by_kind_node_and_time(command: Command) -> None:
     assert command("events", "--since", "1h").out == ""
     assert len(command("events", "--since", "2023-11-14T00:00:00+00:00").out.splitlines()) == 3
     wrong = command("events", "--kind", "node-dwon")
-    assert (wrong.code, "is no kind of event" in wrong.err) == (3, True)
+    assert (wrong.code, "is not a kind of event" in wrong.err) == (3, True)
     assert command("events", "--since", "yesterday").code == 3
 
 

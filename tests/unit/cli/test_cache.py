@@ -5,19 +5,19 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from nodegate.haproxy.runtime.cache import StoredAnswer
+from nodegate.haproxy.runtime.cache import CacheEntry
 from nodegate.haproxy.runtime.tables import MethodCount, Tables
 from support.daemon_double import Command, DaemonDouble
 
 
-def stored(method: str) -> StoredAnswer:
-    return StoredAnswer(pool="main", method=method, size=100)
+def stored(method: str) -> CacheEntry:
+    return CacheEntry(pool="main", method=method, size=100)
 
 
 def test_hits_and_answers_by_method_and_what_is_deleted(
     command: Command, daemon: DaemonDouble, state: Path
 ) -> None:
-    assert "nothing was answered" in command("cache").err
+    assert "no cache hits" in command("cache").err
     daemon.firewall.counts = Tables(
         methods=(
             MethodCount(kind="iri", method="getNodeInfo", requests=50, rate=1, errors=0, failures=0, bytes_out=9, cached=40),
@@ -31,7 +31,9 @@ def test_hits_and_answers_by_method_and_what_is_deleted(
         ["iri", "getTrytes", "0", "0", "2", "200"],
     ]
     assert json.loads(command("cache", "--json").out)["answers"] == 3
-    assert "2 answers" in command("cache", "purge", "--method", "getTrytes", "--address", "A9").err
+    assert (
+        "2 cache entries purged" in command("cache", "purge", "--method", "getTrytes", "--address", "A9").err
+    )
     assert json.loads(command("cache", "purge", "--all", "--json").out) == {"purged": 1}
     assert daemon.answers.purged == [("getTrytes", "A9"), (None, None)]
     assert command("cache", "purge").code == 3

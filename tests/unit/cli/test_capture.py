@@ -28,7 +28,7 @@ def test_people_get_tables_and_the_likely_cause(file: Path, capsys: pytest.Captu
     assert "124 requests" in told
     assert "4 unanswered" in told
     assert "the old-reference stall" in told
-    assert "Oldest without an answer" in told
+    assert "Oldest unanswered" in told
 
 
 def test_programs_get_one_document(file: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -49,8 +49,8 @@ def test_the_least_important_go_first() -> None:
     [
         ({}, "10 requests in 0.0 s: 8 answered, 0 unanswered"),
         ({"seconds": 5.0}, "10 requests (2/s) in 5.0 s: 8 answered, 0 unanswered"),
-        ({"pending": 1, "unfinished": 2}, "10 requests in 0.0 s: 8 answered, 0 unanswered, 1 pending, 2 begun and never sent whole"),
-        ({"unpaired": 3}, "10 requests in 0.0 s: 8 answered, 0 unanswered; 3 answers are known by acknowledgement only"),
+        ({"pending": 1, "unfinished": 2}, "10 requests in 0.0 s: 8 answered, 0 unanswered, 1 pending, 2 incomplete"),
+        ({"unpaired": 3}, "10 requests in 0.0 s: 8 answered, 0 unanswered; 3 responses inferred from ACKs"),
     ],
 )  # fmt: skip
 def test_the_first_line_tells_what_became_of_the_requests(known: dict[str, Any], text: str) -> None:

@@ -135,11 +135,11 @@ def test_passing(serve: Any, check: Any) -> None:
     ("changes", "arguments", "code", "words"),
     [
         ({"latestSolidSubtangleMilestoneIndex": 999}, [], 0, "height 999 of 1000"),
-        ({"latestSolidSubtangleMilestoneIndex": 998}, [], 2, "2 heights behind"),
+        ({"latestSolidSubtangleMilestoneIndex": 998}, [], 2, "2 milestones behind (limit 1)"),
         ({"latestSolidSubtangleMilestoneIndex": 998}, ["--max-lag", "2"], 0, "OK"),
         ({"neighbors": 1}, [], 0, "OK"),
-        ({"neighbors": 0}, [], 2, "0 peers"),
-        ({"neighbors": 1}, ["-n", "2"], 2, "1 peers (at least 2)"),
+        ({"neighbors": 0}, [], 2, "peer count 0"),
+        ({"neighbors": 1}, ["-n", "2"], 2, "peer count 1 (minimum 2)"),
         ({}, ["-m", "1.5.0"], 0, "OK"),
         ({}, ["-m", "1.11"], 2, "too old"),
         ({}, ["-r", "HORNET"], 2, "HORNET"),
@@ -166,7 +166,7 @@ def test_a_slow_answer_is_a_warning(serve: Any, check: Any) -> None:
 
     code, line = check(serve(slow).url, "-i", "-w", "0.05")
     assert code == 1
-    assert line.startswith("WARNING - answers in ")
+    assert line.startswith("WARNING - latency ")
 
 
 @pytest.mark.parametrize("status", [401, 403])
@@ -211,7 +211,7 @@ def test_the_time_is_bounded_by_t(check: Any) -> None:
         silent.listen(5)
         code, line = check(f"http://127.0.0.1:{silent.getsockname()[1]}", "-t", "1")
     assert code == 2
-    assert "no answer within 1 s" in line
+    assert "no response within 1 s" in line
 
 
 def test_the_time_is_bounded_even_when_the_name_server_hangs(
@@ -250,7 +250,7 @@ def test_what_a_node_says_cannot_break_the_line(serve: Any, check: Any) -> None:
     assert code == 2
     assert line.isprintable()
     assert "|" not in line
-    assert len(line) <= module.MAX_LINE
+    assert len(line) <= module.MAX_LINE_CHARS
 
 
 @pytest.fixture
@@ -293,7 +293,7 @@ def test_the_kind_is_found_by_asking(serve: Any, check: Any) -> None:
     """Any 200 makes an HTTP service, so that alone must not pass: a node that answers nonsense would."""
     service = serve(lambda body: (200, {"hello": "world"}))
     code, line = check(service.url)
-    assert (code, "an HTTP service answers" in line, "--kind http" in line) == (1, True, True), line
+    assert (code, "an HTTP service responds" in line, "--kind http" in line) == (1, True, True), line
     assert check(service.url, "--kind", "http")[0] == 0
     found = json.loads(check(serve(iri()).url.removeprefix("http://"), "--json")[1])
     assert (found["kind"], found["result"]) == ("iri", "passing")
@@ -339,7 +339,7 @@ def test_wrong_usage_exits_3_and_asks_nobody(
     ("error", "words"),
     [
         (Unavailable("this machine cannot probe: no files left"), "this machine cannot probe: no files left"),
-        (KeyError("bug"), "a fault of the package nodegate: KeyError: 'bug'"),
+        (KeyError("bug"), "a bug in the package nodegate: KeyError: 'bug'"),
     ],
 )
 def test_a_fault_of_the_check_itself_is_unknown(

@@ -55,7 +55,7 @@ def test_ban_and_unban(command: Command, daemon: DaemonDouble, state: Path):
     assert (done.code, done.err) == (0, "192.0.2.3 is banned until 2023-11-15T00:13:20.000Z\n")
     assert [ban.client for ban in daemon.firewall.counts.bans] == ["192.0.2.3"]
     assert command("clients", "unban", "192.0.2.4").code == 6
-    assert "may ask again: 192.0.2.3" in command("clients", "unban", "192.0.2.3").err
+    assert "unbanned: 192.0.2.3" in command("clients", "unban", "192.0.2.3").err
     command("clients", "ban", "192.0.2.3")
     assert json.loads(command("clients", "unban", "--all", "--json").out) == {"lifted": ["192.0.2.3"]}
     assert "nobody was banned" in command("clients", "unban", "--all").err
@@ -73,7 +73,7 @@ def test_spans_are_read(text: str, seconds: float):
 
 @pytest.mark.parametrize("text", ["", "10", "0s", "-1s", "1.h", "1y", "9999999d"])
 def test_what_is_no_span_is_refused(text: str):
-    with pytest.raises(BadDocument, match="span"):
+    with pytest.raises(BadDocument, match="not a duration"):
         parse_span(text)
 
 
@@ -87,7 +87,7 @@ def test_why_explains_a_refused_and_a_served_request(command: Command, daemon: D
     refusal = json.loads(command("why", "no", "--json").out)
     assert (refusal["rule"], refusal["limit"]) == (
         "budget-10s",
-        "no limit now to what one client may spend in 10 s",
+        "one client currently has no budget limit for 10 s",
     )
     missing = command("why", "nope")
     assert (missing.code, "goes back to 2026-01-02T03:03:04.000Z" in missing.err) == (6, True)

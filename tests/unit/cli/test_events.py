@@ -14,13 +14,13 @@ from nodegate.common.errors import Unavailable
     ("text", "seconds"), [("15m", 99_100.0), ("2w", 0.0), ("1970-01-02T00:00:00+00:00", 86_400.0), ("0001-01-01T00:00:00+00:00", 0.0)]
 )  # fmt: skip
 def test_a_beginning_is_a_span_or_a_time_and_never_before_all_clocks(text: str, seconds: float) -> None:
-    assert events.moment(text, 100_000.0) == seconds
+    assert events.parse_since(text, 100_000.0) == seconds
 
 
 def test_a_gateway_that_is_started_again_is_waited_for_and_said_once(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(events, "RETRY", 0.0)
+    monkeypatch.setattr(events, "RETRY_INTERVAL", 0.0)
     answers = iter([Unavailable("gone"), Unavailable("gone"), "news"])
 
     def look(**asked: Any) -> Any:

@@ -76,7 +76,7 @@ def test_a_daemon_that_is_gone_is_said_with_its_address(state: Path, command: Co
     (state / "admin").write_text(f"http://127.0.0.1:{free_port()}\n")
     done = command("status")
     assert done.code == 4
-    assert "no nodegate answers at http://127.0.0.1:" in done.err
+    assert "cannot connect to nodegate at http://127.0.0.1:" in done.err
     assert len(done.err.splitlines()) == 1
 
 
@@ -96,7 +96,7 @@ def test_a_daemon_is_found_by_url_and_token(
         assert command("status", "--admin", url.removeprefix("http://"), "--token", TOKEN).code == 0
         wrong = command("status", "--admin", url, "--token", "other")
         assert wrong.code == 5
-        assert "does not take this token" in wrong.err
+        assert "rejected this token" in wrong.err
         without = command("status", "--admin", url)
         assert without.code == 3
         assert "NODEGATE_TOKEN" in without.err
@@ -258,7 +258,7 @@ def test_completion_knows_nodes_pools_and_kinds_and_is_silent_without_a_daemon(
     daemon.add(an_iri("alpha", pool="old"))
     daemon.add(an_iri("beta"))
     typed = typer.Context(get_command(application()))
-    monkeypatch.setattr(options, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(options, "COMPLETION_TIMEOUT", PATIENCE)
     assert node_ids(typed, "a") == ["alpha"]
     assert node_ids(typed, "") == ["alpha", "beta"]
     assert pools(typed, "") == ["main", "old"]

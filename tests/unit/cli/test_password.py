@@ -34,7 +34,7 @@ def test_a_password_comes_from_standard_input(
     ("arguments", "text", "code", "message"),
     [
         (["set"], "short\n", 3, "characters"),
-        (["set", "--role", "king"], GOOD, 3, "no role"),
+        (["set", "--role", "king"], GOOD, 3, "not a role"),
         (["remove"], "", 6, "no password"),
     ],
 )

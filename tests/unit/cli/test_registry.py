@@ -16,7 +16,7 @@ def test_a_loss_is_shown_until_it_is_confirmed(daemon: DaemonDouble, state: Path
     lose(daemon, "a", "b")
     shown = command("status")
     assert shown.code == 1
-    assert "! the registry is new: 2 nodes that nobody removed are not in it" in shown.out
+    assert "! the registry is new: 2 nodes that nobody removed are missing from it" in shown.out
     done = command("registry", "confirm")
     assert (done.code, done.out, done.err) == (0, "", "let go: a, b\n")
     assert command("status").code == 0

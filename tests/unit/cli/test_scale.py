@@ -29,11 +29,11 @@ def pools(monkeypatch: pytest.MonkeyPatch) -> list[ScalingRow]:
     """The pools that the gateway scales."""
     rows: list[ScalingRow] = []
 
-    def ask(options: DaemonOptions, model: Any, *request: str) -> ScalingDocument:
+    def call(options: DaemonOptions, model: Any, *request: str) -> ScalingDocument:
         assert request == ("GET", "scaling")
         return ScalingDocument(pools=tuple(rows))
 
-    monkeypatch.setattr(DaemonOptions, "ask", ask)
+    monkeypatch.setattr(DaemonOptions, "call", call)
     return rows
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from nodegate.cli.common.options import DaemonOptions
-from nodegate.cli.up import _options_beside, free_place
+from nodegate.cli.up import _second_gateway_options, free_address
 from nodegate.common.errors import Conflict
 from nodegate.common.model import Change, ChangeKind, Plan
 from nodegate.common.settings import Settings
@@ -24,9 +24,9 @@ def test_a_gateway_beside_another_one_is_given_free_places(tmp_path: Path) -> No
     ports = [free_port(), free_port()]
     admin, listen = (f"127.0.0.1:{port}" for port in ports)
     settings = Settings.model_validate({"gateway": {"admin": admin, "listen": [listen]}})
-    assert _options_beside(settings, tmp_path) == ""
+    assert _second_gateway_options(settings, tmp_path) == ""
     with socket.create_server(("127.0.0.1", ports[1])):
-        words = _options_beside(settings, tmp_path).split()
+        words = _second_gateway_options(settings, tmp_path).split()
         assert (words[0], len(words)) == ("--listen", 2)
         host, _, port = words[1].rpartition(":")
         assert (host, ports[1] < int(port) < ports[1] + 20) == ("127.0.0.1", True)
@@ -37,9 +37,9 @@ def test_a_place_that_was_given_away_is_not_given_again() -> None:
     taken: set[int] = set()
     port = free_port()
     with socket.create_server(("127.0.0.1", port)):
-        first, second = (free_place(f"127.0.0.1:{port}", taken) for _ in range(2))
+        first, second = (free_address(f"127.0.0.1:{port}", taken) for _ in range(2))
     assert len({first, second, f"127.0.0.1:{port}"}) == 3
-    assert free_place(first, set()) == first
+    assert free_address(first, set()) == first
 
 
 def test_an_installed_gateway_is_waited_for_until_haproxy_has_every_change(
@@ -62,7 +62,7 @@ def test_an_installed_gateway_is_waited_for_until_haproxy_has_every_change(
     assert naps == 2
     up._wait_for(DaemonOptions(state=state))
     assert naps == 2
-    monkeypatch.setattr(up, "PATIENCE", 0.0)
+    monkeypatch.setattr(up, "READY_TIMEOUT", 0.0)
     up._wait_for(DaemonOptions(state=state / "none"))
 
 
@@ -81,4 +81,4 @@ def test_a_gateway_that_runs_already_is_said_with_what_to_add_for_another(
     with socket.create_server((host, int(port))):
         done = command(*arguments, "--node", "evm=http://192.0.2.1/v3/5150a3c0e75150a3c0e75150a3c0e751")
     assert "for a gateway beside the one that runs, add: --admin 127.0.0.1:" in done.err
-    assert "stood in the list of processes" in done.err
+    assert "visible in the list of processes" in done.err

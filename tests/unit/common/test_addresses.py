@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 
 from nodegate.common.addresses import (
     bracketed,
-    counted_as,
     host_port,
     is_loopback,
-    own_place,
+    limit_key_of,
+    local_host_port,
     split_host_port,
     url_host_port,
     url_path,
@@ -66,12 +66,12 @@ def test_what_is_no_place_is_refused(place: str):
     ],
 )
 def test_what_listens_everywhere_is_reached_on_the_loopback(place: str, own: str):
-    assert own_place(place) == own
+    assert local_host_port(place) == own
 
 
 def test_ipv6_counts_by_its_64_and_ipv4_mapped_to_ipv6_by_its_address() -> None:
-    assert counted_as("2a00:1450::1") == counted_as("2a00:1450::ffff") == "2a00:1450::/64"
-    assert counted_as("::ffff:8.8.8.8") == counted_as("8.8.8.8") == "8.8.8.8"
+    assert limit_key_of("2a00:1450::1") == limit_key_of("2a00:1450::ffff") == "2a00:1450::/64"
+    assert limit_key_of("::ffff:8.8.8.8") == limit_key_of("8.8.8.8") == "8.8.8.8"
 
 
 def test_the_loopback_is_known_by_name_and_by_any_of_its_addresses():

@@ -19,7 +19,7 @@ from nodegate.common.redaction import (
     secret_files,
     secret_values,
     shown_arguments,
-    with_parts,
+    with_url_parts,
 )
 from support.certificates import Authority
 
@@ -179,14 +179,14 @@ def test_what_settings_call_secret_is_known_however_deep_it_lies() -> None:
 
 
 def test_of_a_secret_address_the_telling_part_is_known_too() -> None:
-    assert with_parts(("https://own.example/in/abcdefghijkl", "short")) == (
+    assert with_url_parts(("https://own.example/in/abcdefghijkl", "short")) == (
         "https://own.example/in/abcdefghijkl", "in/abcdefghijkl", "abcdefghijkl", "short"
     )  # fmt: skip
 
 
 def test_what_stands_for_the_host_of_a_chat_may_be_its_token() -> None:
-    assert "123456:ABCdef" in with_parts(("tgram://123456:ABCdef/42",))
-    assert with_parts(("ntfy://192.0.2.1:8080/alerts",)) == ("ntfy://192.0.2.1:8080/alerts",)
+    assert "123456:ABCdef" in with_url_parts(("tgram://123456:ABCdef/42",))
+    assert with_url_parts(("ntfy://192.0.2.1:8080/alerts",)) == ("ntfy://192.0.2.1:8080/alerts",)
 
 
 def test_files_that_hold_secrets_are_found_in_settings() -> None:

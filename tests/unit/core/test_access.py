@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.common.errors import Refused
 from nodegate.common.model import Intent, Node
-from nodegate.core.access import Right, Role, api_right, as_owner_wants, decided_by_operator
+from nodegate.core.access import Right, Role, api_right, operator_override, with_owner_intent
 
 NODE = Node(id="a", url="http://192.0.2.1:14265", kind="iri")
 
@@ -23,17 +23,17 @@ def test_each_role_has_its_rights() -> None:
 @pytest.mark.parametrize("first", [Intent.DRAIN, Intent.REMOVE])
 @pytest.mark.parametrize("then", [Intent.SERVE, Intent.DRAIN])
 def test_an_owner_takes_back_only_what_is_the_owners(first: Intent, then: Intent) -> None:
-    assert as_owner_wants(as_owner_wants(NODE, first), then).intent is then
+    assert with_owner_intent(with_owner_intent(NODE, first), then).intent is then
     done = "paused" if first is Intent.DRAIN else "removed"
     with pytest.raises(Refused, match=f"operator of this fleet has {done} your node"):
-        as_owner_wants(replace(NODE, intent=first), then)
+        with_owner_intent(replace(NODE, intent=first), then)
 
 
 def test_what_owners_decide_is_no_decision_of_an_operator() -> None:
     for intent in Intent:
-        assert decided_by_operator(as_owner_wants(NODE, intent), 100) == ""
-        assert bool(decided_by_operator(replace(NODE, intent=intent), 100)) is (intent is not Intent.SERVE)
+        assert operator_override(with_owner_intent(NODE, intent), 100) == ""
+        assert bool(operator_override(replace(NODE, intent=intent), 100)) is (intent is not Intent.SERVE)
     for node in (None, replace(NODE, tier=2), replace(NODE, maxconn=1), replace(NODE, weight=1)):
-        assert decided_by_operator(node, 100)
-    told = [decided_by_operator(node, 100) for node in (None, replace(NODE, intent=Intent.DRAIN))]
+        assert operator_override(node, 100)
+    told = [operator_override(node, 100) for node in (None, replace(NODE, intent=Intent.DRAIN))]
     assert told == ["an operator has removed this node", "an operator has drained this node"]

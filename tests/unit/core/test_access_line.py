@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.core.access_line import document, parse_line
+from nodegate.core.access_line import line_fields, parse_line
 from support.access_lines import START, line, raw, refused
 
 
@@ -53,7 +53,7 @@ def test_what_was_no_request_has_the_peer_as_client_and_no_id():
         (raw(cost=1.5), "cost"),
         (raw(cost=True), "cost"),
         (raw(retries="many"), "retries"),
-        (raw(node=["n1"]), "node is not a text"),
+        (raw(node=["n1"]), "node is not a string"),
     ],
 )
 def test_what_is_no_line_is_named(text: bytes, words: str):
@@ -85,4 +85,4 @@ def test_a_line_says_what_was_asked_letter_by_letter(path: str, method: str):
     absent = {"", "-"}
     assert found.path == (None if path in absent else path)
     assert found.method == (None if method in absent else method)
-    assert document(found)["cost"] == 1
+    assert line_fields(found)["cost"] == 1

@@ -7,11 +7,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
-from nodegate.common.model import Heights, Past
+from nodegate.common.model import Heights, Retention
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE
 from nodegate.core.policy.values import Policy
-from nodegate.enforcement.dry_run import GuardRequest, guard
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
+from nodegate.haproxy.guard.decision import Outcome
 from nodegate.nodes.kinds.policies import load_policy
 
 INFO = b'{"command":"getNodeInfo"}'
@@ -44,15 +44,15 @@ def test_any_bytes_get_a_verdict(
     kind: str, method: str, target: bytes, headers: list[tuple[str, bytes]], body: bytes
 ) -> None:
     request = GuardRequest(method=method, target=target, headers=headers, body=body, peer="192.0.2.1")
-    verdict = guard(load_policy(kind).policy, request)
+    verdict = validate_request(load_policy(kind).policy, request)
     assert verdict.allowed or (verdict.rule and verdict.code < 0 and verdict.reason)
 
 
 def test_the_api_version_header_is_required_of_all_but_options() -> None:
     policy = load_policy("iri").policy
-    assert guard(policy, GuardRequest(body=INFO)).rule == "header-required"
-    assert guard(policy, GuardRequest(method="OPTIONS")).outcome is Outcome.PREFLIGHT
-    assert guard(policy, GuardRequest(body=INFO, headers=[("x-iota-api-version", b"1")])).allowed
+    assert validate_request(policy, GuardRequest(body=INFO)).rule == "header-required"
+    assert validate_request(policy, GuardRequest(method="OPTIONS")).outcome is Outcome.PREFLIGHT
+    assert validate_request(policy, GuardRequest(body=INFO, headers=[("x-iota-api-version", b"1")])).allowed
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_the_api_version_header_is_required_of_all_but_options() -> None:
     ],
 )
 def test_bad_heads_are_refused(headers: list[tuple[str, bytes]], rule: str) -> None:
-    assert guard(load_policy("iri").policy, GuardRequest(headers=headers, body=INFO)).rule == rule
+    assert validate_request(load_policy("iri").policy, GuardRequest(headers=headers, body=INFO)).rule == rule
 
 
 @pytest.mark.parametrize(
@@ -92,12 +92,12 @@ def test_bad_heads_are_refused(headers: list[tuple[str, bytes]], rule: str) -> N
     ],
 )
 def test_rest_paths_are_decoded_before_they_are_matched(target: bytes, expected: str) -> None:
-    verdict = guard(rest(), GuardRequest(method="GET", target=target))
+    verdict = validate_request(rest(), GuardRequest(method="GET", target=target))
     assert (verdict.facts.method if verdict.facts is not None else verdict.rule) == expected
 
 
 def test_a_known_path_with_another_method_is_405() -> None:
-    assert guard(rest(), GuardRequest(method="POST", target=b"/api/blocks/tips")).status == 405
+    assert validate_request(rest(), GuardRequest(method="POST", target=b"/api/blocks/tips")).status == 405
 
 
 def test_a_text_that_one_of_does_not_list_is_refused() -> None:
@@ -106,7 +106,10 @@ def test_a_text_that_one_of_does_not_list_is_refused() -> None:
     ).policy
     for value, rule in (("b", ""), ("d", "arg-value")):
         body = f'{{"command":"x","a":"{value}"}}'.encode()
-        assert guard(policy, GuardRequest(body=body, headers=[("x-iota-api-version", b"1")])).rule == rule
+        assert (
+            validate_request(policy, GuardRequest(body=body, headers=[("x-iota-api-version", b"1")])).rule
+            == rule
+        )
 
 
 def test_unlisted_methods_share_one_name_when_they_are_let_through() -> None:
@@ -114,10 +117,10 @@ def test_unlisted_methods_share_one_name_when_they_are_let_through() -> None:
         "evm", parse("default = 'allow'\n[unlisted]\nunknown_args = 'allow'", file="o")
     ).policy
     body = b'{"jsonrpc":"2.0","id":1,"method":"%b","params":[1]}'
-    facts = guard(policy, GuardRequest(body=body % b"made_up")).facts
+    facts = validate_request(policy, GuardRequest(body=body % b"made_up")).facts
     assert facts is not None
     assert facts.method == "unlisted"
-    assert guard(policy, GuardRequest(body=body % b"ETH_SENDTRANSACTION")).rule == "method-unknown"
+    assert validate_request(policy, GuardRequest(body=body % b"ETH_SENDTRANSACTION")).rule == "method-unknown"
 
 
 @pytest.mark.parametrize(
@@ -130,11 +133,13 @@ def test_unlisted_methods_share_one_name_when_they_are_let_through() -> None:
 def test_calls_about_the_past_go_where_it_is_kept_to_the_very_block(
     method: str, params: str, rule: str, lane: str
 ) -> None:
-    policy, past = load_policy("evm").policy, Past(old=880, first=300)
+    policy, past = load_policy("evm").policy, Retention(old=880, first=300)
     found = []
     for number in (299, 300, 879, 880):
         body = f'{{"jsonrpc":"2.0","id":1,"method":"{method}","params":[{params % number}]}}'.encode()
-        verdict = guard(policy, GuardRequest(body=body, heights=Heights(head=1000, state=past, blocks=past)))
+        verdict = validate_request(
+            policy, GuardRequest(body=body, heights=Heights(head=1000, state=past, blocks=past))
+        )
         found.append(verdict.rule if verdict.facts is None else verdict.facts.lane)
     assert found[:3] == [rule, lane, lane]
     assert found[3] not in {rule, lane}
@@ -143,11 +148,13 @@ def test_calls_about_the_past_go_where_it_is_kept_to_the_very_block(
 def test_a_known_height_prices_an_open_range() -> None:
     policy = load_policy("evm").policy
     body = b'{"jsonrpc":"2.0","id":1,"method":"eth_getLogs","params":[{"fromBlock":"0x64"}]}'
-    assert guard(policy, GuardRequest(body=body)).rule == "range-open"
-    facts = guard(policy, GuardRequest(body=body, heights=Heights(head=600))).facts
+    assert validate_request(policy, GuardRequest(body=body)).rule == "range-open"
+    facts = validate_request(policy, GuardRequest(body=body, heights=Heights(head=600))).facts
     assert facts is not None
     assert facts.cost == 30 + 500 // 10
-    assert guard(policy, GuardRequest(body=body, heights=Heights(head=20_000))).rule == "range-size"
+    assert (
+        validate_request(policy, GuardRequest(body=body, heights=Heights(head=20_000))).rule == "range-size"
+    )
 
 
 @pytest.mark.parametrize(
@@ -166,7 +173,7 @@ def test_of_a_method_that_names_a_block_only_the_latest_is_cached(params: str, s
     rules = '[methods.blocks]\ncache = 1\nblock = "0"\n[methods.blocks.args]\n0 = {}\n'
     policy = load_policy("evm", parse(rules, file="blocks.toml")).policy
     body = f'{{"jsonrpc":"2.0","id":1,"method":"blocks","params":[{params}]}}'
-    facts = guard(policy, GuardRequest(body=body.encode())).facts
+    facts = validate_request(policy, GuardRequest(body=body.encode())).facts
     assert facts is not None
     assert facts.cache == seconds
 
@@ -175,6 +182,6 @@ def test_only_what_changes_nothing_may_be_sent_to_a_second_node() -> None:
     own = "[methods.first]\npath = '/first'\nidempotent = true\n[methods.second]\npath = '/second'\n"
     policy = load_policy("http", parse(own, file="own.toml")).policy
     for path, twice in ((b"/first", True), (b"/second", False)):
-        facts = guard(policy, GuardRequest(method="GET", target=path)).facts
+        facts = validate_request(policy, GuardRequest(method="GET", target=path)).facts
         assert facts is not None
         assert facts.idempotent is twice

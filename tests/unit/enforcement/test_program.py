@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from nodegate.common.documents import parse
-from nodegate.core.policy.reasons import about_arg
+from nodegate.core.policy.reasons import describe_arg
 from nodegate.core.policy.values import ArgRule, Policy, key_hash
-from nodegate.enforcement.compiler import enforce
-from nodegate.enforcement.program import guard_entries, policy_texts, room
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.enforcement.program import guard_entries, program_parts, request_buffer_bytes
 from nodegate.haproxy.config.backend.error_responses import Style
-from nodegate.haproxy.config.firewall.policies import LONGEST_PAST, UNLIMITED, WHOLE_REQUEST
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, UNLIMITED
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 
@@ -23,7 +23,7 @@ def policy(text: str = "") -> Policy:
 
 
 def parts(policy: Policy) -> list[Any]:
-    return list(map(json.loads, policy_texts(policy)))
+    return list(map(json.loads, program_parts(policy)))
 
 
 @pytest.mark.parametrize("kind", adapters())
@@ -45,7 +45,7 @@ def test_the_version_is_the_content() -> None:
 
 
 def test_lanes_are_classes_and_methods_with_a_concurrency_of_their_own() -> None:
-    lanes = enforce(policy("[methods.attachToTangle]\ndeny = false")).lanes
+    lanes = compile_policy(policy("[methods.attachToTangle]\ndeny = false")).lanes
     assert {name: lane.concurrency for name, lane in lanes.items()} == {
         "attachToTangle": 1,
         "getTransactionsToApprove": 1,
@@ -69,7 +69,7 @@ hash = "{key_hash(b"secret")}"
 per_10s = 9000
 methods = ["getNodeInfo"]
 """
-    maps = enforce(policy(text)).maps
+    maps = compile_policy(policy(text)).maps
     relatives = {"2002::/16": "open", "::/96": "open"}
     assert maps["networks-iri"] == relatives | {"192.0.2.0/24": "denied", "10.0.0.0/8": "trusted"}
     assert maps["proxies-iri"] == relatives | {"127.0.0.1/32": "1"}
@@ -81,39 +81,41 @@ methods = ["getNodeInfo"]
 
 
 def test_the_buffer_holds_the_largest_head_and_a_body_that_haproxy_judges_together() -> None:
-    compiled = enforce(policy())
-    assert compiled.buffer > WHOLE_REQUEST > policy().head.max_bytes
+    compiled = compile_policy(policy())
+    assert compiled.buffer > MAX_BUFFERED_BYTES > policy().head.max_bytes
 
 
 def test_a_longer_body_needs_no_larger_buffer() -> None:
-    assert enforce(policy("[body]\nmax_bytes = 4194304\n")).buffer == enforce(policy()).buffer
+    assert compile_policy(policy("[body]\nmax_bytes = 4194304\n")).buffer == compile_policy(policy()).buffer
 
 
 def test_what_has_no_limit_gets_a_number_that_nobody_reaches() -> None:
-    limits = enforce(policy("[budget]\nban_after = 0\n")).maps["limits"]
+    limits = compile_policy(policy("[budget]\nban_after = 0\n")).maps["limits"]
     assert (limits["iri/ban/after"], limits["connections"]) == (str(UNLIMITED), str(UNLIMITED))
-    limits = enforce(policy("[budget]\nban_after = 7\n[client]\nmax_connections = 9\n")).maps["limits"]
+    limits = compile_policy(policy("[budget]\nban_after = 7\n[client]\nmax_connections = 9\n")).maps["limits"]
     assert (limits["iri/ban/after"], limits["connections"]) == ("7", "9")
 
 
 def test_clients_get_errors_in_the_form_of_their_api() -> None:
-    assert enforce(load_policy("evm").policy).style is Style.JSON_RPC
-    assert enforce(policy()).style is Style.PLAIN
+    assert compile_policy(load_policy("evm").policy).style is Style.JSON_RPC
+    assert compile_policy(policy()).style is Style.PLAIN
 
 
 def test_browsers_are_told_the_origins_that_may_ask() -> None:
-    assert enforce(policy("[cors]\norigins = ['*']")).maps["cors-iri"] == {".": "*"}
-    named = enforce(policy("[cors]\norigins = ['https://*.a.example']")).maps["cors-iri"]
+    assert compile_policy(policy("[cors]\norigins = ['*']")).maps["cors-iri"] == {".": "*"}
+    named = compile_policy(policy("[cors]\norigins = ['https://*.a.example']")).maps["cors-iri"]
     assert named == {r"^https://.*\.a\.example$": "\\0"}
 
 
 def test_what_a_node_with_a_longer_history_is_asked_again_has_room() -> None:
     asked_again = "[methods.blocks]\npath = '/blocks'\nhistory = true\n"
     post = parse(asked_again + "http = ['post']\n", file="x")
-    assert room(load_policy("http", parse(asked_again, file="x")).policy) == max(WHOLE_REQUEST, LONGEST_PAST)
-    assert room(load_policy("http", post).policy) == WHOLE_REQUEST
+    assert request_buffer_bytes(load_policy("http", parse(asked_again, file="x")).policy) == max(
+        MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES
+    )
+    assert request_buffer_bytes(load_policy("http", post).policy) == MAX_BUFFERED_BYTES
 
 
 def test_an_argument_with_one_value_is_told_as_that() -> None:
-    assert about_arg("depth", ArgRule(type="integer", min=5, max=5)) == "depth must be an integer 5"
-    assert about_arg("depth", ArgRule(type="integer", min=5)) == "depth must be an integer at least 5"
+    assert describe_arg("depth", ArgRule(type="integer", min=5, max=5)) == "depth must be an integer 5"
+    assert describe_arg("depth", ArgRule(type="integer", min=5)) == "depth must be an integer at least 5"

@@ -13,7 +13,7 @@ from nodegate.common.documents import parse
 from nodegate.core.access_line import AccessLine
 from nodegate.core.policy.values import Policy, Price
 from nodegate.enforcement import replay as module
-from nodegate.enforcement.replay import Replay, converted
+from nodegate.enforcement.replay import Replay, convert_cost
 from nodegate.nodes.kinds.policies import load_policy
 from support.access_lines import REFUSED, line
 
@@ -131,7 +131,7 @@ def test_a_new_price_is_worked_out_from_the_logged_cost():
     ],
 )
 def test_prices_convert_where_the_cost_says_enough(former: Price, price: Price, cost: int | None):
-    assert converted(25, former, price) == cost
+    assert convert_cost(25, former, price) == cost
 
 
 def test_a_smaller_budget_refuses_the_greedy_client_and_no_other():

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Inventory, Judgement, Seconds, ServerTraffic, Snapshot, Status
+from nodegate.common.model import FleetHealth, Instant, Inventory, Seconds, ServerTraffic, Snapshot, Status
 from nodegate.monitoring.history import (
     HEIGHT,
     LATENCY,
@@ -30,7 +30,7 @@ def at(seconds: float) -> Instant:
 def snapshot(seconds: float, requests: int, **verdict: Any) -> Snapshot:
     return Snapshot(
         at=at(seconds), started_at=T0, inventory=Inventory(nodes=(an_iri("a"),), index=1, read_at=T0),
-        judgement=Judgement(verdicts={"a": a_verdict("a", **verdict)}),
+        judgement=FleetHealth(verdicts={"a": a_verdict("a", **verdict)}),
         running=running(a_server("a"), traffic={"a": ServerTraffic(requests=requests, sessions=2)}),
     )  # fmt: skip
 

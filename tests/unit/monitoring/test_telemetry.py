@@ -19,8 +19,8 @@ from nodegate.common.model import (
     ChangeKind,
     Failure,
     FailureKind,
+    FleetHealth,
     Instant,
-    Judgement,
     Observation,
     Plan,
     PoolView,
@@ -37,10 +37,10 @@ from nodegate.common.model import (
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
-from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_pass, record
+from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_reconciliation, record
 from nodegate.monitoring.telemetry.metrics import Telemetry
-from nodegate.monitoring.telemetry.state import Figures, Names
-from nodegate.relay.monitor import read_state
+from nodegate.monitoring.telemetry.state import Figures, LabelValues
+from nodegate.relay.monitor import parse_relay_state
 from support.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 
 DOCS = Path(__file__).parents[3] / "docs" / "metrics.md"
@@ -91,15 +91,17 @@ def busy() -> DaemonDouble:
     daemon.refresh()
     view = PoolView(pool="main", height=1204)
     after = replace(daemon.snapshot, judgement=replace(daemon.snapshot.judgement, pools={"main": view}))
-    daemon.telemetry.record_pass(daemon.snapshot, after)
+    daemon.telemetry.record_reconciliation(daemon.snapshot, after)
     daemon.telemetry.record_probe(observed(Reading()), "iri")
     daemon.telemetry.lateness.observe(0.01)
     daemon.telemetry.in_flight.set(3)
     daemon.telemetry.task_restarts.labels("passes").inc()
-    names = Names(methods={"iri": frozenset({"getTips"})}, rules=frozenset({"rate"}), versions={"iri": "f00"})
+    names = LabelValues(
+        methods={"iri": frozenset({"getTips"})}, rules=frozenset({"rate"}), versions={"iri": "f00"}
+    )
     daemon.telemetry.state.figures = Figures(
         names=names, counts=COUNTS, gateways=GatewaysDocument(me="a", faults=("b is away",)),
-        subscriptions=read_state({}, ["main"]), firing=[Severity.CRITICAL], waiting={"ops": 3}, certificate_ends=T0,
+        subscriptions=parse_relay_state({}, ["main"]), firing=[Severity.CRITICAL], waiting={"ops": 3}, certificate_ends=T0,
         faults=("HAProxy refused: no",),
     )  # fmt: skip
     daemon.telemetry.count_scaling("main", "start", ok=True)
@@ -214,7 +216,7 @@ def test_counters_of_policies_are_absent_while_haproxy_cannot_be_read():
     assert found["nodegate_method_requests_total{kind=iri,method=getTips}"] == 3
     assert found["nodegate_refused_total{kind=iri,rule=rate}"] == 2
     assert [found[f"nodegate_bans{{by={by}}}"] for by in ("policy", "operator", "node")] == [1, 1, 1]
-    telemetry.state.figures = Figures(names=Names(versions={"iri": "f00"}, faults=1))
+    telemetry.state.figures = Figures(names=LabelValues(versions={"iri": "f00"}, faults=1))
     found = samples(telemetry)
     assert found["nodegate_policy_info{kind=iri,version=f00}"] == 1
     assert found["nodegate_policy_faults"] == 1
@@ -379,12 +381,12 @@ def test_what_merely_continues_is_said_once(log: io.StringIO):
     daemon.add(an_iri("a"))
     bad = replace(
         daemon.snapshot,
-        judgement=Judgement(verdicts={"a": a_verdict("a", Status.DOWN, reasons=("gone",))}),
+        judgement=FleetHealth(verdicts={"a": a_verdict("a", Status.DOWN, reasons=("gone",))}),
         plan=Plan(withheld=(HELD,)),
         refused=("no room",),
         registry_error="locked",
     )
-    log_pass(start, bad)
+    log_reconciliation(start, bad)
     lines = log.getvalue()
     assert [line.split("event=")[1].split()[0] for line in lines.splitlines()] == [
         "verdict",
@@ -393,14 +395,14 @@ def test_what_merely_continues_is_said_once(log: io.StringIO):
         "registry",
     ]
     assert "reasons=gone" in lines
-    log_pass(bad, bad)
+    log_reconciliation(bad, bad)
     assert log.getvalue() == lines
     tried = replace(bad, registry_error=None, plan=Plan(changes=(HELD.change,)))
-    log_pass(bad, tried)
+    log_reconciliation(bad, tried)
     news = log.getvalue()[len(lines) :]
-    log_pass(tried, tried)
+    log_reconciliation(tried, tried)
     assert log.getvalue() == lines + news
-    log_pass(replace(tried, refused=()), tried)  # it was done, and is to be done again
+    log_reconciliation(replace(tried, refused=()), tried)  # it was done, and is to be done again
     assert log.getvalue().count("set state pool_main/a to ready event=change") == 2
     assert "set state pool_main/a to ready" in news
     assert "works again event=registry" in news
@@ -412,9 +414,9 @@ def test_what_safety_withholds_in_a_whole_pool_is_one_line(log: io.StringIO):
         return Snapshot(at=T0, started_at=T0, plan=Plan(withheld=tuple(items)))
 
     many = held(*(f"n{number}" for number in range(800)))
-    log_pass(held(), many)
-    log_pass(many, many)
+    log_reconciliation(held(), many)
+    log_reconciliation(many, many)
     (line,) = log.getvalue().splitlines()
     assert "set state pool_main/n0 to ready and 799 more changes event=withheld count=800" in line
-    log_pass(many, held("n0", "n1"))
+    log_reconciliation(many, held("n0", "n1"))
     assert "count=2" in log.getvalue().splitlines()[1]

@@ -4,13 +4,13 @@ import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.relay import monitor
-from nodegate.relay.monitor import Monitor, read_state
+from nodegate.relay.monitor import RelayMonitor, parse_relay_state
 from support import running, until
 
 
 def test_a_pool_that_the_service_does_not_know_yet_has_nothing_open() -> None:
     seen = {"a": {"websockets": 2, "subscriptions": {"newHeads": 3}, "filters": 1, "head": 1234, "node": "n"}}
-    view = read_state(seen, ["a", "b"])
+    view = parse_relay_state(seen, ["a", "b"])
     assert view.pools["b"].websockets == 0
     assert view.pools["b"].head is None
     assert view.open is not None
@@ -19,7 +19,7 @@ def test_a_pool_that_the_service_does_not_know_yet_has_nothing_open() -> None:
 
 
 def test_nothing_open_is_said_so() -> None:
-    assert read_state({}, ["a"]).text == "nothing is open"
+    assert parse_relay_state({}, ["a"]).text == "nothing is open"
 
 
 async def test_the_service_is_only_looked_at_while_pools_need_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -27,11 +27,11 @@ async def test_the_service_is_only_looked_at_while_pools_need_it(monkeypatch: py
         asked.append(path)
         raise Unavailable("it hangs")
 
-    monkeypatch.setattr(monitor, "EVERY", 0.01)
+    monkeypatch.setattr(monitor, "POLL_INTERVAL", 0.01)
     asked: list[str] = []
     pools: list[str] = []
     looks: list[None] = []
-    watched = Monitor(ask, lambda: looks.append(None) or pools)
+    watched = RelayMonitor(ask, lambda: looks.append(None) or pools)
     async with running(watched.run()):
         await until(lambda: len(looks) > 2)
         assert (watched.view(), asked) == (None, [])

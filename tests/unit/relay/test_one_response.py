@@ -22,7 +22,7 @@ from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import CLIENT, HEIGHTS, ID, NODE, POOL, ROUTE, WHO, WORKER
+from nodegate.haproxy.config.relay.headers import CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, POOL, ROUTE, WORKER
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.server import Server
 from support import PATIENCE, remove_folder, until
@@ -33,7 +33,14 @@ batch = false
 [methods.eth_sendRawTransaction]
 nodes = 2
 """
-HEADERS = {CLIENT: "192.0.2.1", WHO: "192.0.2.1", ID: "1", ROUTE: "main/0/evm", POOL: "main", WORKER: "1"}
+HEADERS = {
+    CLIENT: "192.0.2.1",
+    CLIENT_KEY: "192.0.2.1",
+    ID: "1",
+    ROUTE: "main/0/evm",
+    POOL: "main",
+    WORKER: "1",
+}
 ERROR = {"jsonrpc": "2.0", "id": None, "error": {"code": -32000, "message": "not now"}}
 
 HARMLESS = ("none", "reversed", "duplicate", "id last")

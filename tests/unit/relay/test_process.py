@@ -17,7 +17,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime.alive import alive
 from nodegate.relay import process
-from nodegate.relay.process import SubscriptionService
+from nodegate.relay.process import RelayProcess
 from support import freeze, remove_folder, running, until
 
 
@@ -32,7 +32,7 @@ async def met(paths: Paths) -> int:
 
 async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -> None:
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
-    service = SubscriptionService(paths, lambda: False)
+    service = RelayProcess(paths, lambda: False)
     try:
         restarts: list[str] = []
         async with running(service.run(restarts.append)):
@@ -44,8 +44,8 @@ async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -
             os.kill(first, signal.SIGKILL)
             second = await until(lambda: met(paths), what="there is another one")
             assert second != first
-            assert restarts == ["the relay has died, and is started again"]
-        other = SubscriptionService(paths, lambda: False)
+            assert restarts == ["the relay died; restarting it"]
+        other = RelayProcess(paths, lambda: False)
         async with running(other.run()):
             assert (await until(other.state))["pid"] == second, "a new nodegate takes it over"
             await other.stop()
@@ -58,10 +58,10 @@ async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -
 async def test_a_relay_that_froze_while_nodegate_was_away_is_replaced_or_stopped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(process, "EVERY", 0.05)
+    monkeypatch.setattr(process, "CHECK_INTERVAL", 0.05)
     monkeypatch.setattr(process, "STOP_TIMEOUT", 0.5)
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
-    service = SubscriptionService(paths, lambda: False)
+    service = RelayProcess(paths, lambda: False)
     try:
         async with running(service.run()):
             first = await until(lambda: met(paths))
@@ -69,7 +69,7 @@ async def test_a_relay_that_froze_while_nodegate_was_away_is_replaced_or_stopped
         restarts: list[str] = []
         async with running(service.run(restarts.append)):
             second = await until(lambda: met(paths), what="there is another one")
-        assert restarts == ["the relay hangs: it does not respond and does not move; it is replaced"]
+        assert restarts == ["the relay hangs: it does not respond and is frozen; it is replaced"]
         assert not alive(first)
         freeze(second)
         await service.stop()
@@ -83,12 +83,12 @@ async def test_a_service_that_does_not_answer_is_told_and_one_that_is_not_there_
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     paths = Paths(directory=tmp_path)
-    service = SubscriptionService(paths, lambda: False)
-    assert await service.ask() is None
-    monkeypatch.setattr(process, "PATIENCE", 0.05)
+    service = RelayProcess(paths, lambda: False)
+    assert await service.query() is None
+    monkeypatch.setattr(process, "QUERY_TIMEOUT", 0.05)
     with socket.socket(socket.AF_UNIX) as deaf:
         deaf.bind(str(paths.subscriptions_socket))
         deaf.listen(1)
-        with pytest.raises(Unavailable, match="does not answer"):
-            await service.ask()
+        with pytest.raises(Unavailable, match="does not respond"):
+            await service.query()
         assert await service.state() is None

@@ -16,10 +16,19 @@ from aiohttp import web
 
 from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, ID, MOST, POOL, ROUTE, WHO, WORKER
-from nodegate.relay.__main__ import AGAIN, Seldom
+from nodegate.haproxy.config.relay.headers import (
+    CLIENT,
+    CLIENT_KEY,
+    CONNECTION,
+    ID,
+    POOL,
+    ROUTE,
+    SUBSCRIPTION_LIMIT,
+    WORKER,
+)
+from nodegate.relay.__main__ import LOG_REPEAT_INTERVAL, RepeatFilter
 from nodegate.relay.server import Server, serve
-from nodegate.relay.subscriptions.calls import Calls
+from nodegate.relay.subscriptions.calls import SubscriptionCalls
 from support import PATIENCE
 
 
@@ -34,7 +43,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
     tmp_path: Path,
 ) -> None:
     server, place = Server(Paths(directory=tmp_path)), str(tmp_path / "socket")
-    client = {WHO: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
+    client = {CLIENT_KEY: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
     async with (
         await asyncio.get_running_loop().create_unix_server(web.Server(server.handle), place),
         aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,
@@ -64,7 +73,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
 async def asked(directory: Path, call: dict[str, Any]) -> Any:
     """The code of the error with which the service answers a call that HAProxy hands to it."""
     server, place = Server(Paths(directory=directory)), str(directory / "socket")
-    headers = {WHO: "somebody", POOL: "main", MOST: "1"}
+    headers = {CLIENT_KEY: "somebody", POOL: "main", SUBSCRIPTION_LIMIT: "1"}
     try:
         async with (
             await asyncio.get_running_loop().create_unix_server(web.Server(server.handle), place),
@@ -84,7 +93,7 @@ async def test_odd_parameters_are_the_clients_fault(tmp_path: Path, params: obje
 async def test_a_fault_of_the_service_is_an_internal_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(Calls, "_ready")
+    monkeypatch.delattr(SubscriptionCalls, "_ready")
     assert await asked(tmp_path, {"id": 1, "method": "eth_newFilter"}) == INTERNAL_ERROR
 
 
@@ -110,8 +119,8 @@ def record(block: int, at: float, line: int, fails: Callable[[], None] | None = 
 
 
 def test_the_same_is_said_once_an_hour() -> None:
-    seldom = Seldom()
+    seldom = RepeatFilter()
     kinds = ((1, None), (2, None), (2, here), (2, there))
-    for at, is_said in ((0.0, True), (1.0, False), (AGAIN, True)):
+    for at, is_said in ((0.0, True), (1.0, False), (LOG_REPEAT_INTERVAL, True)):
         for line, fails in kinds:
             assert seldom.filter(record(int(at), at, line, fails)) is is_said

@@ -15,15 +15,15 @@ from aiohttp import web
 
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.headers import (
+    ANNOUNCED,
     CLIENT,
+    CLIENT_KEY,
     CONNECTION,
     ID,
-    MOST,
     NODE,
     POOL,
     ROUTE,
-    TOLD,
-    WHO,
+    SUBSCRIPTION_LIMIT,
     WORKER,
 )
 from nodegate.relay.server import Server
@@ -64,8 +64,8 @@ class Site:
         return method
 
     async def reads(self, request: web.BaseRequest) -> web.StreamResponse:
-        if TOLD in request.headers:
-            self.told.append(request.headers[TOLD].partition(" ")[0])
+        if ANNOUNCED in request.headers:
+            self.told.append(request.headers[ANNOUNCED].partition(" ")[0])
             return web.Response()
         if "upgrade" in request.headers:
             return web.Response(status=503)
@@ -81,13 +81,20 @@ class Site:
             result = self.answer(call["method"], call["params"])
             return web.json_response({"jsonrpc": "2.0", "id": call["id"], "result": result})
         headers = {name: request.headers.get(name, "") for name in (CLIENT, ID, ROUTE, CONNECTION)}
-        own = headers | {WHO: "me", POOL: "main", MOST: "3"}
+        own = headers | {CLIENT_KEY: "me", POOL: "main", SUBSCRIPTION_LIMIT: "3"}
         async with self.client.post("http://service/", json=call, headers=own) as response:
             return web.Response(body=await response.read())
 
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[Client]:
-        headers = {CLIENT: "192.0.2.1", ID: "1", ROUTE: "main/0/evm", WHO: "me", POOL: "main", WORKER: "7"}
+        headers = {
+            CLIENT: "192.0.2.1",
+            ID: "1",
+            ROUTE: "main/0/evm",
+            CLIENT_KEY: "me",
+            POOL: "main",
+            WORKER: "7",
+        }
         async with self.client.ws_connect("http://service/", headers=headers) as connection:
             yield Client(connection)
 
@@ -113,7 +120,7 @@ class Client:
 
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
-    monkeypatch.setattr(follower, "EVERY", 0.02)
+    monkeypatch.setattr(follower, "POLL_INTERVAL", 0.02)
     site, loop = Site(), asyncio.get_running_loop()
     paths = site.paths
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket))

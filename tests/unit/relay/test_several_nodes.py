@@ -17,10 +17,10 @@ from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import CLIENT, DIVIDED, HEIGHTS, ID, NODE, ROUTE, WHO
+from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, ROUTE
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.memory.budget import TOTAL_BYTES, MemoryBudget
-from nodegate.relay.requests.dispatch import LargeBodies
+from nodegate.relay.requests.dispatch import Dispatcher
 from support import remove_folder, until
 
 HEAD = 9000
@@ -65,22 +65,22 @@ async def service(
         connector=aiohttp.UnixConnector(str(paths.calls_socket), force_close=True)
     )
     budget = MemoryBudget(memory)
-    bodies = LargeBodies(paths, gateway, budget)
+    bodies = Dispatcher(paths, gateway, budget)
     loop = asyncio.get_running_loop()
     headers = {
         CLIENT: "192.0.2.1",
-        WHO: "192.0.2.1",
+        CLIENT_KEY: "192.0.2.1",
         ID: "1",
         ROUTE: f"main/0/{kind}",
         "X-IOTA-API-Version": "1",
         HEIGHTS: f"{HEAD}|0|0|0|0",
-        DIVIDED: divided,
+        CACHED_CALLS: divided,
     }
     try:
         async with (
             await loop.create_unix_server(web.Server(node), str(paths.calls_socket)),
             await loop.create_unix_server(web.Server(node), str(paths.reads_socket)),
-            await loop.create_unix_server(web.Server(bodies.answer), str(paths.subscriptions_socket)),
+            await loop.create_unix_server(web.Server(bodies.handle), str(paths.subscriptions_socket)),
             aiohttp.ClientSession(
                 connector=aiohttp.UnixConnector(str(paths.subscriptions_socket)), headers=headers
             ) as session,

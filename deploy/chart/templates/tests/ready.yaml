@@ -16,7 +16,7 @@ spec:
       image: {{ include "nodegate.image" . }}
       securityContext: {{- include "nodegate.restricted" . | nindent 8 }}
       command: [python3, -c]
-      # Any answer of HAProxy will do for clients: what it answers depends on the kind of the nodes.
+      # Any response on the client port passes: its status depends on the kind of the nodes.
       args:
         - |
           import http.client
@@ -24,4 +24,4 @@ spec:
           urlopen("http://{{ $name }}-gateways:9780/readyz", timeout=10)
           clients = http.client.HTTPConnection("{{ $name }}", {{ .Values.service.port }}, timeout=10)
           clients.request("GET", "/")
-          print("the gateways are ready, and clients get an answer:", clients.getresponse().status)
+          print("the gateways are ready, and clients get a response:", clients.getresponse().status)

@@ -1,4 +1,4 @@
-"""A channel for displays that show each line of text that they get over TCP."""
+"""An alert channel for displays that show each line of text received over TCP."""
 
 from __future__ import annotations
 
@@ -11,29 +11,27 @@ from nodegate.monitoring.alerting.notices import Document
 
 
 class DisplayChannel(Channel):
-    """Shows a line for what has happened, be it one alert or many. It needs `url` or `url_file`, as most channels do."""
+    """Shows one line per notification, of one alert or many. Like most channels, it needs `url` or `url_file`."""
 
     @staticmethod
     def url_fault(url: str) -> str | None:
-        """What is wrong with the URL; without this method it must be one of http or https."""
+        """Return an error for an invalid URL. Without this method, the URL must be http or https."""
         try:
             parts = urlsplit(url)
-            good = parts.scheme == "tcp" and parts.hostname and parts.port
+            valid = parts.scheme == "tcp" and parts.hostname and parts.port
         except ValueError:
-            good = False
-        return None if good else "must be tcp://HOST:PORT"
+            valid = False
+        return None if valid else "must be tcp://HOST:PORT"
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises Unavailable while the display takes nothing: nodegate tries again later."""
-        place = urlsplit(self.url())
+        """Raises Unavailable if the display is unreachable; nodegate retries later."""
+        url = urlsplit(self.url())
         try:
             async with asyncio.timeout(self.settings.timeout):
-                _, writer = await asyncio.open_connection(place.hostname, place.port)
+                _, writer = await asyncio.open_connection(url.hostname, url.port)
                 writer.write(f"{document['severity']}: {document['title']}\n".encode())
                 await writer.drain()
                 writer.close()
                 await writer.wait_closed()
-        except OSError as error:  # also when it takes too long
-            raise Unavailable(
-                f"the display cannot be reached: {str(error) or 'it does not answer'}"
-            ) from error
+        except OSError as error:  # includes TimeoutError
+            raise Unavailable(f"the display cannot be reached: {str(error) or 'timed out'}") from error

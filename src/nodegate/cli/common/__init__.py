@@ -1,1 +1,1 @@
-"""What many commands share: options, the client of the admin API, and output."""
+"""Code shared by commands: options, the admin API client, and output."""

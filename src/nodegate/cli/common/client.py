@@ -1,4 +1,4 @@
-"""A client of the admin API: commands name a route and the document that it answers with."""
+"""Admin API client: a command names a route and the model of its response."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from nodegate.core.views.models import NodeDetail, NodesDocument, StatusDocument
 M = TypeVar("M", bound=BaseModel)
 
 TIMEOUT = 15.0
-"""Seconds for one request: a list of 10,000 nodes takes well under one."""
+"""Seconds per request; listing 10,000 nodes takes well under one."""
 ERRORS = {error.code: error for error in (Unavailable, Refused, NotFound, Conflict, Unsafe)} | {
     401: Refused, 412: Conflict, 421: Refused,
 }  # fmt: skip
@@ -34,8 +34,8 @@ ERRORS = {error.code: error for error in (Unavailable, Refused, NotFound, Confli
 
 
 class AdminClient:
-    """Sends requests to one daemon; use it in a `with` block. All methods raise Unavailable when the daemon
-    cannot be reached, Malformed when something else answers, and else the error that the daemon names."""
+    """Client for one daemon; use it in a `with` block. All methods raise Unavailable if the daemon is unreachable,
+    Malformed if another server responds, and otherwise the error that the daemon returns."""
 
     def __init__(self, target: Target, *, timeout: float = TIMEOUT) -> None:
         self.url = target.url
@@ -43,7 +43,7 @@ class AdminClient:
         self._http = httpx.Client(
             base_url=target.url,
             headers={"Authorization": f"Bearer {target.token}"},
-            trust_env=False,  # a proxy of the environment must neither see the token nor miss the loopback
+            trust_env=False,  # an HTTP proxy must not see the token, and could not reach the loopback
         )
 
     def __enter__(self) -> Self:
@@ -52,8 +52,8 @@ class AdminClient:
     def __exit__(self, *_: object) -> None:
         self._http.close()
 
-    def ask(self, model: type[M], verb: str, /, *path: str, **more: Any) -> M:
-        """What the API answers at the path with these parts, such as "nodes", "eu-1"; `more` as for `send`."""
+    def call(self, model: type[M], verb: str, /, *path: str, **more: Any) -> M:
+        """Send a request and parse the response. `path` has segments such as "nodes", "eu-1"; `more` as for `send`."""
         response = self.send(verb, *path, **more)
         try:
             return model.model_validate_json(response.content)
@@ -64,45 +64,43 @@ class AdminClient:
         self, verb: str, /, *path: str, document: Mapping[str, Any] | None = None,
         headers: Mapping[str, str] | None = None, timeout: float | None = None, **query: Any,
     ) -> httpx.Response:  # fmt: skip
-        """Send `document` as JSON, with all of `query` that is not None. Raises NotFound for an empty part of the path, too."""
-        if not all(path):  # as of a variable that is not set; the path would be that of all
+        """Send `document` as JSON, omitting None values from `query`. Raises NotFound for an empty path segment."""
+        if not all(path):  # e.g. an unset shell variable: the path would address the whole collection
             raise NotFound(f"there is nothing named '' in {path[0]}")
-        place = "/".join(("/api/v1", *(quote(part, safe="") for part in path)))
-        given = {name: value for name, value in query.items() if value is not None}
-        return self._request(verb, place, timeout, json=document, headers=headers, params=given)
+        url = "/".join(("/api/v1", *(quote(part, safe="") for part in path)))
+        params = {name: value for name, value in query.items() if value is not None}
+        return self._request(verb, url, timeout, json=document, headers=headers, params=params)
 
     def text(self, path: str, **query: str) -> str:
-        """What stands at a path outside /api/v1."""
         return self._request("GET", path, params=query).text
 
-    def nodes(self, **only: str | None) -> NodesDocument:
-        """All nodes, or those of a `pool`, `kind` and `status`."""
-        return self.ask(NodesDocument, "GET", "nodes", **only)
+    def nodes(self, **filters: str | None) -> NodesDocument:
+        return self.call(NodesDocument, "GET", "nodes", **filters)
 
     def node(self, node_id: str) -> NodeDetail:
-        return self.ask(NodeDetail, "GET", "nodes", node_id)
+        return self.call(NodeDetail, "GET", "nodes", node_id)
 
     def revise(
         self, node_id: str, changes: Mapping[str, Any], *, version: int | None = None, wait: float | None = None
     ) -> NodeDetail:  # fmt: skip
-        """Change some fields of a node; with `version` only if its record still has it. `wait` as in the API."""
+        """Update fields of a node, with `version` only if the record is unchanged. `wait` as in the API."""
         headers = {} if version is None else {"If-Match": f'"{version}"'}
-        return self.ask(NodeDetail, "PATCH", "nodes", node_id, document=changes, headers=headers, wait=wait)
+        return self.call(NodeDetail, "PATCH", "nodes", node_id, document=changes, headers=headers, wait=wait)
 
     def status(self) -> StatusDocument:
-        return self.ask(StatusDocument, "GET", "status")
+        return self.call(StatusDocument, "GET", "status")
 
     def _request(self, verb: str, path: str, timeout: float | None = None, **more: Any) -> httpx.Response:
         timeout = timeout or self._timeout
         try:
             response = self._http.request(verb, path, timeout=timeout, **more)
         except httpx.TimeoutException as error:
-            raise Unavailable(f"nodegate at {self.url} did not answer within {timeout:g} s") from error
+            raise Unavailable(f"nodegate at {self.url} did not respond within {timeout:g} s") from error
         except httpx.ConnectError as error:
             advice = "start it with `nodegate up`, or name another with --state DIR or --admin URL"
             if urlsplit(self.url).port is None:
                 advice = f"did you mean {self.url}:{ADMIN_PORT}?"
-            raise Unavailable(f"no nodegate answers at {self.url} ({error}); {advice}") from error
+            raise Unavailable(f"cannot connect to nodegate at {self.url} ({error}); {advice}") from error
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise Unavailable(f"the connection to nodegate at {self.url} failed: {error}") from error
         if response.status_code >= 300:
@@ -121,7 +119,7 @@ class AdminClient:
         except (ValueError, KeyError, TypeError):
             return self._not_nodegate(response)
         if response.status_code == 401:
-            message = f"nodegate at {self.url} does not take this token; on its machine `nodegate token` prints the right one"
+            message = f"nodegate at {self.url} rejected this token; on its machine `nodegate token` prints the right one"
         return ERRORS.get(response.status_code, NodegateError)(message)
 
     def _not_nodegate(self, response: httpx.Response) -> Malformed:

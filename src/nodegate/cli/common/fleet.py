@@ -1,4 +1,4 @@
-"""Nodes, pools and costs for people."""
+"""Tables of nodes, pools and costs."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ _COUNTS = ("TODAY", "THIS MONTH", "COST TODAY", "COST THIS MONTH")
 
 
 def status_text(row: NodeRow) -> Text:
-    """The status in its colour, with the intent where it is not to serve."""
+    """The coloured status, plus the intent unless it is `serve`."""
     text = Text(row.status.value, style=STYLES[row.status])
     if row.intent is not Intent.SERVE:
         text.append(f" ({row.intent.value})", style="cyan")
     return text
 
 
-def _least_left(row: NodeRow) -> str | None:
+def _min_quota_left(row: NodeRow) -> str | None:
     shares = [quota.left / quota.most for quota in row.usage.quotas] if row.usage else []
     return f"{min(shares):.0%}" if shares else None
 
@@ -49,7 +49,7 @@ _NODES: Mapping[str, Callable[[NodeRow], object]] = {
     "LAG": lambda row: number(row.lag),
     "LATENCY": lambda row: latency(row.latency_ms),
     "REQUESTS": lambda row: number(row.requests),
-    "QUOTA LEFT": _least_left,
+    "QUOTA LEFT": _min_quota_left,
     "COST": lambda row: row.usage.texts[-1] if row.usage else None,
     "SINCE": lambda row: ago(row.since),
     "REASONS": lambda row: "; ".join(row.reasons),
@@ -57,14 +57,14 @@ _NODES: Mapping[str, Callable[[NodeRow], object]] = {
 
 
 def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
-    """Nodes, one in a row; `wide` with their URLs. Tiers, quotas and costs are shown only where there are some."""
-    there = {
+    """One row per node; `wide` adds URLs. Tier, quota and cost columns appear only if they are used."""
+    visible = {
         "URL": wide,
         "TIER": any(row.tier != 1 for row in rows),
         "QUOTA LEFT": any(row.usage and row.usage.quotas for row in rows),
         "COST": any(row.usage and row.usage.cost_this_month for row in rows),
     }
-    columns = {name: show for name, show in _NODES.items() if there.get(name, True)}
+    columns = {name: show for name, show in _NODES.items() if visible.get(name, True)}
     return Listing(
         tuple(columns),
         (tuple(show(row) for show in columns.values()) for row in rows),
@@ -152,9 +152,9 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
             f"{server.address}:{server.port}, {server.state.value}, weight {server.weight}{backup}{marked}"
         )
     if probe is not None:
-        words = probe.text if probe.failure is None else f"{probe.failure}: {probe.text}"
+        outcome = probe.text if probe.failure is None else f"{probe.failure}: {probe.text}"
         facts["last probe"] = (
-            f"{ago(probe.at)} ago, {latency(probe.duration_ms)}{', ' if words else ''}{words}"
+            f"{ago(probe.at)} ago, {latency(probe.duration_ms)}{', ' if outcome else ''}{outcome}"
         )
         facts["claimed tip"] = number(probe.claimed_tip)
         facts["chain"] = probe.chain

@@ -1,5 +1,4 @@
-"""Options that several commands share, and their values for shell completion: none when the daemon does not answer, for a shell
-prompt is no place for errors."""
+"""Shared options and shell completion. Completion prints no errors: it is empty if the daemon does not respond."""
 
 from __future__ import annotations
 
@@ -24,22 +23,22 @@ if TYPE_CHECKING:
 
 M = TypeVar("M", bound=BaseModel)
 
-_WHICH = "Which daemon"
+_DAEMON_PANEL = "Which daemon"
 State = Annotated[
     Path | None,
-    Option("--state", envvar="NODEGATE_STATE", metavar="DIR", help="State directory of the daemon.", rich_help_panel=_WHICH),
+    Option("--state", envvar="NODEGATE_STATE", metavar="DIR", help="State directory of the daemon.", rich_help_panel=_DAEMON_PANEL),
 ]  # fmt: skip
 Admin = Annotated[
     str | None,
     Option(
-        "--admin", envvar="NODEGATE_ADMIN", metavar="URL", rich_help_panel=_WHICH,
+        "--admin", envvar="NODEGATE_ADMIN", metavar="URL", rich_help_panel=_DAEMON_PANEL,
         help="URL of the daemon's admin API, instead of --state.",
     ),
 ]  # fmt: skip
 Token = Annotated[
     str | None,
     Option(
-        "--token", envvar="NODEGATE_TOKEN", rich_help_panel=_WHICH, show_envvar=True,
+        "--token", envvar="NODEGATE_TOKEN", rich_help_panel=_DAEMON_PANEL, show_envvar=True,
         help="Token for --admin. The variable is safer: all users of the machine can see options.",
     ),
 ]  # fmt: skip
@@ -51,22 +50,22 @@ _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DaemonOptions:
-    """Which daemon a command speaks to, as the command line and the environment name it."""
+    """Options and environment variables that select the daemon."""
 
     state: State = None
     admin: Admin = None
     token: Token = None
 
     def client(self, *, timeout: float | None = None) -> AdminClient:
-        """A client of the daemon; `timeout` in seconds, None: the usual one. Raises as `find_daemon`."""
+        """Create a client; `timeout` in seconds, None for the default. Raises as `find_daemon`."""
         from nodegate.cli.common.client import TIMEOUT, AdminClient
 
         return AdminClient(self.target(), timeout=timeout or TIMEOUT)
 
-    def ask(self, model: type[M], *request: str, **more: Any) -> M:
-        """One answer of the daemon, as AdminClient.ask. Raises as `find_daemon` and the client."""
+    def call(self, model: type[M], *request: str, **more: Any) -> M:
+        """Make one request, as AdminClient.call. Raises as `find_daemon` and the client."""
         with self.client() as daemon:
-            return daemon.ask(model, *request, **more)
+            return daemon.call(model, *request, **more)
 
     def target(self) -> Target:
         """The daemon's address and token. Raises as `find_daemon`."""
@@ -74,8 +73,8 @@ class DaemonOptions:
 
         return find_daemon(self.state, self.admin, self.token)
 
-    def name_none(self) -> bool:
-        """Whether no address is given, and no daemon left its own in the state directory."""
+    def no_daemon(self) -> bool:
+        """True if no address is given and the state directory holds none."""
         from nodegate.cli.common.connection import has_daemon
 
         return self.admin is None and not has_daemon(self.state)
@@ -83,18 +82,18 @@ class DaemonOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JsonOptions(DaemonOptions):
-    """The same for commands that print what the daemon answers."""
+    """DaemonOptions plus --json."""
 
     as_json: AsJson = False
 
     def printed(self, document: BaseModel | Mapping[str, Any]) -> bool:
-        """Whether JSON is wanted; then it is printed."""
+        """Print the document if --json is given, and return whether it was."""
         if self.as_json:
             print_json(document)
         return self.as_json
 
-    def tell(self, document: BaseModel | Mapping[str, Any], text: str) -> None:
-        """What was done: the document for programs, or `text` for people."""
+    def report(self, document: BaseModel | Mapping[str, Any], text: str) -> None:
+        """Report a result: `document` with --json, otherwise `text`."""
         if not self.printed(document):
             note(text)
 
@@ -106,45 +105,45 @@ def span_seconds(text: str) -> float | None:
 
 
 def parse_span(text: str, option: str = "--for") -> float:
-    """The span of time that an option names, in seconds. Raises BadDocument for what is none, and for 0."""
+    """Parse an option's duration into seconds. Raises BadDocument if it is invalid or 0."""
     seconds = span_seconds(text)
     if not seconds:
-        raise BadDocument.at(option, f"{text!r} is no span of time: write 90s, 10m, 2h or 1d")
+        raise BadDocument.at(option, f"{text!r} is not a duration: write 90s, 10m, 2h or 1d")
     return seconds
 
 
 def gateway_variable(name: str) -> str:
-    """An environment variable that the gateway sets for the commands of its pools; see docs/scaling.md. Raises BadDocument when it is missing or empty."""
+    """Read a variable that the gateway sets for scaling commands. Raises BadDocument if it is missing or empty."""
     if value := os.environ.get(name):
         return value
     raise BadDocument.at(name, "is not set: this command is called by a gateway, see docs/scaling.md")
 
 
-PATIENCE = 1.0
-"""Seconds a pressed tab key may wait for the daemon."""
+COMPLETION_TIMEOUT = 1.0
+"""Seconds that tab completion waits for the daemon."""
 
 
 def node_ids(context: typer.Context, incomplete: str) -> list[str]:
-    """Ids that begin with `incomplete`, of the nodes of the daemon that the typed options name."""
-    return _words("id", context, incomplete)
+    """Complete node ids from the daemon that the options typed so far select."""
+    return _complete("id", context, incomplete)
 
 
 def pools(context: typer.Context, incomplete: str) -> list[str]:
-    """The same for pools."""
-    return _words("pool", context, incomplete)
+    """Complete pool names."""
+    return _complete("pool", context, incomplete)
 
 
 def kinds(incomplete: str) -> list[str]:
-    """Kinds of node that are installed and begin with `incomplete`."""
+    """Complete the names of installed kinds."""
     names = {entry.name for entry in entry_points(group="nodegate.protocols")}
     return sorted(name for name in names if name.startswith(incomplete))
 
 
-def _words(field: str, context: typer.Context, incomplete: str) -> list[str]:
+def _complete(field: str, context: typer.Context, incomplete: str) -> list[str]:
     typed = {name: context.params.get(name) for name in DaemonOptions.__dataclass_fields__}
     try:
-        with DaemonOptions(**typed).client(timeout=PATIENCE) as client:
-            words = {str(getattr(row, field)) for row in client.nodes().nodes}
+        with DaemonOptions(**typed).client(timeout=COMPLETION_TIMEOUT) as client:
+            values = {str(getattr(row, field)) for row in client.nodes().nodes}
     except NodegateError:
         return []
-    return sorted(word for word in words if word.startswith(incomplete))
+    return sorted(value for value in values if value.startswith(incomplete))

@@ -1,4 +1,4 @@
-"""Tables for people that fit a terminal of any width, JSON for programs, and questions. Nothing here decides anything."""
+"""Terminal output: tables that fit any width, JSON, and prompts. No business logic."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NONE = "-"
 
 
 class Screen(Console):
-    """Prints no control characters but its own, whatever the texts of others hold."""
+    """A console that replaces control characters in the text it prints."""
 
     def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
         for text, style, control in super().render(renderable, options):
@@ -34,22 +34,22 @@ class Screen(Console):
 
 
 def console() -> Console:
-    """Standard output. Not a terminal: no wrapping, so that `grep` sees whole rows."""
+    """Console for standard output. Only a terminal wraps lines, so that `grep` sees whole rows."""
     return Screen(highlight=False) if sys.stdout.isatty() else Screen(highlight=False, width=4096)
 
 
 def note(text: str) -> None:
-    """A line for people on standard error, so that standard output stays clean."""
+    """Print a message to standard error, so that standard output stays parsable."""
     print(clean(text), file=sys.stderr)
 
 
 def print_json(document: BaseModel | Mapping[str, Any]) -> None:
-    """One JSON document: indented on a terminal, else on one line."""
+    """Print a JSON document: indented on a terminal, otherwise on one line."""
     print(json_text(document, indent=2 if sys.stdout.isatty() else None), flush=True)
 
 
 def json_text(document: BaseModel | Mapping[str, Any], *, indent: int | None = None) -> str:
-    """The document as JSON that people can read, with escapes for what would change how a terminal shows it."""
+    """Format a document as readable JSON, escaping only non-printable characters."""
     data = document if isinstance(document, Mapping) else document.model_dump(mode="json")
     text = json.dumps(data, ensure_ascii=False, indent=indent)
     hidden = {char for char in set(text) if not char.isprintable() and char != "\n"}
@@ -57,7 +57,7 @@ def json_text(document: BaseModel | Mapping[str, Any], *, indent: int | None = N
 
 
 def clean(text: str) -> str:
-    """`text` without control characters: a node's words must not move the cursor of an operator."""
+    """Replace control characters: text from a node must not control the operator's terminal."""
     if text.isprintable():
         return text
     return "".join(
@@ -66,14 +66,14 @@ def clean(text: str) -> str:
 
 
 def cell(value: object) -> Text:
-    """A value for a table, never read as markup; a Text has colours, and stays as it is."""
+    """A table cell that is never parsed as markup; a Text is returned unchanged, with its colours."""
     if isinstance(value, Text):
         return value
     return Text(NONE if value is None or value == "" else clean(str(value)))
 
 
 def facts_table(facts: Mapping[str, object]) -> Table:
-    """Names and values, one in a row; None is shown as a dash."""
+    """A table with one name and value per row; None is shown as a dash."""
     table = Table(box=None, pad_edge=False, show_header=False)
     table.add_column(style="bold", no_wrap=True)
     table.add_column(overflow="fold")
@@ -85,7 +85,7 @@ def facts_table(facts: Mapping[str, object]) -> Table:
 def table(
     names: Sequence[str], rows: Iterable[Sequence[object]], *, right: Collection[str] = (), fold: str | None = None
 ) -> Table:  # fmt: skip
-    """Rows of values under their `names`. All columns but `fold` are whole on any screen."""
+    """A table with the headings `names`. Only the column `fold` wraps."""
     made = Table(box=None, pad_edge=False, header_style="bold")
     for name in names:
         justify: Literal["left", "right"] = "right" if name in right else "left"
@@ -97,7 +97,7 @@ def table(
 
 
 def ago(moment: str | None, now: float | None = None) -> str | None:
-    """How long ago an ISO 8601 time was (`now`: seconds since the epoch, None: by this machine's clock)."""
+    """Format the time since an ISO 8601 timestamp. `now` is Unix time, by default from the local clock."""
     if moment is None:
         return None
     then = datetime.fromisoformat(moment).timestamp()
@@ -105,19 +105,19 @@ def ago(moment: str | None, now: float | None = None) -> str | None:
 
 
 def number(value: int | None) -> str | None:
-    """With commas between the thousands."""
+    """Format with thousands separators."""
     return None if value is None else f"{value:,}"
 
 
 def latency(milliseconds: float | None) -> str | None:
-    """Milliseconds, with a fraction where there are few."""
+    """Format milliseconds, with one decimal below 100."""
     if milliseconds is None:
         return None
     return f"{milliseconds:.1f} ms" if milliseconds < 100 else f"{milliseconds:.0f} ms"
 
 
 def ask(question: str, kind: Any, default: str | None = None) -> Any:
-    """The answer as a value of the type `kind`, which pydantic checks. Raises Abort when there is no more input."""
+    """Prompt for a value that pydantic validates as `kind`. Raises Abort at end of input."""
 
     def value(text: str) -> Any:
         try:
@@ -130,25 +130,25 @@ def ask(question: str, kind: Any, default: str | None = None) -> Any:
 
 
 def is_interactive() -> bool:
-    """Whether somebody at a terminal can be asked. Scripts are never asked."""
+    """True if a user at a terminal can be prompted. Scripts are never prompted."""
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
 def confirm() -> None:
-    """Ask whether to go on. Raises Unsafe unless the answer is yes."""
+    """Prompt for confirmation. Raises Unsafe unless the user confirms."""
     if not typer.confirm("go on?", err=True):
         raise Unsafe("nothing is changed")
 
 
 GAP = "  "
-MANY = 1000
-"""Rows that a terminal shows with colours; more are for `grep` and `less`, and should come at once."""
+MAX_STYLED_ROWS = 1000
+"""Longer listings are printed without colours: they are for `grep` and `less`, and should be fast."""
 
 
 class Listing:
-    """Rows of values (a Text has colours) under their `names`. Where the terminal is too narrow, the values of
-    the columns `below` go under their rows; if that is not enough, the columns `spare` are left out, the first
-    one first. All others are always whole: somebody has to copy them."""
+    """A table with the headings `names` that adapts to the terminal; a Text cell keeps its colours. If it is too
+    wide, the columns in `below` move under their rows, then those in `spare` are dropped, in order. Other columns
+    are never truncated, because users copy their values."""
 
     def __init__(
         self,
@@ -169,22 +169,22 @@ class Listing:
         return len(self._rows)
 
     def __rich_console__(self, screen: Console, options: ConsoleOptions) -> RenderResult:
-        beside = self._beside(options.max_width)
-        below = [name for name in self._below if name in self._names and name not in beside]
-        yield self._line({name: Text(name, "bold") for name in beside})
+        inline = self._inline_columns(options.max_width)
+        below = [name for name in self._below if name in self._names and name not in inline]
+        yield self._line({name: Text(name, "bold") for name in inline})
         for row, texts in zip(self._rows, self._texts, strict=True):
             cells = {
                 name: value if isinstance(value, Text) else Text(text)
                 for name, value, text in zip(self._names, row, texts, strict=True)
             }
-            yield self._line({name: cells[name] for name in beside})
+            yield self._line({name: cells[name] for name in inline})
             for name in below:
                 if cells[name].plain != NONE:
                     label = f"{name.lower()}: " if len(below) > 1 else ""
                     yield Padding(Text.assemble(label, cells[name]), (0, 0, 0, len(GAP)), expand=False)
 
     def lines(self) -> Iterator[str]:
-        """Whole rows on whole lines, without colours, a hundred times as fast."""
+        """One plain line per row, without colours; about 100 times faster than rendering."""
         pads = [str.rjust if name in self._right else str.ljust for name in self._names]
         for texts in (self._names, *self._texts):
             parts = (
@@ -192,8 +192,8 @@ class Listing:
             )
             yield GAP.join(parts).rstrip()
 
-    def _beside(self, width: int) -> list[str]:
-        """The columns that stand beside each other on a screen of that width."""
+    def _inline_columns(self, width: int) -> list[str]:
+        """The columns that fit side by side in `width`."""
         names = list(self._names)
         for name in (*self._below, *self._spare):
             if sum(self._widths[each] + len(GAP) for each in names) - len(GAP) <= width:
@@ -213,9 +213,9 @@ class Listing:
 
 
 def show(listing: Listing) -> None:
-    """The listing on standard output: fitted to a terminal, else (or when it is very long) in whole lines."""
+    """Print a listing: fitted to the terminal, or as plain lines if it is piped or very long."""
     screen = console()
-    if screen.is_terminal and len(listing) <= MANY:
+    if screen.is_terminal and len(listing) <= MAX_STYLED_ROWS:
         screen.print(listing)
         return
     for line in listing.lines():
@@ -223,5 +223,5 @@ def show(listing: Listing) -> None:
 
 
 def _plain(value: object) -> str:
-    """On one line, without control characters."""
+    """Format a value on one line, without control characters."""
     return NONE if value is None else clean(str(value)).replace("\n", " ") or NONE

@@ -1,4 +1,4 @@
-"""The settings a command line asks for: the file's, the environment's, and the options on top."""
+"""Effective settings: the file, overridden by the environment, overridden by command-line options."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pydantic import BaseModel, ValidationError
 
 from nodegate.common.documents import Document, faults_of, load
 from nodegate.common.errors import BadDocument
-from nodegate.common.kind_names import no_kind
+from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model import Node
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import NodeSettings, Settings, load_settings
@@ -24,8 +24,8 @@ M = TypeVar("M", bound=BaseModel)
 
 
 def checked_settings(config: Path | None, environ: Mapping[str, str]) -> tuple[Settings, Sequence[Node]]:
-    """The settings of file and environment, and the nodes that they declare. Raises BadDocument with every fault: the
-    daemon checks them again when it starts, but only here are the lines of the file known."""
+    """Load and validate the settings and their nodes. Raises BadDocument with all errors: the daemon validates them
+    again at startup, but only here are the line numbers known."""
     settings = load_settings(config, environ)
     document = load(config) if config is not None else None
     nodes = declared_nodes(settings, document)
@@ -44,10 +44,9 @@ def settings_for(
     admin: str | None = None,
     chains: Mapping[str, str] | None = None,
 ) -> Settings:
-    """Settings with the options of `nodegate up` laid over file and environment. `nodes` are KIND=URL,
-    `sources` URLs. The first kind goes to the pool `main`, any other kind to a pool of its own name, since
-    nodes of two kinds cannot answer for each other. Of the `chains`, by KIND=URL, each further one of a kind gets a pool
-    KIND-2, KIND-3 and so on. Raises BadDocument."""
+    """Apply the options of `nodegate up` to the settings. `nodes` are KIND=URL, `sources` URLs. The first kind joins
+    the pool `main`; other kinds get a pool named after them, since kinds are not interchangeable. With `chains` (by
+    KIND=URL), further chains of a kind get the pools KIND-2, KIND-3 and so on. Raises BadDocument."""
     settings, _ = checked_settings(config, environ)
     data = settings.model_dump(exclude_unset=True)
     gateway = data.setdefault("gateway", {})
@@ -57,25 +56,25 @@ def settings_for(
         gateway["admin"] = admin
     declared = [_node(text) for text in nodes]
     if declared:
-        _must_be_new(settings, nodes, declared)
+        _reject_duplicates(settings, nodes, declared)
         with_chains = [(node, (chains or {}).get(text)) for text, node in zip(nodes, declared, strict=True)]
-        data["nodes"] = [*data.get("nodes", ()), *_in_pools(with_chains, settings, data)]
+        data["nodes"] = [*data.get("nodes", ()), *_assign_pools(with_chains, settings, data)]
     if sources:
         data["sources"] = [*data.get("sources", ()), *map(_source, sources)]
-    return _valid(Settings, data, "command line")
+    return _validate(Settings, data, "command line")
 
 
-def _valid(model: type[M], data: dict[str, Any], place: str) -> M:
-    """Raises BadDocument, which names `place` as the file."""
+def _validate(model: type[M], data: dict[str, Any], origin: str) -> M:
+    """Validate `data`. Raises BadDocument, with `origin` as the file name."""
     try:
         return model.model_validate(data)
     except ValidationError as error:
-        raise BadDocument(faults_of(error, Document(file=place, data=data, lines={}))) from error
+        raise BadDocument(faults_of(error, Document(file=origin, data=data, lines={}))) from error
 
 
 def _source(url: str) -> dict[str, object]:
-    place, data = f"--source {without_secrets(url)}", {"sources": [{"url": url}]}
-    make_sources(_valid(Settings, data, place), Document(file=place, data={}, lines={}))
+    origin, data = f"--source {without_secrets(url)}", {"sources": [{"url": url}]}
+    make_sources(_validate(Settings, data, origin), Document(file=origin, data={}, lines={}))
     return {"url": url}
 
 
@@ -83,14 +82,14 @@ def _node(text: str) -> NodeSettings:
     kind, equals, url = text.partition("=")
     if not equals or "://" in kind:
         raise _bad_node(text, "write KIND=URL, such as iri=http://192.0.2.1:14265")
-    node = _valid(NodeSettings, {"kind": kind, "url": url}, f"--node {without_secrets(text)}")
+    node = _validate(NodeSettings, {"kind": kind, "url": url}, f"--node {without_secrets(text)}")
     if node.kind not in (known := adapters()):
-        raise _bad_node(text, no_kind(kind, known))
+        raise _bad_node(text, unknown_kind_message(kind, known))
     return node
 
 
-def _must_be_new(settings: Settings, texts: Sequence[str], declared: Sequence[NodeSettings]) -> None:
-    """Raises BadDocument for an option whose node the file, or an option before it, declares already."""
+def _reject_duplicates(settings: Settings, texts: Sequence[str], declared: Sequence[NodeSettings]) -> None:
+    """Raise BadDocument for a node that the file or an earlier option already declares."""
     taken = {node.node_id: f"the file's node {node.url}" for node in settings.nodes}
     for text, node in zip(texts, declared, strict=True):
         if node.node_id in taken:
@@ -102,15 +101,15 @@ def _bad_node(text: str, message: str) -> BadDocument:
     return BadDocument.at(f"--node {without_secrets(text)}", message)
 
 
-def _in_pools(
+def _assign_pools(
     declared: list[tuple[NodeSettings, str | None]], settings: Settings, data: dict[str, object]
 ) -> list[dict[str, object]]:
-    """The nodes with their pools; a pool takes on the path of its nodes' API, and their chain where one is given."""
+    """Assign nodes to pools. A pool inherits its nodes' API path, and their chain if one is given."""
     kinds = {name: pool.kind for name, pool in settings.pools.items() if pool.kind is not None}
     for node in settings.nodes:
         kinds.setdefault(node.pool, node.kind)
     pools: dict[str, dict[str, object]] = data.setdefault("pools", {})  # type: ignore[assignment]
-    placed = []
+    assigned = []
     numbers: dict[str, dict[str, int]] = {}  # by kind and chain
     for node, chain in declared:
         pool = "main" if kinds.setdefault("main", node.kind) == node.kind else node.kind
@@ -122,5 +121,5 @@ def _in_pools(
         path = "" if node.key else urlsplit(node.url).path
         if path and "upstream_path" not in pools.setdefault(pool, {}):
             pools[pool]["upstream_path"] = path
-        placed.append({**node.model_dump(exclude_unset=True), "pool": pool})
-    return placed
+        assigned.append({**node.model_dump(exclude_unset=True), "pool": pool})
+    return assigned

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from nodegate.cli.common.client import AdminClient
     from nodegate.core.views.models import NodeDetail, NodeRow
 
-LOOK_EVERY = 0.2
-"""Seconds between two looks; passes come about once a second."""
-NUMBERS_EVERY = 30.0
-"""Seconds between two lines that differ in numbers only: a node may need hours to catch up with its network."""
+POLL_INTERVAL = 0.2
+"""Seconds between polls; the daemon reconciles about once a second."""
+PROGRESS_INTERVAL = 30.0
+"""Seconds between progress lines that differ only in numbers: a node may take hours to sync."""
 _NUMBERS = re.compile(r"\d[\d,.]*")
 
 
@@ -28,59 +28,62 @@ def status(node: NodeRow) -> str:
     return f"is {node.status.value}{': ' if node.reasons else ''}{'; '.join(node.reasons)}"
 
 
-def under_way(node: NodeRow) -> str:
+def format_in_flight(node: NodeRow) -> str:
     if node.serving:
         return "still gets requests"
-    counts = {"request": (node.sessions or 0) - node.websockets, "lasting request": node.websockets}
+    counts = {"request": (node.sessions or 0) - node.websockets, "long-lived request": node.websockets}
     parts = [f"{count} {what}{'' if count == 1 else 's'}" for what, count in counts.items() if count > 0]
-    return f"has {' and '.join(parts) or 'no requests'} under way"
+    return f"has {' and '.join(parts) or 'no requests'} in flight"
 
 
 def until(
-    look: Callable[[], NodeDetail],
+    poll: Callable[[], NodeDetail],
     done: Callable[[NodeDetail], bool],
     within: float,
-    complaint: str,
+    message: str,
     *,
     state: Callable[[NodeRow], str] = status,
 ) -> NodeDetail:
-    """The node once it is `done`; meanwhile its `state` is shown. Raises Unavailable with `complaint` and the state after
-    `within` seconds."""
+    """Poll a node until `done`, showing its `state`. Raises Unavailable with `message` after `within` seconds."""
     deadline = time.monotonic() + within
     with _progress() as report:
         while True:
-            is_last = time.monotonic() >= deadline  # asked before: a look may take long
-            node = look()
+            is_last = time.monotonic() >= deadline  # checked first: a poll may be slow
+            node = poll()
             if done(node):
                 return node
             report(f"{node.id} {state(node)}")
             if is_last:
-                raise Unavailable(f"{complaint} after {within:g} s; it {state(node)}")
-            time.sleep(LOOK_EVERY)
+                raise Unavailable(f"{message} after {within:g} s; it {state(node)}")
+            time.sleep(POLL_INTERVAL)
 
 
 def until_drained(daemon: AdminClient, node_id: str, within: float) -> NodeDetail:
-    """The node once it gets no requests and its last one is over. Raises Unavailable after `within` seconds."""
+    """Wait until the node is drained and has no requests in flight. Raises Unavailable after `within` seconds."""
     return until(
         lambda: daemon.node(node_id),
         lambda node: node.serving is False and node.sessions == 0,
         within,
         f"{node_id} is not drained",
-        state=under_way,
+        state=format_in_flight,
     )
 
 
 def until_gone(daemon: AdminClient, node_id: str, within: float) -> None:
-    """Return once the daemon does not know the node any more. Raises Unavailable after `within` seconds."""
+    """Wait until the node is removed. Raises Unavailable after `within` seconds."""
     with suppress(NotFound):
         until(
-            lambda: daemon.node(node_id), lambda _: False, within, f"{node_id} is not gone", state=under_way
+            lambda: daemon.node(node_id),
+            lambda _: False,
+            within,
+            f"{node_id} is not gone",
+            state=format_in_flight,
         )
 
 
 @contextmanager
-def staying(sentence: str) -> Iterator[None]:
-    """Say what stays when somebody presses Ctrl-C."""
+def note_on_interrupt(sentence: str) -> Iterator[None]:
+    """On Ctrl-C, print which changes remain."""
     try:
         yield
     except KeyboardInterrupt:
@@ -90,20 +93,20 @@ def staying(sentence: str) -> Iterator[None]:
 
 @contextmanager
 def _progress() -> Iterator[Callable[[str], None]]:
-    """A function that shows what is waited for: a moving line on a terminal, each news once elsewhere.
-    That only its numbers change, such as a height, is told every `NUMBERS_EVERY` seconds."""
+    """Yield a function that shows progress: a spinner on a terminal, otherwise a line per change. Changes in numbers
+    only, such as a height, are printed every `PROGRESS_INTERVAL` seconds."""
     screen = Console(stderr=True)
     if screen.is_terminal:
         with screen.status("") as status:
             yield lambda text: status.update(output.cell(text))
         return
-    last, news, at = "", "", 0.0
+    last, pattern, at = "", "", 0.0
 
     def once(text: str) -> None:
-        nonlocal last, news, at
+        nonlocal last, pattern, at
         without_numbers, now = _NUMBERS.sub("", text), time.monotonic()
-        if text != last and (without_numbers != news or now - at >= NUMBERS_EVERY):
-            last, news, at = text, without_numbers, now
+        if text != last and (without_numbers != pattern or now - at >= PROGRESS_INTERVAL):
+            last, pattern, at = text, without_numbers, now
             output.note(text)
 
     yield once

@@ -1,4 +1,4 @@
-"""`nodegate demo`: see it work, in less than a minute, on one machine, without root."""
+"""`nodegate demo`: a demonstration that takes under a minute, on one machine, without root."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.output import print_json
 from nodegate.cli.demo.chapters import ACCOUNT, CHAPTERS, WITH_PROVIDER
 from nodegate.cli.demo.environment import DemoEvent, Stage, staged
-from nodegate.cli.lab import ended_by_signal
+from nodegate.cli.lab import shutdown_event
 from nodegate.common.errors import BadDocument, NodegateError
 from nodegate.core.views.costs import CostsDocument, NodeCosts
 from nodegate.core.views.models import NodeRow
 from nodegate.tools.lab.load import LoadReport
 
 Story = Literal["nodes", "providers"]
-REFRESH = 0.25
+REFRESH_INTERVAL = 0.25
 
 
 def demo(
@@ -38,24 +38,24 @@ def demo(
         Option("--kind", "-k", help="Kind of the nodes, one that the lab simulates (default: iri)."),
     ] = None,
     story: Annotated[
-        Story, Option(help="nodes: five nodes that fail. providers: own nodes, and one to pay for.")
+        Story, Option(help="nodes: five nodes that fail. providers: own nodes and a paid provider.")
     ] = "nodes",
     as_json: AsJson = False,
 ) -> None:
-    """Five simulated nodes behind a gateway, a stream of client requests, and what happens to them.
+    """Run five simulated nodes behind a gateway under client load, and show how failures are handled.
 
     One node dies, one lags, one lies, one is added, one is drained, nodegate itself is killed, and a node that dies
     for good is replaced. EVM nodes (--kind evm) also have three clients that subscribe to new blocks. Exit code 0 only
     if no client request failed, and no block was missed. Afterwards everything keeps running, unless
     --once is given or the output is not a terminal.
 
-    With --story providers, own EVM nodes die one by one, a provider stands in, and a table says what that cost.
+    With --story providers, self-hosted EVM nodes die one by one, a provider takes over, and a table shows the cost.
     """
     if story == "providers" and kind not in {None, "evm"}:
         raise BadDocument.at("command line", "the story about providers has nodes of kind evm", key="--kind")
-    wanted = "evm" if story == "providers" else kind or "iri"
+    node_kind = "evm" if story == "providers" else kind or "iri"
     once = once or as_json or not sys.stdout.isatty()
-    if not asyncio.run(_play(story, wanted, once=once, as_json=as_json)):
+    if not asyncio.run(_play(story, node_kind, once=once, as_json=as_json)):
         raise typer.Exit(1)
 
 
@@ -63,7 +63,7 @@ async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
     show = _Screen() if sys.stdout.isatty() and not as_json else _Lines(quiet=as_json)
     paid = story == "providers"
     show.line(f"starting {'four' if paid else 'five'} simulated nodes and a gateway …")
-    wanted: dict[str, Any] = {"nodes": 4, "account": ACCOUNT} if paid else {}
+    stage_options: dict[str, Any] = {"nodes": 4, "account": ACCOUNT} if paid else {}
     with tempfile.TemporaryDirectory(prefix="nodegate-demo-") as directory:
         events: list[DemoEvent] = []
 
@@ -71,7 +71,7 @@ async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
             events.append(event)
             show.event(event)
 
-        async with staged(Path(directory), kind, told, **wanted) as stage:
+        async with staged(Path(directory), kind, told, **stage_options) as stage:
             fault = ""
             with show:
                 watching = asyncio.create_task(_watch(stage, show))
@@ -85,11 +85,13 @@ async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
                     await watching
             document = _document(stage, events, fault)
             if stage.provider is not None:
-                costs = await stage.gateway.ask(lambda client: client.ask(CostsDocument, "GET", "costs"))
+                costs = await stage.gateway.call_api(
+                    lambda client: client.call(CostsDocument, "GET", "costs")
+                )
                 document["costs"] = costs.model_dump(mode="json")["nodes"]
             show.end(document)
             if not once:
-                await _stay(stage, show)
+                await _keep_running(stage, show)
     if as_json:
         print_json(document)
     return bool(document["ok"])
@@ -113,33 +115,32 @@ async def _watch(stage: Stage, show: _Lines) -> None:
         with suppress(NodegateError):
             rows = tuple((await stage.gateway.nodes()).values())
         show.state(rows, stage.load.report())
-        await asyncio.sleep(REFRESH)
+        await asyncio.sleep(REFRESH_INTERVAL)
 
 
-async def _stay(stage: Stage, show: _Lines) -> None:
-    """Leave it all running for the user, until Ctrl-C."""
+async def _keep_running(stage: Stage, show: _Lines) -> None:
     state, control = stage.gateway.state, stage.lab.remote.control
-    show.line("It stays up for you, with clients and all. Try in another terminal:\n")
+    show.line("The demo keeps running, with its clients. Try in another terminal:\n")
     show.line(f"  nodegate nodes list --watch --state {state}")
     show.line(f"  nodegate lab fault {stage.names[1]} hang --control {control}")
     show.line(f"  nodegate {'scale status' if stage.provider is None else 'nodes costs'} --state {state}")
     show.line(f"  {_curl(stage)}\n")
-    show.line("Ctrl-C ends it, and nothing of it stays.")
-    await ended_by_signal().wait()
+    show.line("Ctrl-C stops it and cleans up.")
+    await shutdown_event().wait()
     show.line("stopping …")
 
 
 def _curl(stage: Stage) -> str:
-    question = stage.question
-    headers = [word for pair in question.headers.items() for word in ("-H", ": ".join(pair))]
-    command = ["curl", "-i", stage.gateway.url + question.path, *headers]
-    if question.http2:  # gRPC: a message without fields, and an answer that is no text
+    request = stage.request
+    headers = [argument for pair in request.headers.items() for argument in ("-H", ": ".join(pair))]
+    command = ["curl", "-i", stage.gateway.url + request.path, *headers]
+    if request.http2:  # gRPC: an empty message, and a binary response
         return f"printf '\\0\\0\\0\\0\\0' | {shlex.join([*command, '--data-binary', '@-', '--output', '-'])}"
-    return shlex.join([*command, *(["-d", question.body.decode()] if question.body else [])])
+    return shlex.join([*command, *(["-d", request.body.decode()] if request.body else [])])
 
 
 class _Lines:
-    """For pipes and log files: a line for each event. With `quiet` nothing: the document at the end of --json says it all."""
+    """Output for pipes and log files: one line per event. `quiet` prints nothing, for --json."""
 
     def __init__(self, *, quiet: bool = False) -> None:
         self.console = Console(highlight=False, soft_wrap=True, quiet=quiet)
@@ -151,7 +152,7 @@ class _Lines:
         return None
 
     def state(self, rows: tuple[NodeRow, ...], report: LoadReport) -> None:
-        """The nodes and the clients' requests as they are now."""
+        """Show the current nodes and request statistics."""
 
     def line(self, text: str) -> None:
         self.console.print(Text(text))
@@ -164,9 +165,9 @@ class _Lines:
     def end(self, document: dict[str, Any]) -> None:
         requests = document["requests"]
         latency = requests["latency_ms"]
-        verdict = f"{requests['ok']} client requests answered, {requests['failed']} failed"
+        summary = f"{requests['ok']} client requests answered, {requests['failed']} failed"
         self.console.print()
-        self.console.print(Text(verdict, style="bold green" if document["ok"] else "bold red"))
+        self.console.print(Text(summary, style="bold green" if document["ok"] else "bold red"))
         self.console.print(
             Text(f"latency p50 {latency['p50']} ms, p99 {latency['p99']} ms; by node: "
                  + ", ".join(f"{name} {count}" for name, count in requests["by_node"].items()))
@@ -198,6 +199,6 @@ class _Screen(_Lines):
     def state(self, rows: tuple[NodeRow, ...], report: LoadReport) -> None:
         self._rows = rows or self._rows
         slow = "" if report.p99 is None else f", p99 {report.p99 * 1000:.1f} ms"
-        words = f"\n{report.ok:,} client requests answered, {report.failures} failed{slow}\n"
-        text = Text(words, style="red" if report.failures else "green")
+        summary = f"\n{report.ok:,} client requests answered, {report.failures} failed{slow}\n"
+        text = Text(summary, style="red" if report.failures else "green")
         self._live.update(Group(text, nodes_listing(self._rows)))

@@ -13,56 +13,56 @@ from nodegate.core.views.models import NodeRow
 from nodegate.tools.lab.faults import FaultName
 
 Chapter = Callable[[Stage], Awaitable[None]]
-"""Raises Unavailable in words when the gateway does not do what it promises."""
+"""Raises Unavailable with an explanation if the gateway does not behave as promised."""
 
 
 async def _opening(stage: Stage) -> None:
-    await stage.answers(50)
-    stage.tell("five nodes serve", f"clients ask {stage.gateway.url}, every node answers its share")
+    await stage.wait_for_responses(50)
+    stage.report("five nodes serve", f"clients call {stage.gateway.url}, and every node serves its share")
 
 
-def _fault(place: int, fault: FaultName, chapter: str, **parameters: float) -> Chapter:
-    """Break a node, see it leave; mend it, see it come back."""
-    return lambda stage: _broken(stage, stage.names[place], fault, chapter, **parameters)
+def _fault(index: int, fault: FaultName, chapter: str, **parameters: float) -> Chapter:
+    """Inject a fault and wait until the node is out, then heal it and wait until it serves."""
+    return lambda stage: _broken(stage, stage.names[index], fault, chapter, **parameters)
 
 
 async def _broken(stage: Stage, name: str, fault: FaultName, chapter: str, **parameters: float) -> None:
     await stage.lab.remote.fault(name, fault, **parameters)
     out, took = await timed(stage.node(name, lambda row: row.status is Status.DOWN and not row.serving))
-    stage.tell(chapter, f"{name} is out: {'; '.join(out.reasons)}", took)
+    stage.report(chapter, f"{name} is out: {'; '.join(out.reasons)}", took)
     await stage.lab.remote.heal(name)
     _, took = await timed(stage.node(name, serves))
-    stage.tell("it is mended", f"{name} serves again", took)
+    stage.report("it is mended", f"{name} serves again", took)
 
 
 async def _growth(stage: Stage) -> None:
     node = await stage.lab.remote.add(stage.lab.nodes[0].kind)
     began = time.monotonic()
     await stage.gateway.add(node)
-    await stage.answers(0, node.id)
-    stage.tell(
+    await stage.wait_for_responses(0, node.id)
+    stage.report(
         "a node is added", f"{node.id} was probed, proven healthy, and serves", time.monotonic() - began
     )
 
 
 async def _drain(stage: Stage) -> None:
     began = time.monotonic()
-    await stage.gateway.ask(lambda client: client.revise(stage.names[0], {"intent": "drain"}))
+    await stage.gateway.call_api(lambda client: client.revise(stage.names[0], {"intent": "drain"}))
     await stage.node(stage.names[0], lambda row: not row.serving and not row.sessions)
     took, before = time.monotonic() - began, stage.load.report()
-    await stage.answers(before.ok + 100)
+    await stage.wait_for_responses(before.ok + 100)
     late = stage.load.report().by_node.get(stage.names[0], 0) - before.by_node.get(stage.names[0], 0)
     if late:
         raise Unavailable(f"{stage.names[0]} got {late} requests after it was drained")
-    stage.tell("a node is drained", f"{stage.names[0]} finished its requests and gets no new ones", took)
+    stage.report("a node is drained", f"{stage.names[0]} finished its requests and gets no new ones", took)
 
 
 async def _crash(stage: Stage) -> None:
     pid = (await stage.gateway.status()).haproxy.pid
     await stage.gateway.kill()
     answered = stage.load.report().ok
-    await stage.answers(answered + 150)
-    stage.tell(
+    await stage.wait_for_responses(answered + 150)
+    stage.report(
         "nodegate is killed (-9)",
         f"{stage.load.report().ok - answered} more requests were answered without it",
     )
@@ -72,22 +72,22 @@ async def _crash(stage: Stage) -> None:
     if status.haproxy.pid != pid:
         raise Unavailable(f"HAProxy was process {pid} and is {status.haproxy.pid}: it was not adopted")
     drained = await stage.node(stage.names[0], lambda row: row.serving is False)
-    stage.tell(
+    stage.report(
         "nodegate is back",
-        f"it took over the running HAProxy (process {pid}); {stage.names[0]} is still meant to {drained.intent}",
+        f"it took over the running HAProxy (process {pid}); {stage.names[0]} still has the intent {drained.intent}",
         time.monotonic() - began,
     )  # fmt: skip
 
 
 async def _scaling(stage: Stage) -> None:
-    """The pool is to keep the nodes that it has, and then loses one for good."""
+    """Enable scaling at the pool's current size, then remove one node permanently."""
     serving = await _serving(stage)
     began = time.monotonic()
     await stage.gateway.restart_with(scaled_by_the_lab(len(serving), stage.lab.remote.control))
     await until(lambda: _serving(stage), lambda rows: rows.keys() >= serving.keys())
-    stage.tell(
+    stage.report(
         "the pool is given a size",
-        f"{len(serving)} healthy nodes; nodegate was restarted for it, HAProxy served on",
+        f"{len(serving)} healthy nodes; nodegate was restarted, HAProxy kept serving",
         time.monotonic() - began,
     )  # fmt: skip
     began = time.monotonic()
@@ -96,24 +96,24 @@ async def _scaling(stage: Stage) -> None:
         lambda: _serving(stage), lambda rows: len(rows.keys() - {stage.names[4]}) >= len(serving)
     )
     name = min(rows.keys() - serving.keys())
-    await stage.answers(0, name)
-    stage.tell(
+    await stage.wait_for_responses(0, name)
+    stage.report(
         "a node dies for good",
         f"{name} was started instead of {stage.names[4]}, proven healthy, and serves", time.monotonic() - began,
     )  # fmt: skip
 
 
 async def _subscribers(stage: Stage) -> None:
-    """What those heard who subscribed to new blocks before the first node died."""
+    """Check the blocks received by clients that subscribed before the first node died."""
     if (subscribers := stage.subscribers) is None:
         return
     height = (await stage.gateway.status()).pools[0].height or 0
     await until(subscribers.newest, lambda newest: newest >= height)
     found = subscribers.document()
     if found["sent"] != found["received"] or any(found["twice"]):
-        raise Unavailable(f"subscribers missed blocks or heard of one twice: {found}")
+        raise Unavailable(f"subscribers missed blocks or received one twice: {found}")
     counts = ", ".join(f"{received} of {received}" for received in found["received"])
-    stage.tell("subscribers heard of every block", f"{counts}, none twice")
+    stage.report("subscribers heard of every block", f"{counts}, none twice")
 
 
 CHAPTERS: tuple[Chapter, ...] = (
@@ -140,15 +140,15 @@ async def timed(waiting: Awaitable[T]) -> tuple[T, float]:
 
 
 ACCOUNT = {"requests_per_day": 100_000, "price": "50", "currency": "EUR"}
-"""What the provider grants, and the price of 1,000,000 calls."""
+"""The provider's quota, and the price of 1,000,000 calls."""
 
-LAST_CALLS = 50
-"""Calls that are left of the quota when the provider is to help out."""
+REMAINING_CALLS = 50
+"""Calls left in the quota when the provider joins tier 1."""
 
 
 async def _standby(stage: Stage) -> None:
-    await stage.answers(50)
-    stage.tell("own nodes serve", "all requests go to them, and the provider is on standby")
+    await stage.wait_for_responses(50)
+    stage.report("own nodes serve", "all requests go to them, and the provider is on standby")
 
 
 async def _deaths(stage: Stage) -> None:
@@ -156,11 +156,11 @@ async def _deaths(stage: Stage) -> None:
     for name in first:
         await stage.lab.remote.fault(name, FaultName.REFUSE)
         _, took = await timed(stage.node(name, lambda row: row.status is Status.DOWN and not row.serving))
-        stage.tell("an own node dies", f"{name} is out", took)
+        stage.report("an own node dies", f"{name} is out", took)
     await stage.lab.remote.fault(last, FaultName.REFUSE)
-    _, took = await timed(stage.answers(0, PROVIDER))
-    stage.tell("the last own node dies", "the provider serves in their place", took)
-    await stage.answers(100, PROVIDER)
+    _, took = await timed(stage.wait_for_responses(0, PROVIDER))
+    stage.report("the last own node dies", "the provider serves in their place", took)
+    await stage.wait_for_responses(100, PROVIDER)
 
 
 async def _return(stage: Stage) -> None:
@@ -168,21 +168,23 @@ async def _return(stage: Stage) -> None:
     await stage.lab.remote.heal(name)
     await stage.node(name, serves)
     _, took = await timed(stage.node(PROVIDER, lambda row: row.standby))
-    stage.tell("an own node is back", f"{name} serves, and the provider is on standby again", took)
+    stage.report("an own node is back", f"{name} serves, and the provider is on standby again", took)
 
 
 async def _quota(stage: Stage) -> None:
-    """The provider joins the own node, until the few calls that are left are spent."""
+    """Let the provider serve beside the self-hosted node until its quota is exhausted."""
     assert stage.provider is not None
-    quota = stage.provider.calls.total() + LAST_CALLS
+    quota = stage.provider.calls.total() + REMAINING_CALLS
     changes = {"tier": 1, "provider": {**ACCOUNT, "requests_per_day": quota}}
-    await stage.gateway.ask(lambda client: client.revise(PROVIDER, changes))
+    await stage.gateway.call_api(lambda client: client.revise(PROVIDER, changes))
     await stage.node(PROVIDER, lambda row: row.usage is not None and row.usage.quotas[0].left == 0)
-    asked = stage.provider.calls.total()
-    if not 0.99 * quota <= asked <= quota:
-        raise Unavailable(f"the provider was asked {asked:,} times, with a quota of {quota:,}")
-    text = f"the provider was asked {asked:,} times, and rests until tomorrow; {stage.names[0]} serves on"
-    stage.tell(f"its quota of {quota:,} calls ends", text)
+    calls = stage.provider.calls.total()
+    if not 0.99 * quota <= calls <= quota:
+        raise Unavailable(f"the provider got {calls:,} calls, with a quota of {quota:,}")
+    text = (
+        f"the provider got {calls:,} calls, and gets no more until tomorrow; {stage.names[0]} keeps serving"
+    )
+    stage.report(f"its quota of {quota:,} calls ends", text)
 
 
 async def _recovery(stage: Stage) -> None:
@@ -191,7 +193,7 @@ async def _recovery(stage: Stage) -> None:
         await stage.lab.remote.heal(name)
     for name in others:
         await stage.node(name, serves)
-    stage.tell("all own nodes are back", "nothing more is paid for")
+    stage.report("all own nodes are back", "nothing more is paid for")
 
 
 WITH_PROVIDER: tuple[Chapter, ...] = (_standby, _deaths, _return, _quota, _recovery)

@@ -1,4 +1,4 @@
-"""What the demo runs: a lab, a gateway as a child process, and a stream of client requests."""
+"""The demo's environment: a lab, a gateway as a child process, and a stream of client requests."""
 
 from __future__ import annotations
 
@@ -18,34 +18,34 @@ import aiohttp
 
 from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.connection import find_daemon
-from nodegate.cli.up import free_place
+from nodegate.cli.up import free_address
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.model import Question
 from nodegate.core.views.models import NodeDetail, NodeRow, StatusDocument
-from nodegate.nodes.kinds import usual_question
+from nodegate.nodes.kinds import typical_request
 from nodegate.tools.lab.load import Load, LoadOptions
 from nodegate.tools.lab.remote import LabNode, LabProcess
 from nodegate.tools.lab.rpc_provider import LabProvider
 
 T = TypeVar("T")
 
-POLL = 0.05
-READY_WITHIN = 30.0
-TURN_WITHIN = 30.0
-"""Seconds that a chapter's turn may take before the demo calls it failed; each takes a few."""
-END_WITHIN = 20.0
-RATE = 100.0
+POLL_INTERVAL = 0.05
+START_TIMEOUT = 30.0
+STEP_TIMEOUT = 30.0
+"""Seconds until a step of a chapter fails; each normally takes a few."""
+STOP_TIMEOUT = 20.0
+REQUESTS_PER_SECOND = 100.0
 CONNECTIONS = 50
-"""Each is a client of its own, which stays with its node: so many that every node has some."""
+"""Each is a separate client with sticky sessions; there are enough that every node gets some."""
 
 PROVIDER = "provider"
-"""The id of the node that is paid for."""
+"""Node id of the paid provider."""
 
-PAST_CACHE = {"Cache-Control": "no-cache"}
-"""So that every request needs a node."""
+NO_CACHE_HEADERS = {"Cache-Control": "no-cache"}
+"""Sends every request to a node."""
 
 SETTINGS = """\
-# The demo's gateway: probes come faster than an operator would need them, so that the story is short.
+# The demo's gateway: probes are more frequent than in production, to keep the demo short.
 [gateway]
 listen = ["{clients}"]
 admin = "{admin}"
@@ -73,31 +73,31 @@ timeout = 30.0
 """
 
 
-class Gateway:
-    """`nodegate up` as a child process."""
-
+class DemoGateway:
     def __init__(self, directory: Path) -> None:
         self.state = directory / "state"
         self.config = directory / "nodegate.toml"
         self.log = directory / "nodegate.log"
         taken: set[int] = set()
-        clients, admin = (free_place(place, taken) for place in ("127.0.0.1:14267", "127.0.0.1:9780"))
+        clients, admin = (free_address(address, taken) for address in ("127.0.0.1:14267", "127.0.0.1:9780"))
         self.url = f"http://{clients}"
         self.config.write_text(SETTINGS.format(clients=clients, admin=admin), encoding="utf-8")
         self._process: asyncio.subprocess.Process | None = None
 
     async def start(self) -> None:
-        """Start it and wait until its first pass is applied. Raises Unavailable with its own last words."""
+        """Start it and wait for the first reconciliation. Raises Unavailable with its last log line."""
         with self.log.open("ab") as log:
             self._process = await self._run("up", "-c", str(self.config), output=log)
         try:
-            await until(self.status, lambda status: status.state == "ok", within=READY_WITHIN)
+            await until(self.status, lambda status: status.state == "ok", within=START_TIMEOUT)
         except Unavailable as error:
-            words = self.log.read_text(encoding="utf-8", errors="replace").strip().splitlines()[-1:]
-            raise Unavailable(f"the gateway did not start: {words[0] if words else error}") from error
+            last_lines = self.log.read_text(encoding="utf-8", errors="replace").strip().splitlines()[-1:]
+            raise Unavailable(
+                f"the gateway did not start: {last_lines[0] if last_lines else error}"
+            ) from error
 
     async def kill(self) -> None:
-        """SIGKILL nodegate; its HAProxy is not told."""
+        """SIGKILL nodegate; HAProxy keeps running."""
         if self._process is not None and self._process.returncode is None:
             self._process.kill()
             await self._process.wait()
@@ -115,7 +115,7 @@ class Gateway:
         await self.start()
 
     async def _run(self, *arguments: str, output: int | IO[bytes]) -> asyncio.subprocess.Process:
-        """Start `nodegate`. It gets no NODEGATE_*: the demo must not meet the user's real gateway."""
+        """Start `nodegate` without NODEGATE_* variables: the demo must not touch the user's real gateway."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("NODEGATE_")}
         return await asyncio.create_subprocess_exec(
             sys.executable, "-m", "nodegate", *arguments, "--state", str(self.state), env=environment,
@@ -123,51 +123,49 @@ class Gateway:
         )  # fmt: skip
 
     async def _end(self, number: signal.Signals) -> None:
-        """End nodegate in order; one that does not end is killed."""
+        """Stop nodegate gracefully, or kill it after a timeout."""
         if self._process is None or self._process.returncode is not None:
             return
         self._process.send_signal(number)
         try:
-            async with asyncio.timeout(END_WITHIN):
+            async with asyncio.timeout(STOP_TIMEOUT):
                 await self._process.wait()
         except TimeoutError:
             await self.kill()
 
-    async def ask(self, question: Callable[[AdminClient], T]) -> T:
-        """Call the admin API off the event loop, so that the clients' stream never waits for it."""
+    async def call_api(self, operation: Callable[[AdminClient], T]) -> T:
+        """Call the admin API in a thread, so that it never blocks the client load."""
 
         def call() -> T:
             with AdminClient(find_daemon(self.state, None, None, environ={})) as client:
-                return question(client)
+                return operation(client)
 
         return await asyncio.to_thread(call)
 
     async def add(self, node: LabNode, **more: object) -> None:
         record = {"id": node.id, "url": node.url, "kind": node.kind, **more}
-        await self.ask(lambda client: client.ask(NodeDetail, "POST", "nodes", document=record))
+        await self.call_api(lambda client: client.call(NodeDetail, "POST", "nodes", document=record))
 
     async def status(self) -> StatusDocument:
-        return await self.ask(lambda client: client.status())
+        return await self.call_api(lambda client: client.status())
 
     async def nodes(self) -> dict[str, NodeRow]:
-        rows = await self.ask(lambda client: client.nodes().nodes)
+        rows = await self.call_api(lambda client: client.nodes().nodes)
         return {row.id: row for row in rows}
 
 
-COUNT = 3
-CALL = {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": ["newHeads"]}
+SUBSCRIBER_COUNT = 3
+SUBSCRIBE_CALL = {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": ["newHeads"]}
 
 
 class Subscribers:
-    """WebSockets to the gateway at `url`."""
-
     def __init__(self, url: str) -> None:
         self._url = url
-        self._heard: list[list[int]] = [[] for _ in range(COUNT)]
+        self._received: list[list[int]] = [[] for _ in range(SUBSCRIBER_COUNT)]
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        self._tasks = [asyncio.create_task(self._listen(heard)) for heard in self._heard]
+        self._tasks = [asyncio.create_task(self._listen(heights)) for heights in self._received]
 
     async def stop(self) -> None:
         for task in self._tasks:
@@ -175,39 +173,37 @@ class Subscribers:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def newest(self) -> int:
-        """The newest block that all have heard of. Raises Unavailable when one has heard of none, or has lost its
-        connection."""
+        """The newest block that all have received. Raises Unavailable if one has none, or is disconnected."""
         for task in self._tasks:
             if task.done():
                 raise Unavailable(
                     f"a subscriber has lost its connection: {task.exception() or 'it was closed'}"
                 )
-        if not all(self._heard):
-            raise Unavailable("a subscriber has heard of no block yet")
-        return min(max(heard) for heard in self._heard)
+        if not all(self._received):
+            raise Unavailable("a subscriber has received no block yet")
+        return min(max(heights) for heights in self._received)
 
     def document(self) -> dict[str, list[int]]:
-        """How many blocks there were since the first one that each heard of, and what each was told."""
-        known = [heard for heard in self._heard if heard]
+        """Per subscriber: blocks produced since its first one, notifications received, and duplicates."""
+        known = [heights for heights in self._received if heights]
         return {
-            "sent": [max(heard) - heard[0] + 1 for heard in known],
-            "received": [len(heard) for heard in known],
-            "twice": [len(heard) - len(set(heard)) for heard in known],
+            "sent": [max(heights) - heights[0] + 1 for heights in known],
+            "received": [len(heights) for heights in known],
+            "twice": [len(heights) - len(set(heights)) for heights in known],
         }
 
-    async def _listen(self, heard: list[int]) -> None:
+    async def _listen(self, heights: list[int]) -> None:
         async with aiohttp.ClientSession(trust_env=False) as session, session.ws_connect(self._url) as socket:
-            await socket.send_json(CALL)
+            await socket.send_json(SUBSCRIBE_CALL)
             async for message in socket:
-                news = message.json()
-                if "params" in news:
-                    heard.append(int(news["params"]["result"]["number"], 16))
+                notification = message.json()
+                if "params" in notification:
+                    heights.append(int(notification["params"]["result"]["number"], 16))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DemoEvent:
-    """One thing that happened: seconds since the start, the chapter, what was seen, and how long the
-    gateway took to deal with it (None where nothing was to be done)."""
+    """A demo event. `at` is seconds since the start, `took` the gateway's reaction time (None if none was needed)."""
 
     at: float
     chapter: str
@@ -222,14 +218,14 @@ class DemoEvent:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stage:
     lab: LabProcess
-    gateway: Gateway
+    gateway: DemoGateway
     load: Load
-    question: Question
-    """What the clients ask."""
+    request: Question
+    """The request that clients send."""
     began: float
-    told: Callable[[DemoEvent], None]
+    on_event: Callable[[DemoEvent], None]
     subscribers: Subscribers | None = None
-    """Only EVM nodes have some."""
+    """Only for EVM nodes."""
     provider: LabProvider | None = None
     """Serves the last node of the lab, where the story has a provider."""
 
@@ -238,12 +234,10 @@ class Stage:
         """The ids of the first nodes, such as iri-1."""
         return tuple(node.id for node in self.lab.nodes)
 
-    def tell(self, chapter: str, text: str, took: float | None = None) -> None:
-        self.told(DemoEvent(at=time.monotonic() - self.began, chapter=chapter, text=text, took=took))
+    def report(self, chapter: str, text: str, took: float | None = None) -> None:
+        self.on_event(DemoEvent(at=time.monotonic() - self.began, chapter=chapter, text=text, took=took))
 
-    async def answers(self, count: int, node: str | None = None) -> None:
-        """Wait until the clients have got more than `count` answers, from all nodes or from one."""
-
+    async def wait_for_responses(self, count: int, node: str | None = None) -> None:
         async def look() -> int:
             report = self.load.report()
             return report.ok if node is None else report.by_node.get(node, 0)
@@ -251,8 +245,6 @@ class Stage:
         await until(look, lambda seen: seen > count)
 
     async def node(self, name: str, condition: Callable[[NodeRow], bool]) -> NodeRow:
-        """Wait until the gateway says `condition` of node `name`; returns the row that met it."""
-
         async def look() -> NodeRow:
             return (await self.gateway.nodes())[name]
 
@@ -260,31 +252,31 @@ class Stage:
 
 
 async def until(
-    look: Callable[[], Awaitable[T]], condition: Callable[[T], bool], *, within: float = TURN_WITHIN
+    poll: Callable[[], Awaitable[T]], condition: Callable[[T], bool], *, within: float = STEP_TIMEOUT
 ) -> T:
-    """Look again and again until `condition` holds; returns what was seen. A look that raises NodegateError or
-    KeyError counts as "not yet". Raises Unavailable after `within` s."""
+    """Poll until `condition` holds and return the value. NodegateError and KeyError count as "not yet".
+    Raises Unavailable after `within` seconds."""
     deadline = time.monotonic() + within
     last: object = "nothing seen"
     while time.monotonic() < deadline:
         try:
-            seen = await look()
+            seen = await poll()
             if condition(seen):
                 return seen
             last = seen
         except (NodegateError, KeyError) as error:
             last = error
-        await asyncio.sleep(POLL)
+        await asyncio.sleep(POLL_INTERVAL)
     raise Unavailable(f"not within {within:g} s; last seen: {last}")
 
 
 @asynccontextmanager
 async def staged(
-    directory: Path, kind: str, told: Callable[[DemoEvent], None], *, nodes: int = 5,
+    directory: Path, kind: str, on_event: Callable[[DemoEvent], None], *, nodes: int = 5,
     account: Mapping[str, object] | None = None,
 ) -> AsyncIterator[Stage]:  # fmt: skip
-    """Everything that a story needs, until it is over. With an `account`, what its provider grants, the last node is that
-    provider's. Raises Unavailable."""
+    """Start and stop everything that a story needs. With `account` (the provider's limits), the last node is behind
+    a provider. Raises Unavailable."""
     async with AsyncExitStack() as running:
         lab = await running.enter_async_context(
             await LabProcess.start(nodes, kind, arguments=("--interval", "1"))
@@ -293,7 +285,7 @@ async def staged(
         if account is not None:
             provider = LabProvider(lab.nodes[-1].url)
             running.push_async_callback(provider.stop)
-        gateway = Gateway(directory)
+        gateway = DemoGateway(directory)
         running.push_async_callback(gateway.stop)
         await gateway.start()
         for node in lab.nodes if provider is None else lab.nodes[:-1]:
@@ -302,17 +294,17 @@ async def staged(
             paid = LabNode(id=PROVIDER, url=await provider.start(), kind=kind)
             await gateway.add(paid, tier=2, provider=account)
         await until(gateway.nodes, lambda rows: all(row.serving for row in rows.values()))
-        question = usual_question(kind)
+        request = typical_request(kind)
         load = Load(
             LoadOptions(
-                url=gateway.url + question.path,
-                method=question.method,
-                bodies=(question.body,),
-                headers={**question.headers, **PAST_CACHE},
-                rate=RATE,
+                url=gateway.url + request.path,
+                method=request.method,
+                bodies=(request.body,),
+                headers={**request.headers, **NO_CACHE_HEADERS},
+                rate=REQUESTS_PER_SECOND,
                 connections=CONNECTIONS,
-                # gRPC says what failed behind the answer, where nobody looks who speaks HTTP/1.1.
-                expect=b"iota-node" if question.http2 else b"",
+                # gRPC reports errors in trailers, which an HTTP/1.1 client does not read.
+                expect=b"iota-node" if request.http2 else b"",
             )
         )
         await load.start()
@@ -327,7 +319,7 @@ async def staged(
             await subscribers.start()
             running.push_async_callback(subscribers.stop)
         yield Stage(
-            lab=lab, gateway=gateway, load=load, question=question, began=time.monotonic(), told=told,
+            lab=lab, gateway=gateway, load=load, request=request, began=time.monotonic(), on_event=on_event,
             subscribers=subscribers, provider=provider,
         )  # fmt: skip
 

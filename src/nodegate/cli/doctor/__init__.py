@@ -1,4 +1,4 @@
-"""`nodegate doctor`: audits hosts by the table of rules."""
+"""`nodegate doctor`: audits hosts against the hardening rules."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from nodegate.tools.host.doctor.hosts import LOCAL, Host
 from nodegate.tools.host.doctor.report import exit_code, json_document, sarif_document
 from nodegate.tools.host.doctor.run import audit
 
-USUAL = Path("/etc/nodegate/doctor.toml")
+DEFAULT_CONFIG = Path("/etc/nodegate/doctor.toml")
 
 
 def doctor(
@@ -44,12 +44,12 @@ def doctor(
         bool, Option("--sudo", help="use `sudo -n` on the hosts; without root many checks are unknown")
     ] = False,
     unit: Annotated[str | None, Option(help="unit of the node, such as iri.service")] = None,
-    ssh_port: Annotated[int | None, Option("--ssh-port", "-p", help="port to log in by")] = None,
+    ssh_port: Annotated[int | None, Option("--ssh-port", "-p", help="SSH port")] = None,
     ssh_option: Annotated[
         list[str] | None, Option("--ssh-option", "-o", help="NAME=VALUE for ssh, such as IdentityFile=key")
     ] = None,
     fix_hints: Annotated[bool, Option("--fix-hints", help="explain each finding and how to fix it")] = False,
-    all_results: Annotated[bool, Option("--all", "-a", help="show what is fine, too")] = False,
+    all_results: Annotated[bool, Option("--all", "-a", help="also show passed checks")] = False,
     sarif: Annotated[bool, Option("--sarif", help="print SARIF 2.1.0")] = False,
     rules: Annotated[bool, Option("--rules", help="list the rules, audit nothing")] = False,
     as_json: AsJson = False,
@@ -58,31 +58,32 @@ def doctor(
     if rules:
         tables.print_rules(as_json=as_json)
         return
-    usual = config is None and not USUAL.is_file()
-    document, source = (DoctorDocument(), None) if usual else load_document(config or USUAL)
+    use_defaults = config is None and not DEFAULT_CONFIG.is_file()
+    document, source = (DoctorDocument(), None) if use_defaults else load_document(config or DEFAULT_CONFIG)
     for name in (*(hosts or []), *([] if stranger is None else [stranger])):
         if name.startswith("-") or not name.strip():
-            raise typer.BadParameter(f"{name!r} is no host", param_hint="HOST")
-    words = tuple(word for option in ssh_option or [] for word in ("-o", option))
-    asked = [
-        Host(name=name, port=ssh_port, options=words, sudo=sudo) for name in dict.fromkeys(hosts or [LOCAL])
+            raise typer.BadParameter(f"{name!r} is not a host", param_hint="HOST")
+    ssh_args = tuple(arg for option in ssh_option or [] for arg in ("-o", option))
+    targets = [
+        Host(name=name, port=ssh_port, options=ssh_args, sudo=sudo)
+        for name in dict.fromkeys(hosts or [LOCAL])
     ]
-    outsider = None if stranger is None else Host(name=stranger, options=words)
+    outsider = None if stranger is None else Host(name=stranger, options=ssh_args)
     expect = document.expectation(version=__version__)
     expect = expect if unit is None else replace(expect, unit=unit)
-    with tables.progress([host.name for host in asked]) as report:
+    with tables.progress([host.name for host in targets]) as report:
         found = asyncio.run(
-            audit(asked, expect, stranger=outsider, now=Instant(time.time()), progress=report)
+            audit(targets, expect, prober=outsider, now=Instant(time.time()), progress=report)
         )
     today = datetime.now(UTC).date()
     audits = tuple(silenced(each, document.silence, today=today) for each in found)
-    over = () if source is None else expired(document, source, today=today)
+    expired_silences = () if source is None else expired(document, source, today=today)
     if sarif:
         print_json(sarif_document(audits, version=__version__))
     elif as_json:
-        print_json(json_document(audits, over))
+        print_json(json_document(audits, expired_silences))
     else:
         tables.print_audits(audits, hints=fix_hints, everything=all_results)
-    for fault in over:
+    for fault in expired_silences:
         note(str(fault))
     raise typer.Exit(exit_code(audits))

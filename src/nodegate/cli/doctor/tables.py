@@ -14,7 +14,7 @@ from nodegate.cli.common.output import cell, console, print_json, table
 from nodegate.tools.host.doctor.facts import Result, State
 from nodegate.tools.host.doctor.report import counts
 from nodegate.tools.host.doctor.run import Audit
-from nodegate.tools.host.doctor.run import Progress as Tell
+from nodegate.tools.host.doctor.run import Progress as ProgressCallback
 from nodegate.tools.host.rules import RULES, Severity
 
 _STATES = {State.PASS: "green", State.FAIL: "bold red", State.UNKNOWN: "yellow"}
@@ -32,10 +32,10 @@ def print_rules(*, as_json: bool) -> None:
 
 
 def print_audits(audits: Sequence[Audit], *, hints: bool, everything: bool) -> None:
-    """One table a host: what is broken first, then what is unknown; a line of counts."""
+    """Print one table per host, with failures first and unknown results next, and a line of counts."""
     screen = console()
-    for place, audit in enumerate(audits):
-        if place:
+    for index, audit in enumerate(audits):
+        if index:
             screen.print()
         title = Text(audit.host, style="bold")
         if audit.system:
@@ -46,9 +46,9 @@ def print_audits(audits: Sequence[Audit], *, hints: bool, everything: bool) -> N
             continue
         _print_results(screen, audit, hints=hints, everything=everything)
         found = counts(audit)
-        words = [f"{found['fail']} fail", f"{found['unknown']} unknown", f"{found['pass']} pass"]
-        words += [f"{found['silenced']} silenced"] if found["silenced"] else []
-        screen.print(Text(f"{', '.join(words)}  ({audit.seconds:.1f} s)", style="dim"))
+        parts = [f"{found['fail']} fail", f"{found['unknown']} unknown", f"{found['pass']} pass"]
+        parts += [f"{found['silenced']} silenced"] if found["silenced"] else []
+        screen.print(Text(f"{', '.join(parts)}  ({audit.seconds:.1f} s)", style="dim"))
 
 
 def _print_results(screen: Console, audit: Audit, *, hints: bool, everything: bool) -> None:
@@ -78,8 +78,8 @@ def _found(result: Result, hints: bool) -> Text:
 
 
 @contextmanager
-def progress(hosts: Sequence[str]) -> Iterator[Tell]:
-    """A bar on standard error while hosts are asked; nothing where nobody looks."""
+def progress(hosts: Sequence[str]) -> Iterator[ProgressCallback]:
+    """Show a progress bar on standard error, if it is a terminal."""
     if not sys.stderr.isatty():
         yield lambda host, state: None
         return

@@ -1,4 +1,4 @@
-"""`nodegate lab`: simulated nodes and their faults; a lab as a provider of nodes, by the contract of docs/scaling.md."""
+"""`nodegate lab`: simulated nodes, fault injection, and the lab as a scaling provider (see docs/scaling.md)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from nodegate.cli.common.options import AsJson, gateway_variable
 from nodegate.cli.lab.attack import attack, load
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.faults import FaultName, fault_of
+from nodegate.tools.lab.faults import FaultName, parse_fault
 from nodegate.tools.lab.habits import HABITS
 from nodegate.tools.lab.remote import RemoteLab
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 lab = typer.Typer(no_args_is_help=True)
-provider = typer.Typer(no_args_is_help=True, help="A lab as provider: starts and stops nodes for a pool.")
+provider = typer.Typer(no_args_is_help=True, help="Scaling provider: start and stop lab nodes for a pool.")
 lab.add_typer(provider, name="provider")
 
 DEFAULT_CONTROL = "http://127.0.0.1:14279"
@@ -38,16 +38,14 @@ DEFAULT_CONTROL = "http://127.0.0.1:14279"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunningLab:
-    """The lab that a command speaks to."""
-
     control: Annotated[str, Option(envvar="NODEGATE_LAB", help="URL of the lab's control port.")] = (
         DEFAULT_CONTROL
     )
 
-    def ask(self, question: Callable[[RemoteLab], Coroutine[Any, Any, T]]) -> T:
-        """One answer of the lab. Raises as RemoteLab."""
+    def call(self, operation: Callable[[RemoteLab], Coroutine[Any, Any, T]]) -> T:
+        """Run one call against the lab. Raises the same errors as RemoteLab."""
 
-        return asyncio.run(question(RemoteLab(self.control)))
+        return asyncio.run(operation(RemoteLab(self.control)))
 
 
 lab.command()(attack)
@@ -56,25 +54,25 @@ lab.command()(attack)
 @lab.command()
 def hornet(
     *,
-    peers: Annotated[int, Option(min=0, max=200, help="How many peers it has.")] = 3,
-    silent: Annotated[int, Option(min=0, max=200, help="How many of them send nothing.")] = 0,
+    peers: Annotated[int, Option(min=0, max=200, help="Number of peers.")] = 3,
+    silent: Annotated[int, Option(min=0, max=200, help="Number of peers that send nothing.")] = 0,
     generation: Annotated[int, Option(min=1, max=2, help="HORNET 1 or HORNET 2.")] = 1,
-    jwt: Annotated[str | None, Option(help="Token that it requires (default: none).")] = None,
-    port: Annotated[int, Option(min=0, max=65535, help="Port on the loopback; 0: any free one.")] = 0,
+    jwt: Annotated[str | None, Option(help="Token to require (default: none).")] = None,
+    port: Annotated[int, Option(min=0, max=65535, help="Loopback port; 0: any free port.")] = 0,
     json_: AsJson = False,
 ) -> None:
-    """Run a HORNET node's API for its peers on the loopback until Ctrl-C or SIGTERM."""
+    """Run a simulated HORNET peers API on the loopback until Ctrl-C or SIGTERM."""
     from nodegate.tools.lab.hornet import HornetNode
 
     async def run() -> None:
-        ended = ended_by_signal()
+        shutdown = shutdown_event()
         node = HornetNode(peers, generation=2 if generation == 2 else 1, jwt=jwt)
         url = await node.start(port)
         node.silence([peer.id for peer in node.peers[len(node.peers) - min(silent, len(node.peers)) :]])
-        words = f"HORNET {generation} at {url}; Ctrl-C ends it."
-        print(json.dumps({"url": url}) if json_ else words, flush=True)
+        message = f"HORNET {generation} at {url}; press Ctrl-C to stop."
+        print(json.dumps({"url": url}) if json_ else message, flush=True)
         try:
-            await ended.wait()
+            await shutdown.wait()
         finally:
             await node.stop()
 
@@ -88,21 +86,21 @@ lab.command()(load)
 def nodes(
     *,
     kind: Annotated[str, Option(help="Kind of the nodes, such as iri or evm.")] = "iri",
-    count: Annotated[int, Option(min=1, max=100_000, help="How many nodes.")] = 5,
+    count: Annotated[int, Option(min=1, max=100_000, help="Number of nodes.")] = 5,
     base_port: Annotated[
-        int, Option(min=0, max=65535, help="Port of the first node, counting up; 0: any free ones.")
+        int, Option(min=0, max=65535, help="First of consecutive node ports; 0: any free ports.")
     ] = 0,
     control: Annotated[
         int | None,
-        Option(min=0, max=65535, help="Control port; 0: any free one. [default: 14279, or a free one]"),
+        Option(min=0, max=65535, help="Control port; 0: any free port. [default: 14279, or a free port]"),
     ] = None,
     addresses: Annotated[
         bool, Option("--addresses", help="Each node on its own address 127.x.y.z, all on one port.")
     ] = False,
-    seed: Annotated[str, Option(help="Same seed, same network: hashes, delays.")] = "nodegate",
-    interval: Annotated[float, Option(help="Seconds between two milestones (blocks).")] = 2.0,
+    seed: Annotated[str, Option(help="Random seed for hashes and delays.")] = "nodegate",
+    interval: Annotated[float, Option(help="Seconds between milestones (block time).")] = 2.0,
     release: Annotated[str, Option(help="The IRI release to imitate: 1.8.6 or 1.4.1.7.")] = "1.8.6",
-    pow_: Annotated[bool, Option("--pow", help="Let everybody use attachToTangle.")] = False,
+    pow_: Annotated[bool, Option("--pow", help="Allow attachToTangle for all clients.")] = False,
     trust_loopback: Annotated[
         bool, Option("--trust-loopback", help="Apply no remote limits to the loopback, as real nodes do.")
     ] = False,
@@ -112,14 +110,12 @@ def nodes(
     ] = 20.0,
     habit: Annotated[
         list[str] | None,
-        Option(
-            help="A habit of EVM nodes, such as batch-403; given more than once, the nodes have them in turn."
-        ),
+        Option(help="A quirk of EVM nodes, such as batch-403; if repeated, assigned round robin."),
     ] = None,
     plugin: Annotated[
         list[str] | None,
         Option(
-            help="ROUTE=URL: HORNET nodes pass requests for /api/ROUTE on to this program, such as mqtt/v1=http://127.0.0.1:1888."
+            help="ROUTE=URL: HORNET nodes forward /api/ROUTE to URL, such as mqtt/v1=http://127.0.0.1:1888."
         ),
     ] = None,
     json_: AsJson = False,
@@ -142,17 +138,17 @@ def nodes(
         trust_loopback=trust_loopback,
         neighbors=neighbors,
         stall=Seconds(stall),
-        plugins=dict(map(_plugin, plugin or ())),
+        plugins=dict(map(_parse_plugin, plugin or ())),
     )
 
     async def run() -> None:
-        # This process may have as many open files as it can get: each connection is one.
-        _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+        # Each connection needs a file descriptor, so raise the soft limit to the hard limit.
+        _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
         async with Lab(options) as running:
-            ended = ended_by_signal()
+            shutdown = shutdown_event()
             await running.start(count, chosen, base_port=base_port, addresses=addresses, habits=habit or ())
-            await _serve(running, control, json_=json_, ended=ended)
+            await _serve(running, control, json_=json_, shutdown=shutdown)
 
     uvloop.run(run())
 
@@ -166,9 +162,9 @@ def fault(
     where: RunningLab,
     json_: AsJson = False,
 ) -> None:
-    """Give a node a fault; it replaces the present one."""
-    parameters = dict(_parameter(text) for text in with_ or ())
-    _show(where.ask(lambda lab: lab.fault(node, name, **parameters)), json_=json_)
+    """Inject a fault into a node, replacing its current one."""
+    parameters = dict(_parse_parameter(text) for text in with_ or ())
+    _show(where.call(lambda lab: lab.fault(node, name, **parameters)), json_=json_)
 
 
 @lab.command()
@@ -176,18 +172,18 @@ def heal(
     *, node: Annotated[str, Argument(help="Id of the node.")], where: RunningLab, json_: AsJson = False
 ) -> None:
     """Remove a node's fault."""
-    _show(where.ask(lambda lab: lab.heal(node)), json_=json_)
+    _show(where.call(lambda lab: lab.heal(node)), json_=json_)
 
 
 @lab.command("list")
 def list_(*, where: RunningLab, json_: AsJson = False) -> None:
-    """Show a lab's nodes, their faults and the requests that reached them."""
-    found = where.ask(lambda lab: lab.nodes())
+    """Show a lab's nodes with their faults and request counts."""
+    found = where.call(lambda lab: lab.nodes())
     if json_:
         print(json.dumps({"nodes": found}))
         return
     rows = (
-        (each["id"], each["url"], _words(each["fault"]), each["height"], sum(each["requests"].values()), each["open"])
+        (each["id"], each["url"], _format_fault(each["fault"]), each["height"], sum(each["requests"].values()), each["open"])
         for each in found
     )  # fmt: skip
     _table(("node", "url", "fault", "height", "requests", "open"), rows, below="fault")
@@ -195,10 +191,14 @@ def list_(*, where: RunningLab, json_: AsJson = False) -> None:
 
 @lab.command()
 def faults() -> None:
-    """List the faults, and their parameters with the usual values."""
-    usual = {name: fault_of({"fault": name}).document() for name in FaultName}
+    """List the faults and their parameters with defaults."""
+    defaults = {name: parse_fault({"fault": name}).document() for name in FaultName}
     rows = [
-        [name, name.words, " ".join(f"{key}={value}" for key, value in usual[name].items() if key != "fault")]
+        [
+            name,
+            name.description,
+            " ".join(f"{key}={value}" for key, value in defaults[name].items() if key != "fault"),
+        ]
         for name in FaultName
     ]
     _table(("fault", "what happens", "parameters"), rows, below="what happens")
@@ -206,20 +206,19 @@ def faults() -> None:
 
 @lab.command()
 def habits() -> None:
-    """List the habits of EVM nodes: odd answers that say nothing about health."""
-    _table(("habit", "what such a node does"), [[name, habit.words] for name, habit in HABITS.items()])
+    """List the habits of EVM nodes: response quirks that are unrelated to health."""
+    _table(("habit", "what such a node does"), [[name, habit.description] for name, habit in HABITS.items()])
 
 
-def ended_by_signal() -> asyncio.Event:
-    """Set when the process is asked to end; installed before anything starts, so that nothing is left behind
-    by a signal that comes early."""
-    ended = asyncio.Event()
+def shutdown_event() -> asyncio.Event:
+    """An event that SIGINT and SIGTERM set. Create it first, so that an early signal leaves nothing behind."""
+    shutdown = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, ended.set)
-    return ended
+        asyncio.get_running_loop().add_signal_handler(number, shutdown.set)
+    return shutdown
 
 
-async def _serve(running: Lab, port: int | None, *, json_: bool, ended: asyncio.Event) -> None:
+async def _serve(running: Lab, port: int | None, *, json_: bool, shutdown: asyncio.Event) -> None:
     from nodegate.tools.lab.control import DEFAULT_PORT, Control, ready_document
 
     control = Control(running)
@@ -234,13 +233,13 @@ async def _serve(running: Lab, port: int | None, *, json_: bool, ended: asyncio.
         if json_:
             print(json.dumps(ready_document(running, url)), flush=True)
         else:
-            _welcome(running, url)
-        await ended.wait()
+            _print_banner(running, url)
+        await shutdown.wait()
     finally:
         await control.stop()
 
 
-def _welcome(running: Lab, control: str) -> None:
+def _print_banner(running: Lab, control: str) -> None:
     shown = running.nodes[:20]
     _table(("node", "url", "kind"), [[node.id, node.url, node.kind] for node in shown])
     if len(running.nodes) > len(shown):
@@ -252,11 +251,11 @@ def _welcome(running: Lab, control: str) -> None:
     print(f"  nodegate lab fault {last.id} lag --with milestones=20{where}")
     print(f"  nodegate lab heal {last.id}{where}")
     print(f"  nodegate lab list{where}")
-    print("Ctrl-C ends it.", flush=True)
+    print("Press Ctrl-C to stop.", flush=True)
 
 
-def _parameter(text: str) -> tuple[str, float | int | str]:
-    """`KEY=VALUE`, the value as a number if it is one."""
+def _parse_parameter(text: str) -> tuple[str, float | int | str]:
+    """Parse `KEY=VALUE`, converting numeric values."""
     key, equals, value = text.partition("=")
     if not equals or not key.isidentifier():
         raise BadDocument.at(
@@ -270,11 +269,11 @@ def _parameter(text: str) -> tuple[str, float | int | str]:
     return key, value
 
 
-def _plugin(text: str) -> tuple[str, str]:
+def _parse_plugin(text: str) -> tuple[str, str]:
     route, _, url = text.partition("=")
     if not route.strip("/") or not url.startswith("http://"):
-        words = f"{text!r} is not ROUTE=URL, such as mqtt/v1=http://127.0.0.1:1888"
-        raise BadDocument.at("command line", words, key="--plugin")
+        message = f"{text!r} is not ROUTE=URL, such as mqtt/v1=http://127.0.0.1:1888"
+        raise BadDocument.at("command line", message, key="--plugin")
     return route.strip("/"), url
 
 
@@ -282,14 +281,14 @@ def _show(node: dict[str, Any], *, json_: bool) -> None:
     if json_:
         print(json.dumps(node))
     else:
-        print(f"{node['id']} at {node['url']}: {_words(node['fault']) or 'well'}")
+        print(f"{node['id']} at {node['url']}: {_format_fault(node['fault']) or 'no fault'}")
 
 
-def _words(document: dict[str, Any] | None) -> str:
+def _format_fault(document: dict[str, Any] | None) -> str:
     if document is None:
         return ""
-    rest = ", ".join(f"{key}={value}" for key, value in document.items() if key != "fault")
-    return f"{document['fault']} ({rest})" if rest else str(document["fault"])
+    parameters = ", ".join(f"{key}={value}" for key, value in document.items() if key != "fault")
+    return f"{document['fault']} ({parameters})" if parameters else str(document["fault"])
 
 
 def _table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, below: str = "") -> None:
@@ -298,19 +297,19 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, below: s
 
 @provider.command()
 def start(*, where: RunningLab) -> None:
-    """Start the node that NODEGATE_NODE and NODEGATE_KIND name; print its URL as JSON."""
+    """Start the node given by NODEGATE_NODE and NODEGATE_KIND; print its URL as JSON."""
     name, kind = gateway_variable("NODEGATE_NODE"), gateway_variable("NODEGATE_KIND")
     try:
-        url = where.ask(lambda lab: lab.add(kind, name=name)).url
-    except Conflict:  # asked for before: the answer got lost
-        url = where.ask(lambda lab: lab.node(name))["url"]
+        url = where.call(lambda lab: lab.add(kind, name=name)).url
+    except Conflict:  # a retry after a lost response
+        url = where.call(lambda lab: lab.node(name))["url"]
     print(json.dumps({"url": url}))
 
 
 @provider.command()
 def stop(*, where: RunningLab) -> None:
-    """Stop the node that NODEGATE_NODE names; one that is gone is no error."""
+    """Stop the node given by NODEGATE_NODE; succeeds if it is already gone."""
     name = gateway_variable("NODEGATE_NODE")
     with suppress(NotFound):
-        where.ask(lambda lab: lab.remove(name))
+        where.call(lambda lab: lab.remove(name))
     print("{}")

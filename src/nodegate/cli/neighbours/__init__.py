@@ -1,4 +1,4 @@
-"""`nodegate neighbours`: see a node's neighbours, change them so that it lasts, and watch who is dead."""
+"""`nodegate neighbours`: lists a node's neighbours, changes them persistently, and detects dead ones."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavaila
 from nodegate.common.model import Seconds
 from nodegate.common.settings import checked_url
 from nodegate.common.settings.checks import checked_address
-from nodegate.common.systemfile.text import Unusable, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.kinds import conventions_of
 from nodegate.tools.host.neighbours import store
-from nodegate.tools.host.neighbours.files import KEYS, Edit, edited
+from nodegate.tools.host.neighbours.files import KEYS, Edit, apply_edit
 from nodegate.tools.host.neighbours.nodes import Node, node
 from nodegate.tools.host.neighbours.tracks import list_document
-from nodegate.tools.host.neighbours.values import NodeKind, checked
+from nodegate.tools.host.neighbours.values import NodeKind, validate_uris
 from nodegate.tools.host.neighbours.watch import WatchOptions
 
 T = TypeVar("T")
 
 neighbours = typer.Typer(no_args_is_help=True)
 
-JWT = "NODEGATE_JWT"
+JWT_VARIABLE = "NODEGATE_JWT"
 
 
 def _kind(text: str) -> NodeKind:
@@ -55,8 +55,6 @@ File = Annotated[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions:
-    """The node whose neighbours these are, and how it is asked."""
-
     node: Annotated[
         str,
         Option(envvar="NODEGATE_NODE", metavar="URL", help="The node's own API, not the gateway's address."),
@@ -72,18 +70,17 @@ class NodeOptions:
         ),
     ] = NodeKind.IRI
     jwt_file: Annotated[
-        Path | None, Option(metavar="FILE", help=f"Token for HORNET's API; else the variable {JWT}.")
+        Path | None, Option(metavar="FILE", help=f"Token for HORNET's API; else the variable {JWT_VARIABLE}.")
     ] = None
-    timeout: Annotated[float, Option(min=0.1, help="Seconds to wait for an answer.")] = 10.0
+    timeout: Annotated[float, Option(min=0.1, help="Seconds to wait for a response.")] = 10.0
 
     def open(self) -> Node:
-        """The node. Raises BadDocument for an impossible URL, and as `_token`."""
-
+        """Create a client for the node. Raises BadDocument for an invalid URL, and as `_token`."""
         try:
-            good = checked_url(self.node if "://" in self.node else f"http://{self.node}")
+            validated = checked_url(self.node if "://" in self.node else f"http://{self.node}")
         except ValueError as error:
             raise BadDocument.at("--node", str(error)) from error
-        return node(self.kind, good, jwt=_token(self.jwt_file), timeout=self.timeout)
+        return node(self.kind, validated, jwt=_token(self.jwt_file), timeout=self.timeout)
 
     def do(self, act: Callable[[Node], Awaitable[T]]) -> T:
         async def run() -> T:
@@ -98,7 +95,7 @@ class NodeOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileOptions:
-    """The node's own file, which is changed with the running node or alone."""
+    """Options for editing the node's file, in addition to the running node or instead of it."""
 
     file: File = None
     only_file: Annotated[
@@ -122,7 +119,7 @@ def list_neighbours(*, node: NodeOptions, as_json: AsJson = False) -> None:
     if as_json:
         output.print_json(list_document(node.node, found))
     elif found:
-        output.console().print(table.listed(found))
+        output.console().print(table.list_table(found))
     else:
         output.note("the node has no neighbours; add one with `nodegate neighbours add ADDRESS`")
 
@@ -137,9 +134,9 @@ def add_neighbours(
     as_json: AsJson = False,
 ) -> None:
     """Add neighbours; with --file they survive a restart of the node."""
-    good = checked(node.kind, uris, to_add=True)
-    edit = Edit(add=good, alias=alias)
-    _change("added", node, file, edit, lambda there: there.add(good, alias), as_json=as_json)
+    validated = validate_uris(node.kind, uris, to_add=True)
+    edit = Edit(add=validated, alias=alias)
+    _change("added", node, file, edit, lambda there: there.add(validated, alias), as_json=as_json)
 
 
 @neighbours.command("remove")
@@ -154,8 +151,10 @@ def remove_neighbours(
     as_json: AsJson = False,
 ) -> None:
     """Remove neighbours; with --file they do not come back when the node restarts."""
-    good = checked(node.kind, uris, to_add=False)
-    _change("removed", node, file, Edit(remove=good), lambda there: there.remove(good), as_json=as_json)
+    validated = validate_uris(node.kind, uris, to_add=False)
+    _change(
+        "removed", node, file, Edit(remove=validated), lambda there: there.remove(validated), as_json=as_json
+    )
 
 
 @neighbours.command("watch")
@@ -194,7 +193,7 @@ def watch_neighbours(
     if file is not None and not remove_dead:
         raise typer.BadParameter("--file is for --remove-dead: a watch changes nothing else")
     silence = Seconds(parse_span(grace, "--grace"))
-    wanted = WatchOptions(
+    watch_options = WatchOptions(
         interval=Seconds(interval), grace=silence, remove_dead=remove_dead, keep=keep, file=file
     )
     if serve is not None:
@@ -204,35 +203,38 @@ def watch_neighbours(
             raise BadDocument.at("--serve", str(error)) from error
     seconds = None if span is None else parse_span(span)
     reporter = None if tell is None else watch.GatewayReporter(options.target(), tell)
-    if watch.run(node.open(), wanted, serve=serve, seconds=seconds, as_json=as_json, reporter=reporter):
+    if watch.run(
+        node.open(), watch_options, serve=serve, seconds=seconds, as_json=as_json, reporter=reporter
+    ):
         raise typer.Exit(1)
 
 
 def _token(file: Path | None) -> str | None:
     """The token from the file or the environment, None for none. Raises Refused, Unavailable, BadDocument."""
     try:
-        text = os.environ.get(JWT, "") if file is None else read_text(file)
-    except Unusable as error:
+        text = os.environ.get(JWT_VARIABLE, "") if file is None else read_text(file)
+    except UnusableFile as error:
         if isinstance(error.__cause__, PermissionError):
             raise Refused(f"{file} may not be read by this user") from error
         raise Unavailable(f"{file}: {error}") from error
     token = text.strip()
     if (file is not None and not token) or not (token.isascii() and token.isprintable()) or " " in token:
-        words = "a token is one word of ASCII letters, digits and signs"
-        raise BadDocument.at("--jwt-file" if file else JWT, words)
+        message = "a token is one word of printable ASCII characters"
+        raise BadDocument.at("--jwt-file" if file else JWT_VARIABLE, message)
     return token or None
 
 
 def _change(
     done: str, node: NodeOptions, file: FileOptions, edit: Edit, act: Callable[[Node], Awaitable[int]], *, as_json: bool
 ) -> None:  # fmt: skip
-    """Change the running node and its file, and say what was done. The file's change is worked out first: one with faults
-    stops all."""
+    """Change the running node and its file, and report it. The edit is prepared first, so a bad file stops both."""
     path, keys = file.file, (file.key,) if file.key else KEYS
     if path is None and (file.only_file or file.key):
         raise typer.BadParameter("name the file with --file")
     pending = (
-        None if path is None else store.prepare(path, lambda text: edited(str(path), text, edit, keys=keys))
+        None
+        if path is None
+        else store.prepare(path, lambda text: apply_edit(str(path), text, edit, keys=keys))
     )
     count = None if file.only_file else node.do(act)
     backup = None
@@ -249,9 +251,11 @@ def _change(
         return
     if count is not None:
         others = "were there" if done == "added" else "were not"
-        wanted = len(edit.add or edit.remove)
-        output.note(f"{done} {count}" + ("" if count == wanted else f" of {wanted}; the others {others}"))
+        requested = len(edit.add or edit.remove)
+        output.note(
+            f"{done} {count}" + ("" if count == requested else f" of {requested}; the others {others}")
+        )
     if pending is not None:
         output.note(
-            f"{pending.path} is changed, as it was: {backup}" if backup else f"{pending.path} needs no change"
+            f"{pending.path} is changed; backup: {backup}" if backup else f"{pending.path} needs no change"
         )

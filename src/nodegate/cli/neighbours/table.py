@@ -17,22 +17,21 @@ SHOWN = ("all", "new", "invalid", "stale", "known", "sent")
 STYLES: Mapping[State, str] = {State.LIVE: "green", State.QUIET: "yellow", State.DEAD: "bold red"}
 
 
-def listed(found: Sequence[Neighbour]) -> Table:
+def list_table(found: Sequence[Neighbour]) -> Table:
     names = _present(COUNTERS, [one.counters for one in found])
-    words = {None: None, True: "yes", False: "no"}
+    labels = {None: None, True: "yes", False: "no"}
     rows = (
-        (one.uri if "://" in one.uri else f"{one.name} {one.uri}", words[one.connected], *_numbers(one.counters, names))
+        (one.uri if "://" in one.uri else f"{one.name} {one.uri}", labels[one.connected], *_numbers(one.counters, names))
         for one in found
     )  # fmt: skip
     return table(("NEIGHBOUR", "CONNECTED", *names), rows, right=names)
 
 
-def watched(
+def watch_view(
     node: str, rows: Sequence[Track], *, events: Sequence[str], trouble: str, width: int = 100
 ) -> RenderableType:
-    """The live view: a line about all, a row for each neighbour with its rates per minute, and the last events.
-
-    `width` is the terminal's, in columns: the sparkline takes what the numbers leave."""
+    """The live view: a summary, each neighbour's rates per minute, and recent events. The sparkline gets the part
+    of the terminal's `width`, in columns, that the numbers leave."""
     states = [row.state for row in rows]
     head = Text.assemble(
         (node, "bold"),
@@ -44,17 +43,17 @@ def watched(
         parts.append(Text(cell(trouble).plain, "bold red"))
     if cut_off(rows):
         parts.append(
-            Text("all are silent: the node is cut off, or its network stands still; none is removed", "red")
+            Text("all are silent: the node is cut off, or its network is stalled; none is removed", "red")
         )
     sparks = max(6, min(SPARKS, width - 72))
     names = _present(SHOWN, [row.neighbour.counters for row in rows])
     shown = []
     for row in rows:
         style, is_gone = STYLES[row.state], row.neighbour.connected is False and row.state is not State.DEAD
-        state, news = "gone" if is_gone else row.state.value, sparkline(row.news[-sparks:])
+        state, activity = "gone" if is_gone else row.state.value, sparkline(row.news[-sparks:])
         silent = span(row.quiet) if row.quiet else None
         rates = _numbers(row.per_minute, names)
-        shown.append((row.neighbour.name, Text(state, style), silent, *rates, Text(news, style)))
+        shown.append((row.neighbour.name, Text(state, style), silent, *rates, Text(activity, style)))
     parts.append(table(("NEIGHBOUR", "STATE", "SILENT", *names, "NEWS"), shown, right=names))
     return Group(*parts, *map(cell, events))
 
@@ -62,11 +61,11 @@ def watched(
 def event(row: Track) -> str:
     if row.state is State.DEAD:
         return f"{row.neighbour.uri} is dead: nothing new for {span(row.quiet)}"
-    return f"{row.neighbour.uri} brings something again"
+    return f"{row.neighbour.uri} is active again"
 
 
 def _present(names: Sequence[str], counters: Sequence[Counters]) -> tuple[str, ...]:
-    """The counters that this software has, as columns: one of dashes says nothing."""
+    """Headings for the counters that this node software reports; empty columns are omitted."""
     known = {name for one in counters for name in one}
     return tuple(name.upper() for name in names if name in known)
 

@@ -21,58 +21,58 @@ from nodegate.common.model import Instant
 from nodegate.tools.host.exporter import serving
 from nodegate.tools.host.neighbours.exporter import NeighbourCollector
 from nodegate.tools.host.neighbours.nodes import Node
-from nodegate.tools.host.neighbours.tracks import State, look_document
-from nodegate.tools.host.neighbours.watch import Seen, Watch, WatchOptions, any_dead, utc_now
+from nodegate.tools.host.neighbours.tracks import State, poll_document
+from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead, utc_now
 
-MOST = 1000
-"""Reports that wait for a gateway that is away; the oldest go first."""
-PAUSE = 10.0
-"""Seconds until a gateway that did not take a report is asked again."""
+MAX_QUEUED_REPORTS = 1000
+"""Queue limit while the gateway is unreachable; the oldest reports are dropped."""
+RETRY_INTERVAL = 10.0
+"""Seconds until a failed report is retried."""
 
 
 class GatewayReporter:
-    """Sends the deaths and returns of neighbours in order; what is not taken waits. `node` is the node's id at the gateway.
-    Raises NotFound when it has no such node, and as AdminClient does."""
+    """Reports dead and recovered neighbours to the gateway in order, queuing on failure. `node` is the node's id
+    there. Raises NotFound if the gateway has no such node, and as AdminClient does."""
 
     def __init__(self, target: Target, node: str) -> None:
         with AdminClient(target) as gateway:
             gateway.node(node)
         self._target, self._node = target, node
-        self._waiting: deque[dict[str, Any]] = deque(maxlen=MOST)
-        self._news = asyncio.Event()
-        self._trouble = ""
+        self._queue: deque[dict[str, Any]] = deque(maxlen=MAX_QUEUED_REPORTS)
+        self._wakeup = asyncio.Event()
+        self._last_error = ""
 
-    def take(self, seen: Seen) -> None:
-        self._waiting.extend(
+    def enqueue(self, seen: PollResult) -> None:
+        self._queue.extend(
             {"neighbour": row.neighbour.uri, "dead": row.state is State.DEAD, "quiet": row.quiet}
             for row in seen.turned
         )
-        if self._waiting:
-            self._news.set()
+        if self._queue:
+            self._wakeup.set()
 
     async def run(self) -> None:
         while True:
-            await self._news.wait()
-            self._news.clear()
+            await self._wakeup.wait()
+            self._wakeup.clear()
             if not await self.flush():
-                await asyncio.sleep(PAUSE)
-                self._news.set()
+                await asyncio.sleep(RETRY_INTERVAL)
+                self._wakeup.set()
 
     async def flush(self) -> bool:
-        """Send all that waits; whether the gateway took it. Troubles are said once."""
-        while self._waiting:
-            report = self._waiting[0]
+        """Send all queued reports and return whether that succeeded. Each error is printed once."""
+        while self._queue:
+            report = self._queue[0]
             try:
                 await asyncio.to_thread(self._send, report)
             except NotFound as error:
                 output.note(f"the gateway has no report of {report['neighbour']}: {error}")
             except NodegateError as error:
-                if str(error) != self._trouble:
+                if str(error) != self._last_error:
                     output.note(f"the gateway cannot be reached, and gets its reports later: {error}")
-                self._trouble = str(error)
+                self._last_error = str(error)
                 return False
-            self._trouble = ""
-            self._waiting.popleft()
+            self._last_error = ""
+            self._queue.popleft()
         return True
 
     def _send(self, report: dict[str, Any]) -> None:
@@ -80,7 +80,7 @@ class GatewayReporter:
             gateway.send("POST", "events", "neighbours", document={"node": self._node, **report})
 
 
-LATEST_EVENTS = 5
+MAX_SHOWN_EVENTS = 5
 """Events under the live table."""
 
 
@@ -88,17 +88,17 @@ def run(
     node: Node, options: WatchOptions, *, serve: str | None, seconds: float | None, as_json: bool,
     reporter: GatewayReporter | None,
 ) -> bool:  # fmt: skip
-    """Watch for `seconds`, None: until Ctrl-C; returns whether a neighbour is dead then."""
+    """Watch for `seconds` (None: until Ctrl-C), and return whether a neighbour is dead at the end."""
     epoch = time.time() - time.monotonic()
 
     def now() -> Instant:
         return Instant(epoch + time.monotonic())
 
-    async def watch(report: Callable[[Seen], None]) -> bool:
-        def told(seen: Seen) -> None:
+    async def watch(report: Callable[[PollResult], None]) -> bool:
+        def told(seen: PollResult) -> None:
             report(seen)
             if reporter is not None:
-                reporter.take(seen)
+                reporter.enqueue(seen)
 
         watched = Watch(node, options, now=now, report=told)
         reporting = None if reporter is None else asyncio.create_task(reporter.run())
@@ -123,11 +123,11 @@ def run(
             return asyncio.run(watch(_lines(node.url)))
 
         with Live(console=screen, auto_refresh=False, vertical_overflow="crop") as live:
-            latest: deque[str] = deque(maxlen=LATEST_EVENTS)
+            latest: deque[str] = deque(maxlen=MAX_SHOWN_EVENTS)
 
-            def show(seen: Seen) -> None:
+            def show(seen: PollResult) -> None:
                 latest.extend(f"{time.strftime('%H:%M:%S')} {line}" for line in _events(seen))
-                view = table.watched(
+                view = table.watch_view(
                     node.url, seen.rows, events=tuple(latest), trouble=seen.trouble, width=screen.width
                 )
                 live.update(view, refresh=True)
@@ -136,16 +136,16 @@ def run(
     return False
 
 
-def _json_line(url: str, seen: Seen) -> None:
-    document = look_document(url, utc_now(), seen.rows, seen.removed)
+def _json_line(url: str, seen: PollResult) -> None:
+    document = poll_document(url, utc_now(), seen.rows, seen.removed)
     print(output.json_text(document | {"trouble": seen.trouble or None}), flush=True)
 
 
-def _lines(url: str) -> Callable[[Seen], None]:
-    """Not a terminal: what happens, once each, as for a journal."""
+def _lines(url: str) -> Callable[[PollResult], None]:
+    """Log-style output for pipes: one line per event."""
     last: list[str] = []
 
-    def report(seen: Seen) -> None:
+    def report(seen: PollResult) -> None:
         if not last and not seen.trouble:
             output.note(f"watching {len(seen.rows)} neighbours of {url}")
         for line in _events(seen):
@@ -157,6 +157,6 @@ def _lines(url: str) -> Callable[[Seen], None]:
     return report
 
 
-def _events(seen: Seen) -> list[str]:
+def _events(seen: PollResult) -> list[str]:
     died = [table.event(row) for row in seen.turned]
     return [*died, *(f"{uri} is removed" for uri in seen.removed)]

@@ -16,11 +16,18 @@ from typer import Argument, Option
 from nodegate.cli.common import options, output
 from nodegate.cli.common.fleet import costs_listing, methods_listing, node_facts, nodes_listing
 from nodegate.cli.common.options import JsonOptions
-from nodegate.cli.common.waiting import staying, until
+from nodegate.cli.common.waiting import note_on_interrupt, until
 from nodegate.cli.nodes import changing, roll, transfer
-from nodegate.cli.nodes.changing import Patience, tell_second_names
+from nodegate.cli.nodes.changing import WaitTimeout, warn_duplicate_addresses
 from nodegate.cli.nodes.naming import no_such_nodes
-from nodegate.cli.nodes.values import Header, KeyPlace, ProviderOptions, changed, parse_headers, parse_options
+from nodegate.cli.nodes.values import (
+    Header,
+    KeyReference,
+    ProviderOptions,
+    merge_provider,
+    parse_headers,
+    parse_options,
+)
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Status
 
@@ -36,8 +43,8 @@ KindFilter = Annotated[
     str | None, Option("--kind", "-k", help="Only this kind.", autocompletion=options.kinds)
 ]
 
-SHORTEST_DOUBT = 6
-"""Characters from which on a part of a URL's path may be a key that was not found."""
+MIN_SUSPECTED_KEY_CHARS = 6
+"""A URL path segment of at least this length may be an undetected API key."""
 
 
 @nodes.command("list")
@@ -52,26 +59,26 @@ def list_nodes(
     options: JsonOptions,
 ) -> None:
     """List nodes with their status and reasons, height, lag, latency and requests."""
-    none = "no nodes; add one with `nodegate nodes add URL`"
+    empty_message = "no nodes; add one with `nodegate nodes add URL`"
     if pool or kind or status:
-        none = "no node is like that; `nodegate nodes list` shows all"
+        empty_message = "no node matches; `nodegate nodes list` shows all"
     screen = output.console()
     with options.client() as daemon:
-        look = partial(daemon.nodes, pool=pool, kind=kind, status=status)
+        fetch = partial(daemon.nodes, pool=pool, kind=kind, status=status)
         if watch and screen.is_terminal and not options.as_json:
             with Live(console=screen, auto_refresh=False, vertical_overflow="crop") as live:
                 while True:
                     try:
-                        live.update(nodes_listing(look().nodes, wide=wide), refresh=True)
-                    except Unavailable as error:  # it is away for a while
+                        live.update(nodes_listing(fetch().nodes, wide=wide), refresh=True)
+                    except Unavailable as error:  # temporary
                         live.update(output.cell(str(error)), refresh=True)
                     time.sleep(interval)
         while True:
-            document = look()
+            document = fetch()
             if not options.printed(document) and document.nodes:
                 output.show(nodes_listing(document.nodes, wide=wide))
             elif not options.as_json:
-                output.note(none)
+                output.note(empty_message)
             if not watch:
                 return
             time.sleep(interval)
@@ -94,12 +101,10 @@ def show_node(
 @nodes.command("add")
 def add_node(
     *,
-    url: Annotated[str, Argument(metavar="URL", help="Where the node's API answers.")],
+    url: Annotated[str, Argument(metavar="URL", help="URL of the node's API.")],
     kind: Annotated[
         str | None,
-        Option(
-            "--kind", "-k", autocompletion=options.kinds, help="Kind of node (default: found by asking it)."
-        ),
+        Option("--kind", "-k", autocompletion=options.kinds, help="Kind of node (default: detected)."),
     ] = None,
     pool: Annotated[
         str | None, Option("--pool", "-p", help="Pool to join (default: main).", autocompletion=options.pools)
@@ -108,7 +113,7 @@ def add_node(
     weight: Annotated[int | None, Option(min=0, max=256, help="Share of requests (default: 100).")] = None,
     maxconn: Annotated[int | None, Option(min=1, help="Concurrent requests (default: the pool's).")] = None,
     tier: Annotated[
-        int | None, Option(min=1, max=9, help="2 and more: serves when lower tiers cannot (default: 1).")
+        int | None, Option(min=1, max=9, help="Failover tier; tiers 2 and up are backups (default: 1).")
     ] = None,
     tls_verify: Annotated[
         bool, Option("--tls-verify/--no-tls-verify", help="Check the node's certificate.")
@@ -118,10 +123,10 @@ def add_node(
         Option("--option", "-o", metavar="KEY=VALUE", help="Option of the kind; repeatable."),
     ] = None,
     provider: ProviderOptions,
-    key: KeyPlace = None,
+    key: KeyReference = None,
     header: Header = None,
     wait: Annotated[bool, Option("--wait", help="Wait until the node is up and serves.")] = False,
-    timeout: Patience = 60.0,
+    timeout: WaitTimeout = 60.0,
     options: JsonOptions,
 ) -> None:
     """Add a node. It serves as soon as it is healthy."""
@@ -135,21 +140,21 @@ def add_node(
             find_node(url, "URL", tls_verify=tls_verify, options=given, headers=headers, key=key)
         )
         url, kind, headers, key = found.url, found.kind, dict(found.headers), found.key
-    wanted = {
+    optional = {
         "pool": pool, "id": node_id, "weight": weight, "maxconn": maxconn, "tier": tier, "key": key,
         "headers": headers or None,
     }  # fmt: skip
     document: dict[str, Any] = {"url": url, "kind": kind, "tls_verify": tls_verify, "options": given}
-    document |= {key: value for key, value in wanted.items() if value is not None}
-    if grants := provider.given():
-        document["provider"] = changed({}, grants)
+    document |= {key: value for key, value in optional.items() if value is not None}
+    if limits := provider.given():
+        document["provider"] = merge_provider({}, limits)
     with options.client() as daemon:
         known = daemon.nodes().nodes
-        node = added = daemon.ask(NodeDetail, "POST", "nodes", document=document)
-        tell_second_names([node], known)
+        node = added = daemon.call(NodeDetail, "POST", "nodes", document=document)
+        warn_duplicate_addresses([node], known)
 
         def look() -> NodeDetail:
-            # Until a pass has read the registry, which takes longer while HAProxy is reloaded.
+            # Not found until the next reconciliation reads the registry, which a HAProxy reload delays.
             with suppress(NotFound):
                 return daemon.node(added.id)
             return added
@@ -158,16 +163,16 @@ def add_node(
             return row.status is Status.UP and row.serving is True
 
         if wait:
-            with staying(f"{node.id} stays added, and serves as soon as it is healthy"):
+            with note_on_interrupt(f"{node.id} stays added, and serves as soon as it is healthy"):
                 node = until(look, serves, timeout, f"{node.id} does not serve")
-    options.tell(node, f"{node.id} is added{_about_key(node)}")
+    options.report(node, f"{node.id} is added{_key_note(node)}")
 
 
-def _about_key(node: NodeDetail) -> str:
-    """Whether a key was found. Where none was, a part of the URL's path may still be one."""
+def _key_note(node: NodeDetail) -> str:
+    """Describe where the key is stored, or warn if the URL's path may contain an undetected one."""
     if node.key is not None:
-        return f"; its key is apart, in {node.key}, and lists show {{key}} in its place"
-    if any(len(part) >= SHORTEST_DOUBT for part in urlsplit(node.url).path.split("/")):
+        return f"; its key is stored in {node.key}, and lists show {{key}} instead"
+    if any(len(part) >= MIN_SUSPECTED_KEY_CHARS for part in urlsplit(node.url).path.split("/")):
         return "; no key was found in its URL: if a part of it is one, write {key} there, and say with --key where it is"
     return ""
 
@@ -184,10 +189,10 @@ def node_costs(
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Show calls, what is left of quotas, and money, for nodes behind providers. Days and months are those of UTC."""
+    """Show calls, remaining quotas and costs of provider nodes. Days and months are in UTC."""
     from nodegate.core.views.costs import CostsDocument
 
-    document = options.ask(CostsDocument, "GET", "costs")
+    document = options.call(CostsDocument, "GET", "costs")
     known = {node.id: node for node in document.nodes}
     if unknown := [node_id for node_id in node_ids or () if node_id not in known]:
         raise NotFound(f"there is no node {unknown[0]!r} with a provider: `nodegate nodes costs` lists them")

@@ -1,4 +1,4 @@
-"""Which nodes somebody names, and what their pools lose without them. Pure."""
+"""Checks on node ids: suggestions for unknown ones, pools left empty, duplicate addresses. Pure."""
 
 from __future__ import annotations
 
@@ -15,37 +15,37 @@ if TYPE_CHECKING:
 
 
 def no_such_nodes(typed: Iterable[str], rows: Sequence[NodeRow]) -> NotFound:
-    """The error for ids that none of `rows` has, with those that were meant."""
-    return NotFound("\n".join(f"there is no node {node_id!r}{_meant(node_id, rows)}" for node_id in typed))
+    """Build the error for unknown ids, with suggestions."""
+    return NotFound("\n".join(f"there is no node {node_id!r}{_suggest(node_id, rows)}" for node_id in typed))
 
 
-def _meant(typed: str, rows: Sequence[NodeRow]) -> str:
-    """By the alias, or the address in a URL, HOST:PORT or HOST, where one node has it, else by the spelling."""
-    place = typed.rpartition("://")[2].partition("/")[0].lower()
-    places = {row.id: (row.alias, *url_host_port(row.url)) for row in rows}
-    there = [
+def _suggest(typed: str, rows: Sequence[NodeRow]) -> str:
+    """Suggest the one node whose alias or address (URL, HOST:PORT or HOST) matches, otherwise a similar id."""
+    address = typed.rpartition("://")[2].partition("/")[0].lower()
+    addresses = {row.id: (row.alias, *url_host_port(row.url)) for row in rows}
+    matches = [
         node_id
-        for node_id, (alias, host, port) in places.items()
-        if place in {alias, host, host_port(host, port)}
+        for node_id, (alias, host, port) in addresses.items()
+        if address in {alias, host, host_port(host, port)}
     ]
-    return f"; did you mean {there[0]!r}?" if len(there) == 1 else did_you_mean(typed, places)
+    return f"; did you mean {matches[0]!r}?" if len(matches) == 1 else did_you_mean(typed, addresses)
 
 
-def emptied_pools(rows: Iterable[NodeRow], going: Collection[str]) -> tuple[str, ...]:
-    """The pools that would have no node that serves, without those whose ids are `going`."""
+def emptied_pools(rows: Iterable[NodeRow], leaving: Collection[str]) -> tuple[str, ...]:
+    """The pools that would have no serving node without the ids in `leaving`."""
     serving = [row for row in rows if row.serving]
-    staying = {row.pool for row in serving if row.id not in going}
-    return tuple(dict.fromkeys(row.pool for row in serving if row.pool not in staying))
+    remaining = {row.pool for row in serving if row.id not in leaving}
+    return tuple(dict.fromkeys(row.pool for row in serving if row.pool not in remaining))
 
 
-def second_names(new: Collection[str], nodes: Iterable[Node]) -> tuple[str, ...]:
-    """A sentence for each address that has several names in one pool, at least one of them among the ids `new`. That may be
-    meant, but nobody would see it otherwise."""
-    from nodegate.nodes.registry.records.pools import names_by_place
+def duplicate_address_warnings(new: Collection[str], nodes: Iterable[Node]) -> tuple[str, ...]:
+    """A warning for each address with several ids in one pool, at least one of them in `new`. That may be
+    intended, but is otherwise easy to miss."""
+    from nodegate.nodes.registry.records.pools import ids_by_endpoint
 
     known = {node.id: node for node in nodes}
     return tuple(
         f"{' and '.join(names)} are one address in pool {known[names[0]].pool}: it gets the requests of {len(names)} nodes"
-        for names in names_by_place(known.values()).values()
+        for names in ids_by_endpoint(known.values()).values()
         if len(names) > 1 and not set(names).isdisjoint(new)
     )

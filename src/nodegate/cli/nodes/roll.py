@@ -1,4 +1,4 @@
-"""`nodegate nodes roll`: takes one node after the other out of service, and runs the operator's command for it."""
+"""`nodegate nodes roll`: rolling restart or upgrade. Drains one node at a time and runs a command for it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nodegate.cli.common import options, output
 from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.waiting import status, until, until_drained
 from nodegate.cli.nodes import roll_rules
-from nodegate.cli.nodes.roll_rules import Selection, fallen, is_back, objection, well
+from nodegate.cli.nodes.roll_rules import Selection, drain_objection, failed_ids, has_recovered, healthy_ids
 from nodegate.common.errors import BadDocument, NodegateError, Unavailable, Unsafe
 from nodegate.common.model import Intent, Status
 
@@ -23,8 +23,7 @@ if TYPE_CHECKING:
     from nodegate.cli.common.client import AdminClient
     from nodegate.core.views.models import NodeDetail, NodeRow
 
-INTERRUPTED = 130
-"""Exit code after Ctrl-C."""
+EXIT_INTERRUPTED = 130
 
 
 def roll_nodes(
@@ -42,14 +41,13 @@ def roll_nodes(
     ],
     timeout: Annotated[float, Option(min=0.1, help="Seconds for a node to drain, and to come back.")] = 600.0,
     dry_run: Annotated[
-        bool, Option("--dry-run", help="Show the order, and whether the first node may go; change nothing.")
+        bool, Option("--dry-run", help="Only show the order, and whether the first node can be drained.")
     ] = False,
     options: JsonOptions,
 ) -> None:
-    """Drain one node after the other, run a command for it, and go on when it is healthy and serves again.
+    """Rolling restart: drain each node in turn, run a command for it, and wait until it is healthy and serves again.
 
-    Stops when the pool cannot spare a node, the command fails, a node does not come back or another one goes
-    down.
+    Stops if the pool cannot spare a node, the command fails, a node does not recover, or another one goes down.
     """
     if bool(node_ids) == (pool is not None):
         raise BadDocument.at("command line", "name either nodes or a --pool")
@@ -64,17 +62,17 @@ def roll_nodes(
         except NodegateError as stop:
             error, code = str(stop), stop.exit_code
         except KeyboardInterrupt:
-            error, code = "stopped", INTERRUPTED
+            error, code = "stopped", EXIT_INTERRUPTED
     result = {"done": roll.done, "left": roll.left, "drained": roll.drained, "skipped": roll.skipped}
     if not options.printed({**result, "error": error}):
-        _say(roll, error, dry_run=dry_run)
+        _print_summary(roll, error, dry_run=dry_run)
     if code:
         raise typer.Exit(code)
 
 
 class _Roll:
-    """One run over the selected nodes. `done` has those for which the command succeeded, `skipped` those that others had
-    taken out of service, `drained` the one that this run has taken out and not brought back."""
+    """One run over the selected nodes. `done`: the command succeeded; `skipped`: taken out of service by somebody
+    else; `drained`: drained by this run and not yet restored."""
 
     def __init__(self, daemon: AdminClient, selection: Selection, command: str, timeout: float) -> None:
         self.done: list[str] = []
@@ -84,15 +82,15 @@ class _Roll:
         self._nodes = selection.nodes
         self._command = command
         self._timeout = timeout
-        self._well: frozenset[str] = frozenset()
+        self._healthy: frozenset[str] = frozenset()
 
     @property
     def left(self) -> list[str]:
-        """The nodes whose turn is still to come, and the one for which the command failed."""
+        """The nodes still to do, including one whose command failed."""
         return [node.id for node in self._nodes if node.id not in {*self.done, *self.skipped}]
 
     def check(self) -> None:
-        """Raises Unsafe when the first node may not go now."""
+        """Raise Unsafe if the first node cannot be drained now."""
         for node in self._nodes[:1]:
             self._require_spare(node)
 
@@ -106,14 +104,14 @@ class _Roll:
                 continue
             self._drain(node)
             output.note(f"{node.id} is drained; the command runs")
-            _call(self._command, node)
+            _run_command(self._command, node)
             self.done.append(node.id)
-            self._bring_back(node)
+            self._restore(node)
             output.note(f"{node.id} serves again; {len(self.done)} of {len(self._nodes)} done")
-        self._look_around()
+        self._check_pools()
 
     def _drain(self, node: NodeRow) -> None:
-        """Take the node out of service. Whatever goes wrong, it serves again: nothing was done to it."""
+        """Drain the node. On any failure it serves again, since the command has not run yet."""
         self._require_spare(node)
         self.drained = node.id
         try:
@@ -124,15 +122,14 @@ class _Roll:
             self._serve(node.id)
             raise
 
-    def _bring_back(self, node: NodeRow) -> None:
-        """Let the node serve once it has proved that it can."""
-
+    def _restore(self, node: NodeRow) -> None:
+        """Let the node serve once it is healthy."""
         probes: set[str | None] = set()
 
         def proven(now: NodeDetail) -> bool:
-            """By a probe that began after the command: the last one before it and the one under way do not count."""
+            """Require a probe that began after the command: the previous one and the one in flight do not count."""
             probes.add(None if now.observed is None else now.observed.at)
-            return len(probes) > 2 and is_back(now, node.status)
+            return len(probes) > 2 and has_recovered(now, node.status)
 
         def look() -> NodeDetail:
             return self._daemon.node(node.id)
@@ -142,32 +139,31 @@ class _Roll:
         until(
             look, lambda now: bool(now.serving or not now.weight), self._timeout, f"{node.id} does not serve"
         )
-        self._well |= {node.id}
+        self._healthy |= {node.id}
 
     def _serve(self, node_id: str) -> None:
-        """End the drain, unless somebody wants the node removed by now."""
+        """End the drain, unless the node has been marked for removal since."""
         if self._daemon.node(node_id).intent is Intent.DRAIN:
             self._daemon.revise(node_id, {"intent": Intent.SERVE.value})
         self.drained = None
 
     def _require_spare(self, node: NodeRow) -> None:
-        """Raises Unsafe when the node's pool cannot spare it, or as `_look_around`."""
+        """Raise Unsafe if the pool cannot spare the node, or as `_check_pools`."""
         from nodegate.common.settings import SafetySettings
 
         threshold = self._daemon.status().panic_threshold
-        if threshold is None:  # a nodegate that does not tell it yet
+        if threshold is None:  # an older daemon does not report it
             threshold = SafetySettings().panic_threshold
-        if why := objection(node, self._look_around(), threshold):
+        if why := drain_objection(node, self._check_pools(), threshold):
             raise Unsafe(why)
 
-    def _look_around(self) -> list[NodeRow]:
-        """All nodes of the pools in question. Raises Unsafe when one that was well at any earlier look is down."""
-
+    def _check_pools(self) -> list[NodeRow]:
+        """Return all nodes of the affected pools. Raises Unsafe if one that was healthy earlier is down."""
         pools = {node.pool for node in self._nodes}
         rows = [row for row in self._daemon.nodes().nodes if row.pool in pools]
-        if down := fallen(self._well, rows):
+        if down := failed_ids(self._healthy, rows):
             raise Unsafe(f"{', '.join(down)} went down meanwhile")
-        self._well |= well(rows)
+        self._healthy |= healthy_ids(rows)
         return rows
 
 
@@ -175,9 +171,9 @@ def _recovery(node: NodeRow) -> str:
     return "waits for new probes" if node.status is Status.UP and not node.reasons else status(node)
 
 
-def _call(command: str, node: NodeRow) -> None:
-    """Run the command with the node in its environment. Raises Unavailable when it fails. Ctrl-C reaches the
-    command too, which may need a while to end: it is waited for. What it prints goes to standard error."""
+def _run_command(command: str, node: NodeRow) -> None:
+    """Run the command with the node in its environment and its output on standard error. Raises Unavailable if it
+    fails. Ctrl-C reaches the command too, and this waits for it to exit."""
     names = {
         "NODEGATE_NODE": node.id,
         "NODEGATE_URL": node.url,
@@ -199,7 +195,7 @@ def _call(command: str, node: NodeRow) -> None:
         raise Unavailable(f"the command for {node.id} {how}")
 
 
-def _say(roll: _Roll, error: str | None, *, dry_run: bool) -> None:
+def _print_summary(roll: _Roll, error: str | None, *, dry_run: bool) -> None:
     if error:
         output.note(f"nodegate: {error}")
     if dry_run:
@@ -207,7 +203,7 @@ def _say(roll: _Roll, error: str | None, *, dry_run: bool) -> None:
         return
     output.note(f"done: {', '.join(roll.done) or 'none'}")
     if roll.drained:
-        output.note(f"{roll.drained} stays drained; when it is well: nodegate nodes serve {roll.drained}")
+        output.note(f"{roll.drained} stays drained; when it is healthy: nodegate nodes serve {roll.drained}")
     if roll.left:
         output.note(f"not done: {', '.join(roll.left)}")
         output.note(f"to go on, give the same command these nodes: {' '.join(roll.left)}")

@@ -1,4 +1,4 @@
-"""What `nodegate nodes roll` decides: which nodes in which order, whether a pool can spare one, whether one is back."""
+"""Rules of `nodegate nodes roll`: the order of nodes, whether a pool can spare one, and whether one has recovered."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _WORST_FIRST = (Status.DOWN, Status.UNKNOWN, Status.DEGRADED, Status.UP)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """The nodes to roll, in order, and the ids of those that are left alone, because they are not meant to serve."""
+    """The nodes to roll, in order, and the ids that are skipped because their intent is not `serve`."""
 
     nodes: tuple[NodeRow, ...]
     skipped: tuple[str, ...]
 
 
 def select(rows: Sequence[NodeRow], *, pool: str | None, node_ids: Sequence[str]) -> Selection:
-    """The nodes of `pool`, the worst first; without a pool those of `node_ids`, as they are listed. Raises
-    NotFound for a node that there is not, and for a pool without nodes."""
+    """Select the nodes of `pool`, worst first, or else `node_ids` in order. Raises NotFound for an unknown node or
+    an empty pool."""
     if pool is None:
         known = {row.id: row for row in rows}
         if missing := [node_id for node_id in node_ids if node_id not in known]:
@@ -43,13 +43,13 @@ def select(rows: Sequence[NodeRow], *, pool: str | None, node_ids: Sequence[str]
     )
 
 
-def well(rows: Sequence[NodeRow]) -> frozenset[str]:
+def healthy_ids(rows: Sequence[NodeRow]) -> frozenset[str]:
     """Ids of the nodes that are healthy and serve."""
     return frozenset(row.id for row in rows if row.serving and row.status.is_healthy)
 
 
-def fallen(before: Set[str], rows: Sequence[NodeRow]) -> tuple[str, ...]:
-    """Those of the nodes that were well `before` that are not healthy any more, though they are meant to serve."""
+def failed_ids(before: Set[str], rows: Sequence[NodeRow]) -> tuple[str, ...]:
+    """Ids in `before` that are no longer healthy, although their intent is `serve`."""
     return tuple(
         row.id
         for row in rows
@@ -57,9 +57,9 @@ def fallen(before: Set[str], rows: Sequence[NodeRow]) -> tuple[str, ...]:
     )
 
 
-def objection(node: NodeRow, rows: Sequence[NodeRow], panic_threshold: float) -> str | None:
-    """Why the node's pool cannot spare it, when `rows` are the nodes now; None when it can. `node` is as it was
-    before its drain. As many must stay well as the planner keeps when nodes are down, and at least one."""
+def drain_objection(node: NodeRow, rows: Sequence[NodeRow], panic_threshold: float) -> str | None:
+    """The reason why the pool cannot spare `node` (as it was before its drain), or None. `rows` are the current
+    nodes. As many must stay healthy as the planner's panic threshold requires, and at least one."""
     from nodegate.core.planner.safety import may_be_out
 
     if not node.serving:
@@ -68,7 +68,7 @@ def objection(node: NodeRow, rows: Sequence[NodeRow], panic_threshold: float) ->
     others = [row for row in pool if row.id != node.id]
     total = len(others) + 1
     needed = max(1, total - may_be_out(total, panic_threshold))
-    left = len(well(others))
+    left = len(healthy_ids(others))
     if left >= needed:
         return None
     return (
@@ -77,9 +77,9 @@ def objection(node: NodeRow, rows: Sequence[NodeRow], panic_threshold: float) ->
     )
 
 
-def is_back(node: NodeDetail, before: Status) -> bool:
-    """Whether the latest probe found the node healthy; degraded is enough for one that was not up `before`."""
-    answered = node.observed is not None and node.observed.failure is None
-    return answered and (
+def has_recovered(node: NodeDetail, before: Status) -> bool:
+    """True if the latest probe found the node healthy; degraded is enough if it was not up `before`."""
+    responded = node.observed is not None and node.observed.failure is None
+    return responded and (
         node.status is Status.UP or (node.status is Status.DEGRADED and before is not Status.UP)
     )

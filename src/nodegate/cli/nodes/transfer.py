@@ -1,4 +1,4 @@
-"""`nodegate nodes import` and `export`: lists of nodes, files or Consul's services, come in as a whole or not at all."""
+"""`nodegate nodes import` and `export`. An import, from a file or from Consul's services, is all or nothing."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from typer import Argument, Option
 
 from nodegate.cli.common import output
 from nodegate.cli.common.options import DaemonOptions, JsonOptions
-from nodegate.cli.common.waiting import staying
-from nodegate.cli.nodes.changing import tell_second_names
+from nodegate.cli.common.waiting import note_on_interrupt
+from nodegate.cli.nodes.changing import warn_duplicate_addresses
 from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Intent
 from nodegate.common.systemfile import write
-from nodegate.common.systemfile.text import Unusable, read_bytes, text_of
+from nodegate.common.systemfile.text import UnusableFile, read_bytes, text_of
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.catalog import Catalog
 
@@ -38,8 +38,8 @@ F = TypeVar("F", bound=str)
 
 CONSUL = "consul-json"
 TIMEOUT = 900.0
-"""Seconds for a whole list of nodes, each of which a registry writes to its disk."""
-TagPrefix = Annotated[str, Option("--tag-prefix", help="What routing tags begin with.")]
+"""Seconds for a whole import; the registry writes each node to disk."""
+TagPrefix = Annotated[str, Option("--tag-prefix", help="Prefix of routing tags.")]
 
 
 def export_nodes(
@@ -72,7 +72,7 @@ def export_nodes(
             text = _for_consul(daemon, pool, tag_prefix)
         else:
             rows = daemon.nodes(pool=pool).nodes
-            written_as = chosen(format_name, FORMATS) or format_of(str(to) if to else "x.json")
+            written_as = choose_format(format_name, FORMATS) or format_of(str(to) if to else "x.json")
             text = format_nodes(map(record_of, rows), written_as)
     if to is None or str(to) == "-":
         sys.stdout.write(text)
@@ -81,7 +81,7 @@ def export_nodes(
 
 
 def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
-    """All nodes as a document for `consul services register`. What it cannot say is said on standard error."""
+    """Format all nodes for `consul services register`, with a note for each intent that Consul cannot represent."""
     from nodegate.common.settings import ProbeSettings, RegistrySettings
     from nodegate.core.views.nodes import record_of
     from nodegate.nodes.registry.consul.convert import service_definitions
@@ -91,13 +91,13 @@ def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
     document = service_definitions(nodes, routes, RegistrySettings(), ProbeSettings(), tag_prefix)
     for node in nodes:
         if node.intent is not Intent.SERVE:
-            lost = "it is left out" if node.intent is Intent.REMOVE else "Consul has no word for it"
+            lost = "it is left out" if node.intent is Intent.REMOVE else "Consul cannot represent it"
             output.note(f"{node.id}: its intent is {node.intent.value}; {lost}")
     return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
 
 
-def chosen(name: str | None, formats: Sequence[F]) -> F | None:
-    """The one of `formats` that --format names, None when it names none. Raises BadDocument for another word."""
+def choose_format(name: str | None, formats: Sequence[F]) -> F | None:
+    """Validate --format against `formats`; None if it is not given. Raises BadDocument."""
     found = next((known for known in formats if name == known), None)
     if name is not None and found is None:
         raise BadDocument.at("--format", f"{name!r} is none of {', '.join(formats)}")
@@ -125,11 +125,11 @@ def import_nodes(
         str | None,
         Option(
             "--format", "-f", metavar="FORMAT",
-            help="json, toml, yaml, csv, servers (lines of HAProxy or nginx) or plain (default: what the file looks like)."
+            help="json, toml, yaml, csv, servers (lines of HAProxy or nginx) or plain (default: detected)."
         )
     ] = None,
-    kind: Annotated[str | None, Option("--kind", "-k", help="Kind of nodes for which the list names none.")] = None,
-    pool: Annotated[str | None, Option("--pool", "-p", help="Pool of nodes for which the list names none.")] = None,
+    kind: Annotated[str | None, Option("--kind", "-k", help="Default kind for the listed nodes.")] = None,
+    pool: Annotated[str | None, Option("--pool", "-p", help="Default pool for the listed nodes.")] = None,
     update: Annotated[
         bool, Option("--update", help="Change nodes that exist already (default: leave them as they are).")
     ] = False,
@@ -138,71 +138,70 @@ def import_nodes(
     ] = False,
     options: JsonOptions
 ) -> None:  # fmt: skip
-    """Add the nodes of a list or of Consul: all of them, or none if one is invalid. Fields that nodegate does not
-    know are reported."""
+    """Add nodes from a list or from Consul: all of them, or none if one is invalid. Unknown fields are reported."""
     from nodegate.core.views.nodes import ImportDocument
 
     if source is not None and file is None:
-        nodes, left, document = _of_consul(source, token_file, tls_ca, tag_prefix)
+        nodes, left, document = _read_consul(source, token_file, tls_ca, tag_prefix)
     elif file is not None and source is None:
-        nodes, left, document = _of_file(file, form, kind, pool)
+        nodes, left, document = _read_file(file, form, kind, pool)
     else:
         raise BadDocument.at("FILE", "name a file or --from consul://HOST:PORT, one of them")
     known: Sequence[NodeRow] = ()
-    if dry_run and options.name_none():
+    if dry_run and options.no_daemon():
         outcome = _all_new(nodes)
         left = [*left, "no nodegate runs here, so nothing was compared"]
     else:
         documents = [node.model_dump(mode="json", exclude_unset=True) for node in nodes]
         try:
             with (
-                staying("the gateway may take the list all the same; see `nodegate nodes list`"),
+                note_on_interrupt("the gateway may still import the list; see `nodegate nodes list`"),
                 options.client() as daemon,
             ):
                 known = daemon.nodes().nodes
-                outcome = daemon.ask(
+                outcome = daemon.call(
                     ImportDocument, "POST", "nodes", "import", timeout=TIMEOUT,
                     document={"nodes": documents, "update": update, "dry_run": dry_run},
                 )  # fmt: skip
         except BadDocument as error:
-            raise BadDocument(_placed(fault, document) for fault in error.faults) from error
+            raise BadDocument(_with_line(fault, document) for fault in error.faults) from error
     rows = zip(outcome.nodes, nodes, strict=True)
-    tell_second_names([node.node() for row, node in rows if row.outcome == OUTCOMES[0]], known)
+    warn_duplicate_addresses([node.node() for row, node in rows if row.outcome == OUTCOMES[0]], known)
     _print_outcome(outcome, left, options, dry_run=dry_run)
 
 
-Found = tuple["Sequence[NodeDocument]", "Sequence[str]", "Document"]
-"""Nodes, a sentence for each thing that they cannot say, and the document with their lines."""
+ParsedNodes = tuple["Sequence[NodeDocument]", "Sequence[str]", "Document"]
+"""The nodes, a note for each thing that was left out, and the document with their line numbers."""
 
 
-def _of_file(file: str, given: str | None, kind: str | None, pool: str | None) -> Found:
+def _read_file(file: str, given: str | None, kind: str | None, pool: str | None) -> ParsedNodes:
     from nodegate.nodes.registry.records.lists.read import FORMS, form_of, read_list
 
     name = "standard input" if file == "-" else file
     try:
         raw = read_bytes(Path(file))
         text = text_of(raw, errors="replace")
-        form = chosen(given, FORMS) or form_of(text, file)
-        if form in {"json", "yaml", "toml"}:  # elsewhere no value may have letters beyond ASCII
+        form = choose_format(given, FORMS) or form_of(text, file)
+        if form in {"json", "yaml", "toml"}:  # the other formats allow only ASCII values
             text = text_of(raw)
-    except Unusable as error:
+    except UnusableFile as error:
         raise error.of(name) from error
     if kind is None and form == "plain":
         from nodegate.cli.common.detection import with_kinds_in
 
         text = with_kinds_in(text, name)
     found = read_list(text, name, form=form, kind=kind, pool=pool)
-    left = [f"left out, as a node has no such field: {', '.join(found.left)}"] if found.left else []
+    left = [f"left out, as a node has no such field: {', '.join(found.ignored)}"] if found.ignored else []
     if found.unusable:
-        left.append(f"left out, as they are no whole http or https URLs: {', '.join(found.unusable)}")
+        left.append(f"left out, as they are not complete http or https URLs: {', '.join(found.unusable)}")
     return found.nodes, left, found.document
 
 
-def _of_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_prefix: str) -> Found:
-    """The services of the Consul at `source`. Raises as ConsulClient, BadDocument for what is no place."""
+def _read_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_prefix: str) -> ParsedNodes:
+    """Read the services of the Consul at `source`. Raises as ConsulClient, and BadDocument for an invalid address."""
     from nodegate.common.settings import FabioSettings, RegistrySettings
     from nodegate.nodes.consul.watch import CatalogWatch
-    from nodegate.nodes.registry.consul.convert import taken_over
+    from nodegate.nodes.registry.consul.convert import import_services
     from nodegate.nodes.registry.make import make_client
     from nodegate.nodes.registry.records.node import NodeDocument, document_of
 
@@ -212,8 +211,8 @@ def _of_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_pr
         )
         fabio = FabioSettings(tag_prefix=tag_prefix)
     except ValidationError as error:
-        words = "; ".join(item["msg"].removeprefix("Value error, ") for item in error.errors())
-        raise BadDocument.at("--from", words) from error
+        message = "; ".join(item["msg"].removeprefix("Value error, ") for item in error.errors())
+        raise BadDocument.at("--from", message) from error
     if not settings.consul_urls:
         raise BadDocument.at("--from", "write an address such as consul://127.0.0.1:8500")
 
@@ -225,12 +224,12 @@ def _of_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_pr
             finally:
                 await watch.close()
 
-    taken = taken_over(asyncio.run(read()).instances, fabio)
+    taken = import_services(asyncio.run(read()).instances, fabio)
     nodes = [NodeDocument.model_validate(document_of(node)) for node in taken.nodes]
-    return nodes, taken.left, Document(file=source, data={}, lines={})
+    return nodes, taken.warnings, Document(file=source, data={}, lines={})
 
 
-def _placed(fault: Fault, document: Document) -> Fault:
+def _with_line(fault: Fault, document: Document) -> Fault:
     found = re.match(r"nodes\[([0-9]+)\]\.?(\w*)", fault.key)
     if found is None:
         return fault
@@ -251,7 +250,7 @@ def _print_outcome(
     outcome: ImportDocument, left: Sequence[str], options: JsonOptions, *, dry_run: bool
 ) -> None:
     counts = Counter(row.outcome for row in outcome.nodes)
-    # "failed" is always empty since a list is taken whole or not at all.
+    # "failed" is always empty, since an import is all or nothing.
     more = {"failed": {}, "left": list(left), "left_out": list(left)}
     if options.printed({word: counts[word] for word in OUTCOMES} | more | outcome.model_dump(mode="json")):
         return

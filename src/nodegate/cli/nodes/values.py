@@ -1,4 +1,4 @@
-"""What is typed of nodes: their own options, headers, keys, and what their providers grant."""
+"""Command-line values for nodes: kind options, headers, keys and provider limits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typer import Option
 
 from nodegate.common.errors import BadDocument
 
-KeyPlace = Annotated[
+KeyReference = Annotated[
     str | None,
     Option("--key", metavar="PLACE", help="Where the gateway finds the node's key: file:PATH or env:NAME."),
 ]
@@ -25,8 +25,7 @@ Header = Annotated[
 
 
 def parse_options(pairs: list[str]) -> dict[str, str | int | float | bool]:
-    """`key=value` words as options: true, false and numbers as such, all else as text. Raises BadDocument for a
-    word without `=`."""
+    """Parse `key=value` pairs; true, false and numbers are typed. Raises BadDocument if `=` is missing."""
     options: dict[str, str | int | float | bool] = {}
     for pair in pairs:
         key, equals, value = pair.partition("=")
@@ -37,7 +36,7 @@ def parse_options(pairs: list[str]) -> dict[str, str | int | float | bool]:
 
 
 def parse_headers(pairs: list[str]) -> dict[str, str]:
-    """`NAME: VALUE` words as headers. Raises BadDocument for a word without colon; it does not quote it."""
+    """Parse `NAME: VALUE` pairs. Raises BadDocument, without quoting the pair, if the colon is missing."""
     headers = {}
     for pair in pairs:
         name, colon, value = pair.partition(":")
@@ -47,8 +46,8 @@ def parse_headers(pairs: list[str]) -> dict[str, str]:
     return headers
 
 
-def shown(name: str, value: object) -> str:
-    """A value that was typed; a key is not shown, only where it is."""
+def format_value(name: str, value: object) -> str:
+    """Format an option's value; a key is shown only if it is a reference."""
     from nodegate.common.settings.nodes import is_reference
 
     if name == "headers" and isinstance(value, dict):
@@ -64,43 +63,42 @@ def _scalar(text: str) -> str | int | float | bool:
     return text
 
 
-_PANEL = "What the node's provider grants"
+_PANEL = "Provider limits and price"
 
 
 def _number(text: str) -> Any:
-    return Option(min=0, help=f"{text}; 0: no bound.", rich_help_panel=_PANEL)
+    return Option(min=0, help=f"{text}; 0: no limit.", rich_help_panel=_PANEL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProviderOptions:
-    """What the node's provider grants. The names are those of the record."""
+    """Provider limits and price; the fields are named as in the node's record."""
 
-    requests_per_second: Annotated[int | None, _number("Calls a second")] = None
-    requests_per_day: Annotated[int | None, _number("Calls a day, in UTC")] = None
-    requests_per_month: Annotated[int | None, _number("Calls a month, in UTC")] = None
+    requests_per_second: Annotated[int | None, _number("Calls per second")] = None
+    requests_per_day: Annotated[int | None, _number("Calls per day (UTC)")] = None
+    requests_per_month: Annotated[int | None, _number("Calls per month (UTC)")] = None
     methods: Annotated[
         str | None,
         Option(
             help="Methods that it serves, such as 'eth_*,net_version'; empty: all.", rich_help_panel=_PANEL
         ),
     ] = None
-    max_block_range: Annotated[int | None, _number("Blocks of one eth_getLogs")] = None
+    max_block_range: Annotated[int | None, _number("Blocks per eth_getLogs")] = None
     max_batch: Annotated[int | None, _number("Calls in one batch")] = None
     price: Annotated[
-        str | None, Option(help="Money for 1,000,000 calls; 0: nothing.", rich_help_panel=_PANEL)
+        str | None, Option(help="Price of 1,000,000 calls; 0: free.", rich_help_panel=_PANEL)
     ] = None
     currency: Annotated[
         str | None, Option(help="Currency of the price, such as EUR.", rich_help_panel=_PANEL)
     ] = None
 
     def given(self) -> dict[str, Any]:
-        """Those that were typed."""
         return {name: value for name, value in asdict(self).items() if value is not None}
 
 
-def changed(known: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any] | None:
-    """The table `provider` of a record after the options `given`; None when nothing is left in it."""
+def merge_provider(known: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Merge `given` into a record's `provider` table; None if the result is empty."""
     from nodegate.common.settings import provider_value
 
-    wanted = {**known, **{name: provider_value(name, value) for name, value in given.items()}}
-    return {name: value for name, value in wanted.items() if value} or None
+    merged = {**known, **{name: provider_value(name, value) for name, value in given.items()}}
+    return {name: value for name, value in merged.items() if value} or None

@@ -1,4 +1,4 @@
-"""`nodegate openstack`: tools for the clouds that fleets are tested on."""
+"""`nodegate openstack`: tools for OpenStack test clouds."""
 
 from __future__ import annotations
 

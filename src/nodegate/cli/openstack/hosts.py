@@ -22,19 +22,19 @@ from nodegate.core.views.formats import plural
 from nodegate.tools.openstack import hostsfile, writefile
 from nodegate.tools.openstack.cloud import connect, servers_on
 
-DIFFERS = 1
-"""Exit code of --check and --diff when the file is not up to date, as diff(1) has it."""
+EXIT_OUT_OF_DATE = 1
+"""Exit code of --check and --diff when the file is out of date, as in diff(1)."""
 
 
 def hosts(
     *,
     cloud: Cloud = None,
-    network: Annotated[str, Option(help="Network whose addresses count.")] = "ctlplane",
+    network: Annotated[str, Option(help="Network to take the addresses from.")] = "ctlplane",
     rename: Annotated[
         list[str] | None,
         Option(
             metavar="s/PATTERN/NAME/",
-            help="How a server's name becomes a host name; the first rule that matches counts. Flags: d drops dashes, i any case, g all matches. [default: s/^overcloud-(?:nova)?(.+)$/\\\\1/d]",
+            help="Rule that maps server names to host names; the first match wins. Flags: d drops dashes, i ignores case, g replaces all. [default: s/^overcloud-(?:nova)?(.+)$/\\\\1/d]",
         ),
     ] = None,
     file: Annotated[str, Option(help="Hosts file; - prints the block.")] = "/etc/hosts",
@@ -42,52 +42,50 @@ def hosts(
         bool, Option("--check", help="Change nothing; exit 1 if the file is out of date.")
     ] = False,
     diff: Annotated[
-        bool, Option("--diff", help="Change nothing; show what would be, exit 1 if anything.")
+        bool, Option("--diff", help="Change nothing; show the diff, and exit 1 if there is one.")
     ] = False,
     remove: Annotated[bool, Option("--remove", help="Remove the block; needs no cloud.")] = False,
     watch: Annotated[
         float | None,
-        Option(
-            metavar="SECONDS", min=1, help="Keep the file up to date, with this many seconds between checks."
-        ),
+        Option(metavar="SECONDS", min=1, help="Keep the file up to date, checking at this interval."),
     ] = None,
     name: Annotated[
         str | None, Option("--block", metavar="NAME", help="Name of the block. [default: the cloud's]")
     ] = None,
     sudo: Annotated[bool, Option("--sudo/--no-sudo", help="Use sudo if the file is not writable.")] = True,
 ) -> None:
-    """Keep the cloud's servers in a marked block of the hosts file; other lines stay as they are. Exit code 7 when
+    """Maintain the cloud's servers in a marked block of the hosts file, leaving other lines untouched. Exit code 7 if
     servers were left out (name taken, no address)."""
     rules = tuple(map(hostsfile.parse_rule, rename)) if rename else hostsfile.DEFAULT_RULES
     tag = name or cloud or "undercloud"
 
-    def ask() -> hostsfile.Entries:
+    def fetch_entries() -> hostsfile.Entries:
         found = hostsfile.entries_of(servers_on(connect(cloud), network), network, rules)
         if not found.entries:
             why = "; ".join(found.problems) or "the cloud has no server"
-            raise Unsafe(f"{why}: nothing was changed (--remove takes the block out of {file})")
+            raise Unsafe(f"{why}: nothing was changed (--remove deletes the block from {file})")
         return found
 
     if file == "-":
-        found = ask()
+        found = fetch_entries()
         print(hostsfile.block(found.entries, tag), end="")
         _finish(Update(problems=found.problems))
         return
     path = Path(os.path.expanduser(file))
-    entries = (lambda: hostsfile.Entries(entries=())) if remove else ask
-    update = partial(updated_file, path, tag, entries, check=check, diff=diff, sudo=sudo)
+    entries = (lambda: hostsfile.Entries(entries=())) if remove else fetch_entries
+    update = partial(update_file, path, tag, entries, check=check, diff=diff, sudo=sudo)
     if watch is None:
         _finish(update())
         return
     if check or diff or remove:
-        raise typer.BadParameter("does not go with --check, --diff or --remove", param_hint="--watch")
+        raise typer.BadParameter("cannot be combined with --check, --diff or --remove", param_hint="--watch")
     output.note(f"keeping {file} current, every {watch:g} s")
     _watch(update, watch)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Update:
-    """What came of it, in a sentence; `diff` is the text of --diff, and `differs` says that the file is out of date."""
+    """The result of an update. `diff` is the output of --diff; `differs` means that the file is out of date."""
 
     summary: str = ""
     changed: bool = False
@@ -96,10 +94,10 @@ class Update:
     problems: tuple[str, ...] = ()
 
 
-def updated_file(
+def update_file(
     file: Path, tag: str, entries: Callable[[], hostsfile.Entries], *, check: bool, diff: bool, sudo: bool
 ) -> Update:
-    """Bring the file up to date, or only say what would change. Raises NodegateError; the file is as before then."""
+    """Update the file, or only report what would change. Raises NodegateError, leaving the file unchanged."""
     wanted = entries()
     before = systemfile.read(file)
     found = hostsfile.without_collisions(before, wanted, tag)
@@ -122,8 +120,8 @@ def updated_file(
     return Update(summary=summary, changed=True, problems=found.problems)
 
 
-def _watch(update: Callable[[], Update], every: float) -> None:
-    """For ever; what goes wrong is said once, and the file stays as it is until all is well again."""
+def _watch(update: Callable[[], Update], interval: float) -> None:
+    """Update forever. Each problem is reported once, and an error leaves the file unchanged."""
     known: tuple[str, ...] = ()
     while True:
         try:
@@ -135,10 +133,10 @@ def _watch(update: Callable[[], Update], every: float) -> None:
             if done.changed:
                 output.note(done.summary)
         if problems != known:
-            for problem in problems or ("all is well again",):
+            for problem in problems or ("all problems are resolved",):
                 output.note(problem)
         known = problems
-        time.sleep(every)
+        time.sleep(interval)
 
 
 def _finish(update: Update) -> None:
@@ -147,4 +145,4 @@ def _finish(update: Update) -> None:
         if line:
             output.note(line)
     if update.differs or update.problems:
-        raise typer.Exit(DIFFERS if update.differs else Conflict.exit_code)
+        raise typer.Exit(EXIT_OUT_OF_DATE if update.differs else Conflict.exit_code)

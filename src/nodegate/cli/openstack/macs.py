@@ -10,10 +10,10 @@ import typer
 from typer import Option
 
 from nodegate.cli.common import output
-from nodegate.common.systemfile.text import Unusable, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.tools.openstack.domains import FORMATS, Power, machines_on
 
-POWER = "Power settings (ironic, instackenv)"
+POWER_PANEL = "Power settings (ironic, instackenv)"
 
 
 def macs(
@@ -21,28 +21,30 @@ def macs(
     connect: Annotated[
         str, Option(envvar="LIBVIRT_DEFAULT_URI", metavar="URI", help="The hypervisor.")
     ] = "qemu:///system",
-    network: Annotated[str, Option(help="A network's or a bridge's name.")] = "brbm",
+    network: Annotated[str, Option(help="Name of a network or bridge.")] = "brbm",
     match: Annotated[
-        str, Option(metavar="PATTERN", help="Domains by name, as a shell pattern.")
+        str, Option(metavar="PATTERN", help="Shell pattern for domain names.")
     ] = "baremetalbrbm*",
     form: Annotated[
         Literal["plain", "json", "ironic", "instackenv"],
-        Option("--format", help="plain: one address a line."),
+        Option("--format", help="plain: one address per line."),
     ] = "plain",
-    pm_type: Annotated[str, Option(help="Driver.", rich_help_panel=POWER)] = "ipmi",
-    pm_addr: Annotated[str, Option(help="Address of the controllers.", rich_help_panel=POWER)] = "127.0.0.1",
+    pm_type: Annotated[str, Option(help="Driver.", rich_help_panel=POWER_PANEL)] = "ipmi",
+    pm_addr: Annotated[
+        str, Option(help="Address of the controllers.", rich_help_panel=POWER_PANEL)
+    ] = "127.0.0.1",
     pm_port: Annotated[
         int,
         Option(
             min=1,
             max=65_535,
-            help="Port of the first machine; the next has the next one.",
-            rich_help_panel=POWER,
+            help="First of consecutive ports, one per machine.",
+            rich_help_panel=POWER_PANEL,
         ),
     ] = 6230,
-    pm_user: Annotated[str, Option(rich_help_panel=POWER)] = "admin",
+    pm_user: Annotated[str, Option(rich_help_panel=POWER_PANEL)] = "admin",
     pm_password_file: Annotated[
-        Path | None, Option(help="File with the password.", rich_help_panel=POWER)
+        Path | None, Option(help="File with the password.", rich_help_panel=POWER_PANEL)
     ] = None,
 ) -> None:
     """Print the MAC addresses of virtual bare-metal machines, running or not, in natural order. Exit 1 when there
@@ -51,7 +53,7 @@ def macs(
     if pm_password_file is not None:
         try:
             power = replace(power, password=read_text(pm_password_file).strip())
-        except Unusable as error:
+        except UnusableFile as error:
             raise error.of(pm_password_file, "--pm-password-file") from error
     found = machines_on(connect, network, match)
     if not found:

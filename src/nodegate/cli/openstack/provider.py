@@ -1,4 +1,4 @@
-"""`nodegate openstack provider`: servers of a cloud for pools that keep their size (docs/scaling.md)."""
+"""`nodegate openstack provider`: the OpenStack provider for autoscaling pools (docs/scaling.md)."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from typer import Option
 from nodegate.cli.common.options import gateway_variable
 from nodegate.common.addresses import host_port
 from nodegate.common.model import Seconds
-from nodegate.common.systemfile.text import Unusable, read_bytes, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_bytes, read_text
 from nodegate.tools.openstack.cloud import connect
 from nodegate.tools.openstack.instance import Template
 from nodegate.tools.openstack.instance import start as start_server
 from nodegate.tools.openstack.instance import stop as stop_server
 
 provider = typer.Typer(
-    no_args_is_help=True, help="Start and stop servers of a cloud for pools that nodegate scales."
+    no_args_is_help=True, help="Scaling provider: start and stop cloud servers for a pool."
 )
 
 Cloud = Annotated[
-    str | None, Option("--cloud", envvar="OS_CLOUD", help="Cloud of clouds.yaml; else OS_* variables.")
+    str | None, Option("--cloud", envvar="OS_CLOUD", help="Cloud in clouds.yaml; else OS_* variables.")
 ]
-Patience = Annotated[float, Option("--wait", metavar="SECONDS", min=1, help="How long the cloud may take.")]
+Timeout = Annotated[float, Option("--wait", metavar="SECONDS", min=1, help="Timeout for the operation.")]
 
 
 @provider.command()
@@ -44,41 +44,41 @@ def start(
     scheme: Annotated[str, Option(help="http or https.")] = "http",
     path: Annotated[str, Option(help="Path of the node's API.")] = "",
     weight: Annotated[int, Option(min=0, max=256)] = 100,
-    key_name: Annotated[str | None, Option(help="SSH key of the cloud for the server.")] = None,
+    key_name: Annotated[str | None, Option(help="Name of the SSH key pair for the server.")] = None,
     security_group: Annotated[list[str] | None, Option(help="Repeatable.")] = None,
     user_data: Annotated[Path | None, Option(help="File for cloud-init.")] = None,
     cloud: Cloud = None,
-    patience: Patience = 240.0,
+    timeout: Timeout = 240.0,
 ) -> None:
-    """Start the server of the node that NODEGATE_NODE names, wait until it is ACTIVE, print the node as JSON."""
+    """Start the server for NODEGATE_NODE, wait until it is ACTIVE, and print the node as JSON."""
     node = gateway_variable("NODEGATE_NODE")
     template = Template(
         image=image, flavor=flavor, network=network, disk=disk, key_name=key_name,
-        security_groups=tuple(security_group or ()), user_data=_encoded(user_data),
+        security_groups=tuple(security_group or ()), user_data=_encode_user_data(user_data),
         metadata={"nodegate-pool": os.environ.get("NODEGATE_POOL", "")},
     )  # fmt: skip
-    address = start_server(connect(cloud), node, template, patience=Seconds(patience))
+    address = start_server(connect(cloud), node, template, timeout=Seconds(timeout))
     print(json.dumps({"url": f"{scheme}://{host_port(address, port)}{path}", "weight": weight}))
 
 
 @provider.command()
-def stop(*, cloud: Cloud = None, patience: Patience = 240.0) -> None:
-    """Delete the server of the node that NODEGATE_NODE names; one that is gone is no error."""
+def stop(*, cloud: Cloud = None, timeout: Timeout = 240.0) -> None:
+    """Delete the server for NODEGATE_NODE; succeeds if it is already gone."""
     node = gateway_variable("NODEGATE_NODE")
-    stop_server(connect(cloud), node, patience=Seconds(patience))
+    stop_server(connect(cloud), node, timeout=Seconds(timeout))
     print("{}")
 
 
-def _encoded(path: Path | None) -> str | None:
-    """Nova takes user data in base64. What cloud-init knows by its first line (`#cloud-config`, `#!`) is sent as plain
-    text: behind a byte-order mark it would be ignored, and a script with Windows line ends fails."""
+def _encode_user_data(path: Path | None) -> str | None:
+    """Read user data and encode it in base64 for Nova. Text that cloud-init detects by its first line (`#cloud-config`,
+    `#!`) is normalised: a byte-order mark would make cloud-init ignore it, and CRLF breaks scripts."""
     if path is None:
         return None
     try:
         raw = read_bytes(path)
-    except Unusable as error:
+    except UnusableFile as error:
         raise error.of(path, "--user-data") from error
-    with suppress(Unusable):  # an archive
+    with suppress(UnusableFile):  # an archive
         text = read_text(path)
         raw = text.encode() if text.startswith("#") else raw
     return b64encode(raw).decode()

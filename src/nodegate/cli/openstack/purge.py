@@ -26,7 +26,7 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.common.systemfile.private import write_private
 from nodegate.gateway.daemon.state import default_state_dir
 from nodegate.tools.openstack import purging
-from nodegate.tools.openstack.cloud import connect, in_words, log_in
+from nodegate.tools.openstack.cloud import connect, log_in, translate_errors
 from nodegate.tools.openstack.neutron import resources_of
 from nodegate.tools.openstack.purgeplan import (
     Kind,
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from openstack.connection import Connection
 
 
-LEFT = 1
-"""Exit code when something that should have gone is still there."""
+EXIT_INCOMPLETE = 1
+"""Exit code when a planned deletion failed."""
 
 
 def purge(
@@ -59,7 +59,7 @@ def purge(
     yes: Annotated[bool, Option("--yes", help="Do not ask for the project's name.")] = False,
     keep: Annotated[
         list[str] | None,
-        Option(metavar="PATTERN", help="Name (shell pattern) or id of what stays, with all it needs."),
+        Option(metavar="PATTERN", help="Keep resources by name (shell pattern) or id, with dependencies."),
     ] = None,
     include: Annotated[
         list[str] | None,
@@ -67,61 +67,60 @@ def purge(
     ] = None,
     only: Annotated[list[Kind] | None, Option(help="Only this kind; repeatable.")] = None,
     older_than: Annotated[
-        str | None, Option(metavar="SPAN", help="Only what is at least this old: 90m, 12h, 7d.")
+        str | None, Option(metavar="SPAN", help="Only resources at least this old: 90m, 12h, 7d.")
     ] = None,
-    parallel: Annotated[int, Option(min=1, max=64, help="Deletions at a time.")] = 8,
+    parallel: Annotated[int, Option(min=1, max=64, help="Concurrent deletions.")] = 8,
     apply: Annotated[
         str | None, Option(metavar="DIGEST", help="Run exactly the plan that --dry-run showed.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Delete everything that Neutron holds for a project, in the order of dependencies. Exit code 1 when something
-    could not be deleted."""
+    """Delete a project's Neutron resources in dependency order. Exit code 1 if any could not be deleted."""
     selection = Selection(
         keep=tuple(keep or ()),
         include=frozenset(include or ()),
         only=frozenset(only or ()),
-        older_than=_span(older_than),
+        older_than=_parse_duration(older_than),
     )
     connection = connect(cloud)
     if apply:
-        made = _reviewed(connection, apply)
+        purge_plan = _load_plan(connection, apply)
     else:
         project_id, name = _project(connection, project)
-        there = resources_of(connection, project_id)
-        made = plan(there, selection, project_id=project_id, project=name, now=Instant(time.time()))
+        existing = resources_of(connection, project_id)
+        purge_plan = plan(existing, selection, project_id=project_id, project=name, now=Instant(time.time()))
     if not as_json:
-        print_plan(made)
+        print_plan(purge_plan)
     if dry_run:
-        path = _plans() / f"{made.digest}.json"
+        path = _plans_dir() / f"{purge_plan.digest}.json"
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_private(path, json.dumps(to_json(made)))
+        write_private(path, json.dumps(to_json(purge_plan)))
         if as_json:
-            output.print_json(to_json(made))
+            output.print_json(to_json(purge_plan))
         else:
-            output.note(f"nothing was deleted; to do exactly this: --apply {made.digest}")
+            output.note(f"nothing was deleted; to do exactly this: --apply {purge_plan.digest}")
         return
     results: Sequence[Result] = ()
-    if not made.goes:
-        output.note(f"nothing of {made.project} is to go")
+    if not purge_plan.to_delete:
+        output.note(f"nothing to delete in {purge_plan.project}")
     else:
         if not yes and not apply:
-            _confirm(made)
-        results = _run(connection, made, parallel)
+            _confirm(purge_plan)
+        results = _run(connection, purge_plan, parallel)
     if as_json:
         done = [
             {**each.resource.document(), "outcome": each.outcome.value, "why": each.why} for each in results
         ]
-        output.print_json({**to_json(made), "results": done})
-    elif made.goes:
+        output.print_json({**to_json(purge_plan), "results": done})
+    elif purge_plan.to_delete:
         print_results(results)
     if any(result.outcome is Deletion.STAYED for result in results):
-        raise typer.Exit(LEFT)
+        raise typer.Exit(EXIT_INCOMPLETE)
 
 
-def _reviewed(connection: Connection, digest: str) -> PurgePlan:
-    """What is left of the plan that --dry-run kept."""
-    path = _plans() / f"{digest}.json"
+def _load_plan(connection: Connection, digest: str) -> PurgePlan:
+    """Load the plan saved by --dry-run, without the resources that no longer exist."""
+    path = _plans_dir() / f"{digest}.json"
     if not re.fullmatch(r"[0-9a-f]{1,64}", digest) or not path.exists():
         raise NotFound(f"no plan {digest!r} was made here (looked for {path}); make one with --dry-run")
     reviewed = from_json(path.read_text())
@@ -130,7 +129,7 @@ def _reviewed(connection: Connection, digest: str) -> PurgePlan:
 
 def _project(connection: Connection, wanted: str | None) -> tuple[str, str]:
     """Id and name of the project. Raises NotFound, Refused."""
-    with in_words():
+    with translate_errors():
         log_in(connection)
         own = connection.current_project
         if wanted is None or wanted in {own.id, own.name}:
@@ -143,7 +142,7 @@ def _project(connection: Connection, wanted: str | None) -> tuple[str, str]:
     return str(found.id), str(found.name)
 
 
-def _run(connection: Connection, made: PurgePlan, workers: int) -> Sequence[Result]:
+def _run(connection: Connection, purge_plan: PurgePlan, workers: int) -> Sequence[Result]:
     stopped: list[int] = []
     before = signal.signal(signal.SIGINT, lambda number, _: stopped.append(number))
     screen = Console(stderr=True)
@@ -151,81 +150,83 @@ def _run(connection: Connection, made: PurgePlan, workers: int) -> Sequence[Resu
     columns = (TextColumn("deleting"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn(), last)
     try:
         with Progress(*columns, console=screen, disable=not screen.is_terminal) as bar:
-            task = bar.add_task("", total=len(made.goes), last="")
+            task = bar.add_task("", total=len(purge_plan.to_delete), last="")
             return purging.purge(
-                connection, made, workers=workers, stop=lambda: bool(stopped),
+                connection, purge_plan, workers=workers, stop=lambda: bool(stopped),
                 progress=lambda result: bar.update(task, advance=1, last=result.resource.label),
             )  # fmt: skip
     finally:
         signal.signal(signal.SIGINT, before)
 
 
-def _confirm(made: PurgePlan) -> None:
+def _confirm(purge_plan: PurgePlan) -> None:
     """Raises Refused unless the project's name is typed."""
     try:
-        answer = input(f"{len(made.goes)} things go for good. Type the project's name to delete them: ")
+        typed = input(
+            f"Type the project's name to permanently delete {len(purge_plan.to_delete)} resources: "
+        )
     except EOFError:
-        answer = ""
-    if answer.strip() != made.project:
-        raise Refused("that is not the project's name; nothing was deleted (--yes asks no question)")
+        typed = ""
+    if typed.strip() != purge_plan.project:
+        raise Refused("that is not the project's name; nothing was deleted (--yes skips this prompt)")
 
 
-def _plans() -> Path:
+def _plans_dir() -> Path:
     return default_state_dir(os.environ) / "purge"
 
 
-def _span(text: str | None) -> Seconds | None:
+def _parse_duration(text: str | None) -> Seconds | None:
     if text is None:
         return None
     if (seconds := span_seconds(text.strip())) is None:
-        message = f"{text!r} is no span of time: a number with s, m, h, d or w, such as 12h"
+        message = f"{text!r} is not a duration: use a number with s, m, h, d or w, such as 12h"
         raise BadDocument.at("--older-than", message)
     return Seconds(seconds)
 
 
-FEW = 10
-"""Things of one kind that are named; of more, the others are counted."""
+MAX_LISTED_NAMES = 10
+"""Resources listed by name per branch; any more are only counted."""
 
 
-def print_plan(made: PurgePlan) -> None:
-    """The counted tree of what goes, and of what stays with its reasons."""
-    goes = {
+def print_plan(purge_plan: PurgePlan) -> None:
+    """Print trees of the resources to delete, and of those to keep with the reasons."""
+    to_delete = {
         kind: [
             " ".join(filter(None, (each.name or each.id, each.note and f"({each.note})")))
-            for each in made.goes
+            for each in purge_plan.to_delete
             if each.kind is kind
         ]
-        for kind in made.counts()
+        for kind in purge_plan.counts()
     }
-    stays: dict[str, list[str]] = {}
-    for each, why in made.stays:
-        stays.setdefault(why, []).append(each.label)
-    title = f"{made.project} ({made.project_id}): {len(made.goes)} things go"
-    _print_tree(title, {f"{len(names)} {kind.value}": names for kind, names in goes.items()})
-    if stays:
-        branches = {f"{len(names)}: {why}": names for why, names in stays.items()}
-        _print_tree(f"{len(made.stays)} stay", branches)
+    to_keep: dict[str, list[str]] = {}
+    for each, why in purge_plan.to_keep:
+        to_keep.setdefault(why, []).append(each.label)
+    title = f"{purge_plan.project} ({purge_plan.project_id}): {len(purge_plan.to_delete)} resources to delete"
+    _print_tree(title, {f"{len(names)} {kind.value}": names for kind, names in to_delete.items()})
+    if to_keep:
+        branches = {f"{len(names)}: {why}": names for why, names in to_keep.items()}
+        _print_tree(f"{len(purge_plan.to_keep)} to keep", branches)
 
 
 def _print_tree(title: str, branches: Mapping[str, Sequence[str]]) -> None:
     tree = Tree(output.cell(title))
-    for words, names in branches.items():
-        branch = tree.add(output.cell(words))
-        for name in names[:FEW]:
+    for label, names in branches.items():
+        branch = tree.add(output.cell(label))
+        for name in names[:MAX_LISTED_NAMES]:
             branch.add(output.cell(name))
-        if len(names) > FEW:
-            branch.add(output.cell(f"… and {len(names) - FEW} more"))
+        if len(names) > MAX_LISTED_NAMES:
+            branch.add(output.cell(f"… and {len(names) - MAX_LISTED_NAMES} more"))
     output.console().print(tree)
 
 
 def print_results(results: Sequence[Result]) -> None:
-    """What went, and what stayed with the server's reason."""
+    """Print each failed deletion with the server's reason, and the totals."""
     counts = Counter(result.outcome for result in results)
     for result in results:
         if result.outcome is Deletion.STAYED:
-            print(output.clean(f"{result.resource.label} ({result.resource.id}) stays: {result.why}"))
-    words = [f"{counts[Deletion.DELETED]} deleted"]
+            print(output.clean(f"{result.resource.label} ({result.resource.id}) not deleted: {result.why}"))
+    totals = [f"{counts[Deletion.DELETED]} deleted"]
     if counts[Deletion.GONE]:
-        words.append(f"{counts[Deletion.GONE]} were gone already")
-    words.append(f"{counts[Deletion.STAYED]} left")
-    print(", ".join(words))
+        totals.append(f"{counts[Deletion.GONE]} already gone")
+    totals.append(f"{counts[Deletion.STAYED]} left")
+    print(", ".join(totals))

@@ -1,4 +1,4 @@
-"""`nodegate policy`: look at policies, check, compare, apply, and try them out."""
+"""`nodegate policy`: shows, checks, compares, applies and tests policies."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from typer import Argument, Option
 from nodegate.cli.common import output
 from nodegate.cli.common.options import AsJson, DaemonOptions, JsonOptions
 from nodegate.cli.policy import tables, trial
-from nodegate.cli.policy.sources import InForce, in_force, load_file
+from nodegate.cli.policy.sources import ResolvedPolicy, load_file, resolve_policy
 from nodegate.common.documents import load
 from nodegate.common.errors import BadDocument, NotFound
-from nodegate.core.policy.check import Finding, Level, require_sound
+from nodegate.core.policy.active import PolicyApplied
+from nodegate.core.policy.check import Level, PolicyFinding, require_valid
 from nodegate.core.policy.check import check as find
 from nodegate.core.policy.controls import exposures, new_exposures
 from nodegate.core.policy.difference import differences
-from nodegate.core.policy.inforce import PolicyApplied
 from nodegate.core.policy.values import KEY_HEADER, MethodName, Policy, key_hash
 from nodegate.core.views.formats import plural
 from nodegate.core.views.policy import PoliciesDocument
@@ -34,7 +34,7 @@ PolicyFile = Annotated[Path, Argument(metavar="FILE", help="Policy document (TOM
 Kind = Annotated[str | None, Option("--kind", "-k", help="Kind of node, if the file does not name it.")]
 Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask, even if clients get control over the nodes.")]
 KEY_BYTES = 32
-"""Random bytes of an API key: nobody guesses them, so that a plain hash keeps them."""
+"""Random bytes in an API key: too many to guess, so a plain hash is safe to store."""
 
 
 @policy.command("show")
@@ -50,9 +50,12 @@ def show(
     """Show the effective policy: every method with its class, price, rates, timeout and lane."""
     if file is not None:
         loaded = load_file(file, kind)
-        found = [InForce(policy=loaded.policy, where=f"{file} over the shipped policy")]
+        found = [ResolvedPolicy(policy=loaded.policy, where=f"{file} over the shipped policy")]
     else:
-        found = [in_force(each, None, options, of_pool) for each, of_pool in _chosen(kind, pool, options)]
+        found = [
+            resolve_policy(each, None, options, of_pool)
+            for each, of_pool in _select_policies(kind, pool, options)
+        ]
     if options.printed({"policies": [tables.policy_document(each) for each in found]}):
         return
     screen = output.console()
@@ -71,14 +74,14 @@ def check(*, file: PolicyFile, kind: Kind = None, as_json: AsJson = False) -> No
     try:
         findings = find(load_file(file, kind))
     except BadDocument as error:
-        findings = tuple(Finding(level=Level.ERROR, **asdict(fault)) for fault in error.faults)
+        findings = tuple(PolicyFinding(level=Level.ERROR, **asdict(fault)) for fault in error.faults)
     errors = sum(finding.level is Level.ERROR for finding in findings)
     if as_json:
         rows = [{"level": finding.level, **asdict(finding)} for finding in findings]
         output.print_json({"file": str(file), "ok": not errors, "findings": rows})
     else:
         for finding in findings:
-            print(output.clean(_told(finding)))
+            print(output.clean(_format_finding(finding)))
         counts = f"{plural(errors, 'error')}, {plural(len(findings) - errors, 'warning')}"
         output.note(f"{file}: {counts if findings else 'good'}")
     if errors:
@@ -94,14 +97,14 @@ def diff(
         str | None,
         Option(
             metavar="FILE|shipped",
-            help="Compare with this file, or with the shipped policy (default: the policy in force).",
+            help="Compare with this file, or with the shipped policy (default: the active policy).",
         ),
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Show what a document would change, method by method and in words."""
+    """Show what a document would change, method by method."""
     loaded = load_file(file, kind)
-    former = in_force(loaded.policy.kind, against, options)
+    former = resolve_policy(loaded.policy.kind, against, options)
     found = [asdict(each) for each in differences(former.policy, loaded.policy)]
     if not options.printed({"kind": loaded.policy.kind, "against": former.where, "differences": found}):
         output.note(f"{file} against {former.where}")
@@ -115,14 +118,14 @@ def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: Jso
     At a terminal it asks before it opens a method that controls a node.
     """
     loaded = load_file(file, kind)
-    require_sound(loaded)
+    require_valid(loaded)
     kind, document = loaded.policy.kind, load(file)
     if not yes and output.is_interactive() and exposures(loaded.policy):
-        _confirm_exposures(in_force(kind, None, options).policy, loaded.policy)
+        _confirm_exposures(resolve_policy(kind, None, options).policy, loaded.policy)
     text = document.text if "kind" in document.data else f'kind = "{kind}"\n{document.text}'
     _print_applied(
         options,
-        options.ask(PolicyApplied, "PUT", "policies", kind, document={"toml": text, "file": str(file)}),
+        options.call(PolicyApplied, "PUT", "policies", kind, document={"toml": text, "file": str(file)}),
     )
 
 
@@ -131,7 +134,7 @@ def reset(
     *, kind: Annotated[str, Argument(metavar="KIND", help="Kind of node.")], options: JsonOptions
 ) -> None:
     """Go back to the shipped policy of a kind."""
-    _print_applied(options, options.ask(PolicyApplied, "DELETE", "policies", kind))
+    _print_applied(options, options.call(PolicyApplied, "DELETE", "policies", kind))
 
 
 @policy.command("keygen")
@@ -144,8 +147,8 @@ def keygen(
     try:
         TypeAdapter(MethodName).validate_python(name)
     except ValidationError as error:
-        words = f"{name!r} is no name for a key: use up to 64 letters, digits and _ . : -"
-        raise BadDocument.at("NAME", words) from error
+        message = f"{name!r} is not a valid key name: use up to 64 letters, digits and _ . : -"
+        raise BadDocument.at("NAME", message) from error
     secret = secrets.token_urlsafe(KEY_BYTES)
     digest = key_hash(secret.encode())
     table = name if name.replace("-", "").replace("_", "").isalnum() else f'"{name}"'
@@ -163,16 +166,18 @@ policy.command("try")(trial.try_)
 policy.command("replay")(trial.replay)
 
 
-def _chosen(kind: str | None, pool: str | None, options: DaemonOptions) -> list[tuple[str, str | None]]:
-    """The policies to show, each by its kind, and by a pool if it is not the kind's: all those at the gateway that the
-    options name; where none runs, all shipped ones. Raises NotFound for a pool without a policy."""
+def _select_policies(
+    kind: str | None, pool: str | None, options: DaemonOptions
+) -> list[tuple[str, str | None]]:
+    """The policies to show, as (kind, pool), with a pool only for a pool's own policy. They are the gateway's, or
+    the shipped ones if none runs. Raises NotFound for a pool without a policy."""
     if kind is not None and pool is None:
         return [(kind, None)]
-    if options.name_none():
+    if options.no_daemon():
         if pool is not None:
             raise NotFound(f"no gateway runs here that could have a pool {pool!r}")
         return [(each, None) for each in adapters()]
-    listed = options.ask(PoliciesDocument, "GET", "policies")
+    listed = options.call(PoliciesDocument, "GET", "policies")
     rows = [*listed.policies, *listed.own]
     if pool is None:
         return [(row.kind, row.pools[0] if row in listed.own else None) for row in rows]
@@ -183,15 +188,14 @@ def _chosen(kind: str | None, pool: str | None, options: DaemonOptions) -> list[
 
 
 def _confirm_exposures(before: Policy, after: Policy) -> None:
-    """Ask about the methods that control a node and were not open before. Raises Unsafe."""
+    """Confirm newly opened methods that control a node. Raises Unsafe."""
     if opened := new_exposures(before, after):
         for each in opened:
             output.note(f"warning: {each}")
         output.confirm()
 
 
-def _told(finding: Finding) -> str:
-    """As faults are told, with the level before the key."""
+def _format_finding(finding: PolicyFinding) -> str:
     return str(replace(finding, key=": ".join(filter(None, (finding.level, finding.key)))))
 
 
@@ -200,6 +204,6 @@ def _print_applied(options: JsonOptions, applied: PolicyApplied) -> None:
         return
     tables.print_differences([asdict(row) for row in applied.differences])
     for finding in applied.warnings:
-        output.note(_told(finding))
+        output.note(_format_finding(finding))
     how = f"HAProxy was reloaded: {applied.reload}" if applied.reload else "without a reload"
-    output.note(f"{applied.kind}: version {applied.version} is in force, {how}")
+    output.note(f"{applied.kind}: version {applied.version} is active, {how}")

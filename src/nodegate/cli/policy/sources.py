@@ -1,4 +1,4 @@
-"""Which policy a command compares with: the one of a running gateway, a file's, or the shipped one."""
+"""Policy sources for commands: a running gateway, a file, or the shipped policy."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from nodegate.cli.common.options import DaemonOptions
 from nodegate.common.documents import load
 from nodegate.common.errors import BadDocument, Malformed, NotFound
-from nodegate.common.kind_names import no_kind
+from nodegate.common.kind_names import unknown_kind_message
 from nodegate.core.policy.document import LoadedPolicy, kind_of
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.policy import PolicyDetail
@@ -21,8 +21,8 @@ SHIPPED = "shipped"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InForce:
-    """A policy, in words where it comes from, and the pools that are under it."""
+class ResolvedPolicy:
+    """A policy, a description of its source, and the pools that use it."""
 
     policy: Policy
     where: str
@@ -30,22 +30,22 @@ class InForce:
     pools: tuple[str, ...] = ()
 
 
-def in_force(kind: str, against: str | None, options: DaemonOptions, pool: str | None = None) -> InForce:
-    """The policy of `kind` that `against` names: a file, which may name the kind itself, or `shipped`. None: that of the gateway that the
-    options name (with `pool` the one that this pool is under), and where none runs on the state directory, the shipped
-    one.
+def resolve_policy(
+    kind: str, against: str | None, options: DaemonOptions, pool: str | None = None
+) -> ResolvedPolicy:
+    """Load the policy of `kind` that `against` names: a file, which may set the kind itself, or `shipped`.
 
-    Raises Unavailable when the gateway does not answer, BadDocument.
-    """
+    With None it is the gateway's active policy (that of `pool`, if given), or the shipped one if no gateway runs.
+    Raises Unavailable if the gateway does not respond, and BadDocument."""
     if against is not None and against != SHIPPED:
-        return InForce(policy=load_file(Path(against), kind).policy, where=against)
+        return ResolvedPolicy(policy=load_file(Path(against), kind).policy, where=against)
     if against == SHIPPED:
         return shipped(kind, "the shipped policy")
-    if options.name_none():
+    if options.no_daemon():
         return shipped(kind, "the shipped policy (no gateway runs here)")
     with options.client() as daemon:
         try:
-            found = daemon.ask(PolicyDetail, "GET", "policies", kind, pool=pool)
+            found = daemon.call(PolicyDetail, "GET", "policies", kind, pool=pool)
         except NotFound:
             if pool is not None:
                 raise
@@ -53,24 +53,23 @@ def in_force(kind: str, against: str | None, options: DaemonOptions, pool: str |
         try:
             policy = Policy.model_validate(found.effective)
         except ValidationError as error:
-            words = "has policies in a form that this version does not know; use the nodegate that it runs"
-            raise Malformed(f"the gateway at {daemon.url} {words}") from error
-        where = f"the policy in force at {daemon.url}, version {found.version}"
-        return InForce(policy=policy, where=where, version=found.version, pools=found.pools)
+            message = "has policies in a form that this version does not know; use the nodegate that it runs"
+            raise Malformed(f"the gateway at {daemon.url} {message}") from error
+        where = f"the active policy at {daemon.url}, version {found.version}"
+        return ResolvedPolicy(policy=policy, where=where, version=found.version, pools=found.pools)
 
 
-def shipped(kind: str, where: str) -> InForce:
-    """The shipped policy of `kind`. Raises BadDocument for a kind that no node has: it would quietly get the policy of any
-    HTTP API."""
+def shipped(kind: str, where: str) -> ResolvedPolicy:
+    """Load a shipped policy. Raises BadDocument for an unknown kind, which would silently get the generic HTTP one."""
     if kind not in (known := adapters()):
-        raise BadDocument.at("--kind", no_kind(kind, known))
-    return InForce(policy=load_policy(kind).policy, where=where)
+        raise BadDocument.at("--kind", unknown_kind_message(kind, known))
+    return ResolvedPolicy(policy=load_policy(kind).policy, where=where)
 
 
 def load_file(file: Path, kind: str | None = None) -> LoadedPolicy:
-    """The operator's document in `file` over the shipped one. Raises BadDocument."""
+    """Load the document in `file` on top of the shipped policy. Raises BadDocument."""
     document = load(file)
     name = kind or kind_of(document)
     if name not in (known := adapters()):
-        raise BadDocument([document.fault(("kind",), no_kind(name, known))])
+        raise BadDocument([document.fault(("kind",), unknown_kind_message(name, known))])
     return load_policy(name, document)

@@ -1,4 +1,4 @@
-"""Policies as tables and as JSON. Nothing here decides anything."""
+"""Policies as tables and as JSON."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from rich.table import Table
 from rich.text import Text
 
 from nodegate.cli.common.output import Listing, cell, console, note, number
-from nodegate.cli.policy.sources import InForce
-from nodegate.core.policy.difference import client_words, is_open, price_words, rate_words
+from nodegate.cli.policy.sources import ResolvedPolicy
+from nodegate.core.policy.difference import format_client_limits, format_price, format_rate, is_open
 from nodegate.core.policy.values import Method, Policy, Rate
 
 EFFECTS: Mapping[str, str] = {
@@ -22,8 +22,8 @@ EFFECTS: Mapping[str, str] = {
 }
 
 
-def policy_document(found: InForce) -> dict[str, Any]:
-    """One policy for JSON: its methods as `show` has them in the table, and all its values."""
+def policy_document(found: ResolvedPolicy) -> dict[str, Any]:
+    """A policy as JSON: the method rows of `show`, and all its values."""
     policy = found.policy
     return {
         "kind": policy.kind,
@@ -38,7 +38,7 @@ def policy_document(found: InForce) -> dict[str, Any]:
 
 
 def methods_listing(policy: Policy) -> Listing:
-    """The methods, open ones first, one in a row."""
+    """One row per method, allowed methods first."""
     order = sorted(policy.methods.items(), key=lambda item: not is_open(policy, item[0]))
     return Listing(
         ("METHOD", "ALLOWED", "CLASS", "COST", "RATE", "RATE OF ALL", "TIMEOUT", "LANE"),
@@ -51,16 +51,16 @@ def methods_listing(policy: Policy) -> Listing:
 def _values(policy: Policy, name: str, method: Method) -> tuple[object, ...]:
     if not is_open(policy, name):
         return name, Text("no", style="red"), method.class_, None, None, None, None, None
-    at_once = policy.lane_concurrency(method)
+    concurrency = policy.lane_concurrency(method)
     return (
         name,
         Text("yes", style="green"),
         method.class_,
-        price_words(method.cost).removesuffix(" units").removesuffix(" unit"),
-        _rate_words(method.rate),
-        _rate_words(method.rate_overall),
+        format_price(method.cost).removesuffix(" units").removesuffix(" unit"),
+        _format_rate(method.rate),
+        _format_rate(method.rate_overall),
         f"{method.timeout:g} s",
-        policy.lane(name, method) + (f" ({at_once} a node)" if at_once is not None else ""),
+        policy.lane(name, method) + (f" ({concurrency} a node)" if concurrency is not None else ""),
     )
 
 
@@ -70,7 +70,7 @@ def policy_facts(policy: Policy) -> dict[str, object]:
     bans = f"after {budget.ban_after} refusals in a minute, for {budget.ban_seconds} s"
     return {
         "other methods": "refused" if policy.default == "deny" or policy.unlisted.deny else "allowed",
-        "one client": client_words(policy),
+        "one client": format_client_limits(policy),
         "bans": bans if budget.ban_after else "none",
         "one request": f"{policy.body.max_cost} units, {policy.body.max_bytes} bytes, "
         f"{policy.body.max_batch or 'no'} calls in a batch",
@@ -113,8 +113,8 @@ def tallies_listing(title: str, tallies: Mapping[str, Mapping[str, Any]]) -> Lis
     )
 
 
-def _rate_words(rate: Rate) -> str:
-    return rate_words(rate) if rate.bounded else ""
+def _format_rate(rate: Rate) -> str:
+    return format_rate(rate) if rate.bounded else ""
 
 
 def _row(policy: Policy, name: str, method: Method) -> dict[str, Any]:

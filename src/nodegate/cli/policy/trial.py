@@ -1,4 +1,4 @@
-"""`nodegate policy try` and `nodegate policy replay`: a policy's verdicts with no traffic."""
+"""`nodegate policy try` and `nodegate policy replay`: dry runs of a policy, without traffic."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from typer import Argument, Option
 from nodegate.cli.common import output
 from nodegate.cli.common.options import DaemonOptions, JsonOptions
 from nodegate.cli.policy import tables
-from nodegate.cli.policy.sources import SHIPPED, in_force, load_file
+from nodegate.cli.policy.sources import SHIPPED, load_file, resolve_policy
 from nodegate.common.errors import BadDocument, Malformed, Unavailable
 from nodegate.common.model import Heights
 from nodegate.core.access_line import parse_line
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.formats import plural
 from nodegate.core.views.models import StatusDocument
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.enforcement.replay import Replay
 from nodegate.monitoring.telemetry.access_log import raw_lines
 from nodegate.nodes.kinds import conventions_of
 
-UNEXPECTED = 1
-"""Exit code of a trial whose verdict is not the expected one."""
+EXIT_UNEXPECTED = 1
+"""Exit code if the decision differs from --expect."""
 
 
 def try_(
@@ -50,27 +50,25 @@ def try_(
     path: Annotated[str, Option(help="Path and query.")] = "/",
     height: Annotated[
         int | None,
-        Option(min=0, help="The chain's head, for open block ranges (default: what the gateway knows)."),
+        Option(min=0, help="Chain head, for open block ranges (default: the gateway's)."),
     ] = None,
     file: Annotated[
         str | None,
         Option(
             "--policy",
             metavar="FILE|shipped",
-            help="Judge by this document, or by the shipped policy (default: the policy in force).",
+            help="Use this document, or the shipped policy (default: the active policy).",
         ),
     ] = None,
-    bare: Annotated[
-        bool, Option("--bare", help="Use only the given headers, without the usual ones.")
-    ] = False,
+    bare: Annotated[bool, Option("--bare", help="Use only the given headers, no default ones.")] = False,
     expect: Annotated[Literal["allow", "refuse"] | None, Option(help="Exit 1 for any other verdict.")] = None,
     options: JsonOptions,
 ) -> None:
     """Try one request against a policy: verdict, rule, price, lane, share of the budget. No traffic."""
     if kind is None and file in {None, SHIPPED}:
-        words = "say which kind of node is asked, such as --kind iri, or give --policy FILE"
-        raise BadDocument.at("--kind", words)
-    found = in_force(kind or "", file, options)
+        message = "name the kind of node, such as --kind iri, or give --policy FILE"
+        raise BadDocument.at("--kind", message)
+    found = resolve_policy(kind or "", file, options)
     policy = found.policy
     headers = []
     for text in header or []:
@@ -83,8 +81,8 @@ def try_(
     except ValueError as error:
         raise BadDocument.at("--from", f"{from_!r} is not an IP address") from error
     given = {name.lower() for name, _ in headers}
-    usual = {} if bare or method.upper() == "OPTIONS" else conventions_of(policy.kind).headers
-    assumed = {name: value for name, value in usual.items() if name.lower() not in given}
+    defaults = {} if bare or method.upper() == "OPTIONS" else conventions_of(policy.kind).headers
+    assumed = {name: value for name, value in defaults.items() if name.lower() not in given}
     headers += [(name, value.encode()) for name, value in assumed.items()]
     request = GuardRequest(
         method=method,
@@ -94,15 +92,17 @@ def try_(
         peer=peer,
         heights=Heights(head=_head(policy.kind, options, found.pools) if height is None else height),
     )
-    verdict = guard(policy, request)
-    document = verdict.document()
-    if verdict.facts is not None:
-        document["budget"] = _budget(policy, verdict.facts.cost, verdict.client.key, verdict.client.trusted)
+    decision = validate_request(policy, request)
+    document = decision.document()
+    if decision.facts is not None:
+        document["budget"] = _budget(
+            policy, decision.facts.cost, decision.client.key, decision.client.trusted
+        )
     document |= {"policy": found.where, "assumed": assumed}
     if not options.printed(document):
         output.console().print(output.facts_table(_facts(document)))
     if expect is not None and document["verdict"] != expect:
-        raise typer.Exit(UNEXPECTED)
+        raise typer.Exit(EXIT_UNEXPECTED)
 
 
 def replay(
@@ -116,7 +116,7 @@ def replay(
         str | None,
         Option(
             metavar="FILE|shipped",
-            help="The policy the log was written under (default: the policy in force).",
+            help="The policy the log was written under (default: the active policy).",
         ),
     ] = None,
     top: Annotated[int, Option(min=1, help="How many clients, keys and methods to show.")] = 10,
@@ -124,7 +124,7 @@ def replay(
 ) -> None:
     """Show which clients, keys and methods another policy would have treated differently."""
     loaded = load_file(new, kind)
-    former = in_force(loaded.policy.kind, against, options)
+    former = resolve_policy(loaded.policy.kind, against, options)
     run = Replay(former.policy, loaded.policy)
     malformed = _feed(run, log)
     document = run.document(top=top) | {"malformed": malformed, "against": former.where}
@@ -136,12 +136,11 @@ def replay(
 
 
 def _head(kind: str, options: DaemonOptions, pools: Collection[str]) -> int | None:
-    """The highest head of these pools of the running gateway, else of those with nodes of that kind; None where no gateway
-    tells."""
-    if options.name_none():
+    """The highest head of `pools`, or else of the pools with that kind; None if no gateway reports one."""
+    if options.no_daemon():
         return None
     try:
-        rows = options.ask(StatusDocument, "GET", "status").pools
+        rows = options.call(StatusDocument, "GET", "status").pools
     except Unavailable:
         return None
     chosen = [row for row in rows if (row.name in pools if pools else kind in row.kinds)]
@@ -149,11 +148,10 @@ def _head(kind: str, options: DaemonOptions, pools: Collection[str]) -> int | No
 
 
 def _feed(run: Replay, log: Path) -> int:
-    """Feed every line of the log; returns how many are none. Raises Unavailable, Malformed for a file that
-    has no line of an access log at all."""
+    """Replay the log and return the number of malformed lines. Raises Unavailable, or Malformed if all lines are."""
     malformed = good = 0
     if not log.is_file():
-        raise Unavailable(f"{log} cannot be read: it is no file; a gateway's is STATE/access.log")
+        raise Unavailable(f"{log} cannot be read: it is not a file; a gateway's is STATE/access.log")
     for raw in raw_lines(log):
         try:
             line = parse_line(raw)
@@ -163,7 +161,7 @@ def _feed(run: Replay, log: Path) -> int:
         good += 1
         run.feed(line)
     if malformed and not good:
-        raise Malformed(f"{log} is no access log of nodegate: none of its {malformed} lines is one")
+        raise Malformed(f"{log} is not a nodegate access log: none of its {malformed} lines is valid")
     return malformed
 
 
@@ -179,9 +177,9 @@ def _body(text: str) -> bytes:
 
 
 def _budget(policy: Policy, cost: int, key: str | None, trusted: bool) -> dict[str, Any]:
-    """What share of the client's budget one such request takes; none for trusted clients."""
-    bounds = policy.budget_of(key)
-    windows = {"10s": bounds.per_10s, "1m": bounds.per_1m}
+    """The share of the client's budget that one such request uses; empty for trusted clients."""
+    limits = policy.budget_of(key)
+    windows = {"10s": limits.per_10s, "1m": limits.per_1m}
     return {
         window: {"units": units, "share": round(cost / units, 4), "requests": units // cost if cost else None}
         for window, units in windows.items()
@@ -211,7 +209,7 @@ def _facts(document: dict[str, Any]) -> dict[str, object]:
             "rate": _windows(document["rate"]),
             "rate of all": _windows(document["rate_overall"]),
             "timeout": f"{document['timeout']:g} s",
-            "second node": "may be asked" if document["idempotent"] else "never asked",
+            "failover": "allowed" if document["idempotent"] else "never",
         }
     if client["address"] is not None:
         counted = f", counted as {client['counted_as']}" if client["counted_as"] != client["address"] else ""
@@ -234,18 +232,18 @@ def _windows(rate: dict[str, int]) -> str:
 
 
 def _print_replay(document: dict[str, Any]) -> None:
-    judged, kind = document["requests"], document["kind"]
-    period = f"{judged:,} of {kind}, from {document['first']} to {document['last']}"
+    evaluated, kind = document["requests"], document["kind"]
+    period = f"{evaluated:,} of {kind}, from {document['first']} to {document['last']}"
     facts: dict[str, object] = {
-        "requests": period if judged else f"none of {kind}",
-        "against": f"{document['against']}; it agrees with the log on {document['agrees']:,} of {judged:,}",
+        "requests": period if evaluated else f"none of {kind}",
+        "against": f"{document['against']}; it agrees with the log on {document['agrees']:,} of {evaluated:,}",
         "now refused": f"{document['now_refused']:,}",
         "now allowed": f"{document['now_allowed']:,}",
         "cost": f"{document['cost_after']:,} units, was {document['cost_before']:,}",
         "clients": f"{document['clients_that_differ']:,} are treated differently",
     }
     for reason, count in document["not_judged"].items():
-        facts[f"not judged: {count:,}"] = reason
+        facts[f"not evaluated: {count:,}"] = reason
     if document["other_kinds"]:
         facts["left out"] = f"{document['other_kinds']:,} lines of other kinds"
     if document["malformed"]:

@@ -1,7 +1,7 @@
-"""`nodegate top`: the gateway live in a terminal.
+"""`nodegate top`: a live terminal view of the gateway.
 
-The *feed* reads the admin API again and again and gives *looks*: everything at one moment. Each *pane* is a table made
-from a look; which rows and in which order is decided in `rows`. The *app* shows them and takes keys.
+`feed` polls the admin API and returns snapshots. Each pane is a table built from a snapshot, with rows selected and
+sorted by `rows`. `app` displays the panes and handles keys.
 """
 
 from __future__ import annotations
@@ -40,6 +40,6 @@ def top(
 
     with options.client() as daemon:
         feed = Feed(daemon, time.monotonic)
-        # Read first, switch the screen then: a wrong address or token is an ordinary error message.
+        # Read before switching the screen, so that a wrong address or token is an ordinary error message.
         first = feed.read()
         Top(daemon, feed, first, interval=interval).run()

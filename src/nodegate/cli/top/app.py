@@ -17,13 +17,13 @@ from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.output import clean
 from nodegate.cli.top.dialogs import Action, Confirm, Help, action_for
 from nodegate.cli.top.feed import Feed, TopData
-from nodegate.cli.top.rows import FIRST_SORT, PANES, Pane, VisibleRows, detail, head, sortable, visible_rows
+from nodegate.cli.top.rows import DEFAULT_SORT, PANES, Pane, VisibleRows, detail, head, sortable, visible_rows
 from nodegate.common.errors import NodegateError
 from nodegate.core.views.formats import span
 
 
 class Rows(DataTable[Text]):
-    """A table in which Home and End lead to the first and the last row, as all other keys lead to rows."""
+    """A table in which Home and End go to the first and last row, like the other navigation keys."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("home", "scroll_top", show=False),
@@ -71,9 +71,9 @@ class Top(App[None]):
         self._data = first
         self._interval = interval
         self._lost: tuple[float, str] | None = None
-        self._filter_texts = dict.fromkeys(FIRST_SORT, "")
-        self._sort = dict(FIRST_SORT)
-        self._reversed = dict.fromkeys(FIRST_SORT, False)
+        self._filter_texts = dict.fromkeys(DEFAULT_SORT, "")
+        self._sort = dict(DEFAULT_SORT)
+        self._reversed = dict.fromkeys(DEFAULT_SORT, False)
         self._on_screen: dict[str, VisibleRows] = {}
         self._refresh_now = asyncio.Event()
 
@@ -99,7 +99,7 @@ class Top(App[None]):
 
     @work(exclusive=True, group="feed")
     async def _poll(self) -> None:
-        """Read new data for ever. A lost connection is shown until the gateway answers again."""
+        """Poll forever. A lost connection is shown until the gateway responds again."""
         while True:
             try:
                 async with asyncio.timeout(self._interval):
@@ -113,9 +113,9 @@ class Top(App[None]):
                 self._lost = (self._lost[0] if self._lost else time.monotonic(), str(error))
             else:
                 if self._lost is not None:
-                    self.notify("the gateway answers again")
+                    self.notify("reconnected to the gateway")
                 self._lost = None
-            if not self.is_running:  # it ends, and its tables are gone
+            if not self.is_running:  # exiting: the tables are gone
                 return
             self._show_data()
 
@@ -133,34 +133,34 @@ class Top(App[None]):
     def _fill_table(self, pane: Pane) -> None:
         """Update a table, cell by cell where its rows stay the same, so that nothing flickers."""
         table = self._table(pane.id)
-        before, chosen = self._on_screen.get(pane.id), self._chosen(pane)
+        before, selected = self._on_screen.get(pane.id), self._selected_key(pane)
         sort, reverse = self._sort[pane.id], self._reversed[pane.id]
         now = visible_rows(
             pane, self._data, sort=sort, reverse=reverse, filter_text=self._filter_texts[pane.id]
         )
         self._on_screen[pane.id] = now
         if before is not None and before.keys == now.keys:
-            for place, (old, new) in enumerate(zip(before.cells, now.cells, strict=True)):
+            for index, (old, new) in enumerate(zip(before.cells, now.cells, strict=True)):
                 for column, (was, cell) in enumerate(zip(old, new, strict=True)):
                     if was != cell:
-                        # Measuring a whole column again for each cell would cost more than all else.
+                        # Re-measuring the column for every cell would dominate the cost.
                         grows = cell.cell_len > table.ordered_columns[column].content_width
-                        table.update_cell_at(Coordinate(place, column), cell, update_width=grows)
+                        table.update_cell_at(Coordinate(index, column), cell, update_width=grows)
             return
         table.clear()
         for key, cells in zip(now.keys, now.cells, strict=True):
             table.add_row(*cells, key=key)
-        if chosen in now.keys:
-            table.move_cursor(row=now.keys.index(chosen), animate=False)
+        if selected in now.keys:
+            table.move_cursor(row=now.keys.index(selected), animate=False)
 
     def _show_note(self) -> None:
         pane = self._pane()
         now = self._on_screen[pane.id]
         order = ", reversed" if self._reversed[pane.id] else ""
         first = f"first {len(now.keys)} of " if now.more else ""
-        many = len(now.keys) + now.more
+        total = len(now.keys) + now.more
         text = Text(
-            f"{first}{many:,} row{'' if many == 1 else 's'} by {pane.columns[self._sort[pane.id]].title.lower()}{order}",
+            f"{first}{total:,} row{'' if total == 1 else 's'} by {pane.columns[self._sort[pane.id]].title.lower()}{order}",
             "dim",
         )
         if self._filter_texts[pane.id]:
@@ -176,7 +176,7 @@ class Top(App[None]):
     def _show_detail(self) -> None:
         pane, table = self._pane(), self._table()
         text = (
-            detail(pane, self._data, self._chosen(pane))
+            detail(pane, self._data, self._selected_key(pane))
             if table.virtual_size.width > table.size.width
             else ""
         )
@@ -190,8 +190,8 @@ class Top(App[None]):
     # --- keys ---
 
     def action_turn(self, step: int) -> None:
-        places = [pane.id for pane in PANES]
-        self.action_pane(places[(places.index(self._pane().id) + step) % len(places)])
+        choices = [pane.id for pane in PANES]
+        self.action_pane(choices[(choices.index(self._pane().id) + step) % len(choices)])
 
     def action_pane(self, name: str) -> None:
         self.query_one("#filter", Input).display = False
@@ -204,8 +204,8 @@ class Top(App[None]):
 
     def action_sort(self) -> None:
         pane = self._pane()
-        places = sortable(pane)
-        self._sort[pane.id] = places[(places.index(self._sort[pane.id]) + 1) % len(places)]
+        choices = sortable(pane)
+        self._sort[pane.id] = choices[(choices.index(self._sort[pane.id]) + 1) % len(choices)]
         self._reversed[pane.id] = False
         self._show_data()
 
@@ -249,7 +249,7 @@ class Top(App[None]):
 
     def action_change(self, name: str) -> None:
         pane = self._pane()
-        action = action_for(name, self._data, pane.id, self._chosen(pane))
+        action = action_for(name, self._data, pane.id, self._selected_key(pane))
         if isinstance(action, str):
             self.notify(clean(action), severity="warning", markup=False)
             return
@@ -279,9 +279,9 @@ class Top(App[None]):
     def _table(self, name: str | None = None) -> DataTable[Text]:
         return self.query_one(f"#{name or self._pane().id}-table", DataTable)
 
-    def _chosen(self, pane: Pane) -> str | None:
-        on_screen, place = self._on_screen.get(pane.id), self._table(pane.id).cursor_row
-        return on_screen.keys[place] if on_screen is not None and 0 <= place < len(on_screen.keys) else None
+    def _selected_key(self, pane: Pane) -> str | None:
+        on_screen, index = self._on_screen.get(pane.id), self._table(pane.id).cursor_row
+        return on_screen.keys[index] if on_screen is not None and 0 <= index < len(on_screen.keys) else None
 
     def _close_filter(self) -> None:
         self.query_one("#filter", Input).display = False

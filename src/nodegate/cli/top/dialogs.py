@@ -1,4 +1,4 @@
-"""The changes that keys make, and the dialogs: confirmation and help."""
+"""Actions bound to keys, and the confirmation and help dialogs."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from nodegate.core.views.policy import ClientRow
 HELP = """\
 Tab, 1-4      next pane; nodes, methods, clients, events
 Up, Down      choose a row; PgUp, PgDn, Home, End too
-d             drain the node: no new requests, those under way finish
+d             drain the node: no new requests, those in flight finish
 s             let the node serve again
 b, u          ban the client for ten minutes; lift its ban
 /             filter the rows; Enter keeps the filter, Escape removes it
@@ -66,13 +66,13 @@ class Help(ModalScreen[None]):
         self.dismiss(None)
 
 
-BAN_FOR = 600.0
-"""Seconds of a ban by key; `nodegate clients ban` takes any."""
+BAN_SECONDS = 600.0
+"""Duration of a ban made here; `nodegate clients ban` accepts any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Action:
-    """A change to confirm. `run` blocks, and raises as the admin API does; `done` is told afterwards."""
+    """A change to confirm. `run` blocks and raises as the admin API does; `done` is shown afterwards."""
 
     question: str
     run: Callable[[AdminClient], object]
@@ -93,10 +93,10 @@ def action_for(name: str, data: TopData, pane: str, key: str | None) -> Action |
 
 
 def _drain(data: TopData, node: NodeRow) -> Action:
-    under_way = f" {node.sessions} requests are under way." if node.sessions else ""
+    in_flight = f" {node.sessions} requests are in flight." if node.sessions else ""
     last = " No other node of its pool serves: clients will get errors."
     return Action(
-        question=f"Drain {node.id}? It gets no new requests.{under_way}{last if emptied_pools(data.nodes, {node.id}) else ''}",
+        question=f"Drain {node.id}? It gets no new requests.{in_flight}{last if emptied_pools(data.nodes, {node.id}) else ''}",
         run=lambda daemon: daemon.revise(node.id, {"intent": Intent.DRAIN.value}),
         done=f"{node.id} is draining",
     )
@@ -115,11 +115,11 @@ def _ban(row: ClientRow) -> Action | str:
         return "an API key cannot be banned; take it out of the policy"
     if row.banned_until:
         return f"{row.client} is banned already"
-    ban = {"client": row.client, "seconds": BAN_FOR}
+    ban = {"client": row.client, "seconds": BAN_SECONDS}
     return Action(
-        question=f"Ban {row.client} for {BAN_FOR / 60:g} minutes? All its requests are refused at once.",
+        question=f"Ban {row.client} for {BAN_SECONDS / 60:g} minutes? All its requests are refused at once.",
         run=lambda daemon: daemon.send("POST", "bans", document=ban),
-        done=f"{row.client} is banned for {BAN_FOR / 60:g} minutes",
+        done=f"{row.client} is banned for {BAN_SECONDS / 60:g} minutes",
     )
 
 

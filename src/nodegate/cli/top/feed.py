@@ -18,8 +18,8 @@ from nodegate.core.views.policy import BanRow, ClientRow, ClientsDocument
 
 K = TypeVar("K")
 
-EVENTS = 500
-CLIENTS = 200
+MAX_EVENTS = 500
+MAX_CLIENTS = 200
 FAMILIES = ("requests", "errors", "failures")
 _PREFIX = "nodegate_method_"
 
@@ -39,8 +39,7 @@ class MethodRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopData:
-    """The data of all panes at one moment. `rates` are requests per second by node. `errors` say, by pane, why a part is
-    missing or old."""
+    """A snapshot of all panes. `rates`: requests per second by node. `errors`: why a pane is missing or stale."""
 
     status: StatusDocument
     nodes: tuple[NodeRow, ...] = ()
@@ -67,12 +66,11 @@ class Feed:
         self._at: float | None = None
         self._node_counts: Mapping[str, int] = {}
         self._method_counts: Mapping[tuple[str, str], int] = {}
-        self._events: deque[EventRow] = deque(maxlen=EVENTS)
+        self._events: deque[EventRow] = deque(maxlen=MAX_EVENTS)
         self._last: int | None = None
 
     def read(self) -> TopData:
-        """Read everything; blocks. Raises as AdminClient when status or nodes cannot be read. Methods, clients or events
-        may be missing alone; `errors` says why."""
+        """Read a snapshot; blocks. Raises as AdminClient if status or nodes fail; other failures go into `errors`."""
         status = self._daemon.status()
         nodes = self._daemon.nodes().nodes
         at = self._now()
@@ -80,11 +78,11 @@ class Feed:
         errors: dict[str, str] = {}
         methods: tuple[MethodRow, ...] = ()
         clients: tuple[ClientRow, ...] = ()
-        with _noted("methods", errors):
+        with _record_error("methods", errors):
             methods = self._read_methods(seconds)
-        with _noted("clients", errors):
+        with _record_error("clients", errors):
             clients = self._read_clients()
-        with _noted("events", errors):
+        with _record_error("events", errors):
             self._read_events()
         counts = {row.id: row.requests for row in nodes if row.requests is not None}
         rates = _rates(self._node_counts, counts, seconds)
@@ -104,12 +102,12 @@ class Feed:
         )
 
     def _read_clients(self) -> tuple[ClientRow, ...]:
-        document = self._daemon.ask(ClientsDocument, "GET", "clients", top=CLIENTS, by="cost")
+        document = self._daemon.call(ClientsDocument, "GET", "clients", top=MAX_CLIENTS, by="cost")
         shown = {row.client for row in document.clients}
         return (*document.clients, *(_banned_client(ban) for ban in document.bans if ban.client not in shown))
 
     def _read_events(self) -> None:
-        document = self._daemon.ask(EventsDocument, "GET", "events", after=self._last, limit=EVENTS)
+        document = self._daemon.call(EventsDocument, "GET", "events", after=self._last, limit=MAX_EVENTS)
         if self._last is not None and document.last < self._last:
             # Another log: the daemon was started with a new state directory.
             self._events.clear()
@@ -118,7 +116,7 @@ class Feed:
 
 
 @contextmanager
-def _noted(pane: str, errors: dict[str, str]) -> Iterator[None]:
+def _record_error(pane: str, errors: dict[str, str]) -> Iterator[None]:
     try:
         yield
     except NodegateError as error:

@@ -18,7 +18,7 @@ from nodegate.core.views.formats import plural
 from nodegate.core.views.models import StatusDocument
 
 MAX_ROWS = 200
-"""Rows of a pane at most; sorting and filtering bring up the others. A table of thousands takes seconds to update."""
+"""Row limit per pane; sort or filter to see the others. A table of thousands takes seconds to update."""
 _WORST = {Status.DOWN: 0, Status.UNKNOWN: 1, Status.DEGRADED: 2, Status.UP: 3}
 
 
@@ -34,8 +34,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pane:
-    """One table. `key` identifies a row; `search_text` is what a filter searches; `detail` are the words of a row that a
-    narrow screen has no room for."""
+    """One table. `key` identifies a row, filters match `search_text`, and `detail` is shown on narrow screens."""
 
     id: str
     title: str
@@ -49,8 +48,7 @@ class Pane:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VisibleRows:
-    """A pane's rows on the screen: keys and cells in order, how many rows the filter hides, and how many `more` do not
-    fit."""
+    """A pane's visible keys and cells in order. `hidden` rows are filtered out; `more` exceed MAX_ROWS."""
 
     keys: tuple[str, ...]
     cells: tuple[tuple[Text, ...], ...]
@@ -59,7 +57,7 @@ class VisibleRows:
 
 
 def sortable(pane: Pane) -> tuple[int, ...]:
-    return tuple(place for place, column in enumerate(pane.columns) if column.order is not None)
+    return tuple(index for index, column in enumerate(pane.columns) if column.order is not None)
 
 
 def visible_rows(pane: Pane, data: TopData, *, sort: int, reverse: bool, filter_text: str) -> VisibleRows:
@@ -77,9 +75,9 @@ def visible_rows(pane: Pane, data: TopData, *, sort: int, reverse: bool, filter_
         rows.sort(key=lambda row: natural(pane.key(row)))
         # Unknown values come last in either order.
         known = [row for row in rows if order(row, data) is not None]
-        rest = [row for row in rows if order(row, data) is None]
+        unknown = [row for row in rows if order(row, data) is None]
         known.sort(key=lambda row: order(row, data), reverse=column.descending != reverse)
-        rows = known + rest
+        rows = known + unknown
     return VisibleRows(
         keys=tuple(pane.key(row) for row in rows[:MAX_ROWS]),
         cells=tuple(tuple(column.show(row, data) for column in pane.columns) for row in rows[:MAX_ROWS]),
@@ -89,13 +87,13 @@ def visible_rows(pane: Pane, data: TopData, *, sort: int, reverse: bool, filter_
 
 
 def detail(pane: Pane, data: TopData, key: str | None) -> str:
-    """All words of the row `key`; empty if it is gone, or has none to add."""
+    """The detail text of the row `key`; empty if the row is gone or has none."""
     row = next((row for row in pane.rows(data) if pane.key(row) == key), None)
     return "" if row is None else clean(pane.detail(row)).replace("\n", " ")
 
 
 def head(data: TopData, url: str) -> Text:
-    """Two lines about the whole gateway, and a third while there is a fault."""
+    """A two-line summary of the gateway, plus a third line if there is a problem."""
     status = data.status
     counts = {one: sum(row.status is one for row in data.nodes) for one in Status}
     good = status.state == "ok"
@@ -135,11 +133,11 @@ def _count(value: float | None) -> str:
     return NONE if value is None else f"{value:,.0f}"
 
 
-def _texts(
+def _text_column(
     title: str, show: str | Callable[[Any], str | None], order: str | Callable[[Any], Any] | None = None, *,
     style: str = "", descending: bool = False,
 ) -> Column:  # fmt: skip
-    """Texts that rows have by a name, or that `show` makes of them; in the order of these, or of `order`."""
+    """A text column from an attribute name or a function; sorted by its values, or by `order`."""
     get = attrgetter(show) if isinstance(show, str) else show
     return Column(
         title=title, show=lambda row, _: _plain(get(row), style if get(row) else ""), order=_by(order or show),
@@ -147,8 +145,7 @@ def _texts(
     )  # fmt: skip
 
 
-def _numbers(title: str, name: str, style: str = "", *, descending: bool = True) -> Column:
-    """Numbers that rows have by that name, coloured when they are not zero."""
+def _number_column(title: str, name: str, style: str = "", *, descending: bool = True) -> Column:
     get = attrgetter(name)
 
     def show(row: Any, _: TopData) -> Text:
@@ -158,7 +155,7 @@ def _numbers(title: str, name: str, style: str = "", *, descending: bool = True)
     return Column(title=title, show=show, order=_by(get), descending=descending)
 
 
-def _rates(rate: Callable[[Any, TopData], float | None]) -> Column:
+def _rate_column(rate: Callable[[Any, TopData], float | None]) -> Column:
     def show(row: Any, data: TopData) -> Text:
         value = rate(row, data)
         return Text(NONE if value is None else f"{value:,.1f}", justify="right")
@@ -185,19 +182,19 @@ NODES = Pane(
     empty="no nodes; add one with `nodegate nodes add URL`",
     detail=lambda row: f"{row.id}: {'; '.join(row.reasons)}" if row.reasons else "",
     columns=(
-        _texts("NODE", "id"),
+        _text_column("NODE", "id"),
         Column(
             title="STATUS", show=lambda row, data: status_text(row),
             order=lambda row, data: (_WORST[row.status], row.intent is Intent.SERVE),
         ),
-        _texts("POOL", "pool"),
-        _numbers("TIER", "tier", descending=False),
-        _numbers("HEIGHT", "height"),
-        _numbers("LAG", "lag", "yellow"),
-        _numbers("MS", "latency_ms"),
-        _rates(lambda row, data: data.rates.get(row.id)),
-        _numbers("ERRORS", "errors", "red"),
-        _texts("SINCE", lambda row: ago(row.since), "since", descending=True),
+        _text_column("POOL", "pool"),
+        _number_column("TIER", "tier", descending=False),
+        _number_column("HEIGHT", "height"),
+        _number_column("LAG", "lag", "yellow"),
+        _number_column("MS", "latency_ms"),
+        _rate_column(lambda row, data: data.rates.get(row.id)),
+        _number_column("ERRORS", "errors", "red"),
+        _text_column("SINCE", lambda row: ago(row.since), "since", descending=True),
         Column(title="REASONS", show=lambda row, data: _plain("; ".join(row.reasons))),
     ),
 )  # fmt: skip
@@ -209,12 +206,12 @@ METHODS = Pane(
     search_text=lambda row: f"{row.kind} {row.method}",
     empty="no method is counted yet; only pools with a policy count them",
     columns=(
-        _texts("METHOD", "method"),
-        _texts("KIND", "kind"),
-        _rates(lambda row, data: row.rate),
-        _numbers("REQUESTS", "requests"),
-        _numbers("4XX", "errors", "yellow"),
-        _numbers("5XX", "failures", "red"),
+        _text_column("METHOD", "method"),
+        _text_column("KIND", "kind"),
+        _rate_column(lambda row, data: row.rate),
+        _number_column("REQUESTS", "requests"),
+        _number_column("4XX", "errors", "yellow"),
+        _number_column("5XX", "failures", "red"),
     ),
 )  # fmt: skip
 CLIENTS = Pane(
@@ -223,21 +220,21 @@ CLIENTS = Pane(
     rows=lambda data: data.clients,
     key=client_key,
     search_text=lambda row: f"{client_key(row)} {'banned' if row.banned_until else ''}",
-    empty="HAProxy remembers no client: none has asked for some minutes, all are trusted, or no pool has a policy",
+    empty="no clients are tracked: no recent requests, all are trusted, or no pool has a policy",
     columns=(
-        _texts("CLIENT", "client"),
-        _texts("KIND", "kind"),
-        _numbers("COST/MIN", "cost_1m"),
-        _numbers("REQUESTS", "requests"),
-        _numbers("IN 10 S", "rate_10s"),
-        _numbers("AT ONCE", "concurrent"),
-        _numbers("REFUSED", "refused", "red"),
-        # Day and minute (UTC): what 80 columns have room for.
-        _texts(
+        _text_column("CLIENT", "client"),
+        _text_column("KIND", "kind"),
+        _number_column("COST/MIN", "cost_1m"),
+        _number_column("REQUESTS", "requests"),
+        _number_column("IN 10 S", "rate_10s"),
+        _number_column("AT ONCE", "concurrent"),
+        _number_column("REFUSED", "refused", "red"),
+        # Day and minute (UTC) only, to fit 80 columns.
+        _text_column(
             "BANNED", lambda row: (at := row.banned_until) and f"{at[5:10]} {at[11:16]}", "banned_until", style="bold red",
             descending=True,
         ),
-        _texts("OPEN", lambda row: row.open and row.open.text, lambda row: row.open and row.open.total, descending=True),
+        _text_column("OPEN", lambda row: row.open and row.open.text, lambda row: row.open and row.open.total, descending=True),
     ),
 )  # fmt: skip
 EVENTS = Pane(
@@ -249,7 +246,7 @@ EVENTS = Pane(
     empty="nothing has happened",
     detail=lambda row: row.text,
     columns=(
-        _texts("TIME", lambda row: row.at[11:19], "id", descending=True),
+        _text_column("TIME", lambda row: row.at[11:19], "id", descending=True),
         Column(title="KIND", show=lambda row, data: _plain(row.kind, SEVERITIES[row.severity]), order=_by("kind")),
         Column(title="WHAT", show=lambda row, data: _plain(row.text)),
     ),
@@ -262,16 +259,16 @@ POOLS = Pane(
     search_text=lambda row: f"{row.name} {' '.join(row.kinds)}",
     empty="there is no pool yet",
     columns=(
-        _texts("POOL", "name"),
+        _text_column("POOL", "name"),
         Column(title="KIND", show=lambda row, data: _plain(", ".join(row.kinds))),
-        _numbers("SERVING", "serving", descending=False),
-        _numbers("NODES", "nodes"),
-        _numbers("DEGRADED", "degraded", "yellow"),
-        _numbers("DOWN", "down", "red"),
-        _numbers("UNKNOWN", "unknown"),
-        _numbers("HEIGHT", "height"),
+        _number_column("SERVING", "serving", descending=False),
+        _number_column("NODES", "nodes"),
+        _number_column("DEGRADED", "degraded", "yellow"),
+        _number_column("DOWN", "down", "red"),
+        _number_column("UNKNOWN", "unknown"),
+        _number_column("HEIGHT", "height"),
     ),
 )
 PANES = (NODES, METHODS, CLIENTS, EVENTS, POOLS)
-FIRST_SORT: Mapping[str, int] = {"nodes": 1, "methods": 3, "clients": 2, "events": 0, "pools": 0}
+DEFAULT_SORT: Mapping[str, int] = {"nodes": 1, "methods": 3, "clients": 2, "events": 0, "pools": 0}
 """Unhealthy nodes, much-used methods, clients with the highest cost and the newest events come first."""

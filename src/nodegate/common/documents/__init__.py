@@ -1,4 +1,4 @@
-"""TOML documents that know on which line each key stands, so that messages point into the file."""
+"""TOML documents with a line number for each key, so that error messages point into the file."""
 
 from __future__ import annotations
 

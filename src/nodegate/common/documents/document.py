@@ -1,4 +1,4 @@
-"""A document with the line of each key, and checks of its data, so that messages point into the file."""
+"""TOML parsing and validation, with errors that carry file, line and key."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from pydantic_core import ErrorDetails
 from nodegate.common.documents.lines import KeyPath, key_lines
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.suggestions import did_you_mean
-from nodegate.common.systemfile.text import STANDARD_INPUT, Unusable, read_text
+from nodegate.common.systemfile.text import STANDARD_INPUT, UnusableFile, read_text
 
-_TOML_PLACE = re.compile(r"\(at line (\d+), column \d+\)")
+_TOML_POSITION = re.compile(r"\(at line (\d+), column \d+\)")
 _LOOKALIKES = re.compile(
     r"(?P<quote>[\u00ab\u00bb\u2018-\u201f])|(?P<space>[\u00a0\u2000-\u200b\u202f\u205f\u3000])"
 )
-"""What word processors and web pages make of quotes and spaces."""
+"""Typographic quotes and spaces, as pasted from word processors and web pages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,10 +37,10 @@ class Document:
 
     def line_of(self, key: Sequence[str | int]) -> int | None:
         """Line of `key`, or of its nearest ancestor that has one; None for an empty document."""
-        return self.lines.get(self.known_part(key))
+        return self.lines.get(self.known_prefix(key))
 
-    def known_part(self, key: Sequence[str | int]) -> KeyPath:
-        """As much of `key` as the document has a line for."""
+    def known_prefix(self, key: Sequence[str | int]) -> KeyPath:
+        """The longest prefix of `key` that has a line."""
         path = tuple(key)
         while path and path not in self.lines:
             path = path[:-1]
@@ -64,17 +64,14 @@ def dotted(key: Sequence[str | int]) -> str:
 
 
 def parse(text: str, *, file: str) -> Document:
-    """Parse TOML `text`; `file` is the name used in messages.
-
-    Raises BadDocument with the line when the text is not TOML.
-    """
+    """Parse TOML; `file` is the name used in messages. Raises BadDocument with the line of a syntax error."""
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     try:
         return Document(file=file, data=tomllib.loads(text), lines=key_lines(text), text=text)
     except tomllib.TOMLDecodeError as error:
-        place = _TOML_PLACE.search(str(error))
-        line = int(place.group(1)) if place else len(text.rstrip().split("\n"))
-        message = _TOML_PLACE.sub("", str(error)).removesuffix("(at end of document)").strip()
+        position = _TOML_POSITION.search(str(error))
+        line = int(position.group(1)) if position else len(text.rstrip().split("\n"))
+        message = _TOML_POSITION.sub("", str(error)).removesuffix("(at end of document)").strip()
         raise _not_toml(file, line, message + _lookalike(text.split("\n")[line - 1])) from error
     except RecursionError as error:
         raise _not_toml(file, None, "nested too deeply") from error
@@ -87,7 +84,7 @@ def _not_toml(file: str, line: int | None, message: str) -> BadDocument:
 
 
 def _lookalike(line: str) -> str:
-    """A hint where the line has a quote or a space that only looks like one."""
+    """A hint if the line has a typographic quote or space."""
     found = _LOOKALIKES.search(line)
     if found is None:
         return ""
@@ -95,12 +92,11 @@ def _lookalike(line: str) -> str:
 
 
 def load(path: Path) -> Document:
-    """Read and parse the TOML file at `path`, named as `read_text` takes it. Raises BadDocument, also when it cannot be
-    read."""
+    """Read (see `read_text`) and parse a TOML file. Raises BadDocument, also if it is unreadable."""
     name = "standard input" if path == STANDARD_INPUT else str(path)
     try:
         text = read_text(path)
-    except Unusable as error:
+    except UnusableFile as error:
         raise error.of(name) from error
     return parse(text, file=name)
 
@@ -109,7 +105,7 @@ M = TypeVar("M", bound=BaseModel)
 
 
 def validate(model: type[M], document: Document) -> M:
-    """The document's data as `model`. Raises BadDocument with every fault and its line."""
+    """Validate the document against `model`. Raises BadDocument with every error and its line."""
     try:
         return model.model_validate(document.data)
     except ValidationError as error:
@@ -119,40 +115,39 @@ def validate(model: type[M], document: Document) -> M:
 def faults_of(
     error: ValidationError, document: Document, model: type[BaseModel] | None = None
 ) -> list[Fault]:
-    """Pydantic's findings as faults that point into `document`, in words for who wrote it.
+    """Convert pydantic's errors to readable faults that point into `document`.
 
-    Findings of one place (each member of a union has its own) become one fault. With `model`, an unknown
-    key is answered with the known one that is spelt alike.
+    Errors for one key (one per member of a union) are merged. With `model`, an unknown key gets a spelling suggestion.
     """
     messages: dict[KeyPath, list[str]] = {}
     findings = error.errors(include_url=False)
     inside = {finding["loc"][:-1] for finding in findings}
     for item in findings:
         if item["type"] == "too_short" and item["loc"] in inside:
-            continue  # it counts the good elements only, and the bad ones are told
-        key = _place(item["loc"], document.data, missing=item["type"] == "missing")
-        message = _words(item)
+            continue  # pydantic counts only the valid elements, and the invalid ones are already reported
+        key = _key_path(item["loc"], document.data, missing=item["type"] == "missing")
+        message = _format_error(item)
         if item["type"] == "extra_forbidden" and model is not None:
             message += did_you_mean(str(key[-1]), _names_at(model, key[:-1]))
         messages.setdefault(key, []).append(message)
-    return [document.fault(key, _joined(found)) for key, found in messages.items()]
+    return [document.fault(key, _merge_messages(found)) for key, found in messages.items()]
 
 
-def _place(loc: KeyPath, data: object, *, missing: bool) -> KeyPath:
-    """`loc` without what pydantic adds to it (`str`, `[key]`, `function-after[…]`): what is not in the data."""
-    place: KeyPath = ()
+def _key_path(loc: KeyPath, data: object, *, missing: bool) -> KeyPath:
+    """`loc` without the parts that pydantic adds (`str`, `[key]`, `function-after[…]`), which are not in the data."""
+    path: KeyPath = ()
     for position, part in enumerate(loc):
         inside = (isinstance(data, Mapping) and part in data) or (
             isinstance(data, Sequence) and isinstance(part, int) and part < len(data)
         )
         if not inside:
-            return (*place, part) if missing and position == len(loc) - 1 else place
+            return (*path, part) if missing and position == len(loc) - 1 else path
         data = data[part]  # type: ignore[index]  # narrowed by `inside`
-        place = (*place, part)
-    return place
+        path = (*path, part)
+    return path
 
 
-_WORDS = {
+_MESSAGES = {
     "missing": "is missing",
     "extra_forbidden": "unknown key",
     "model_type": "should be a table",
@@ -170,12 +165,12 @@ _WORDS = {
 }
 
 
-def _words(item: ErrorDetails) -> str:
+def _format_error(item: ErrorDetails) -> str:
     if item["type"] in {"missing", "extra_forbidden"}:
-        return _WORDS[item["type"]]
+        return _MESSAGES[item["type"]]
     if item["type"] == "value_error":
         return item["msg"].removeprefix("Value error, ")
-    message = _WORDS.get(item["type"]) or re.sub(
+    message = _MESSAGES.get(item["type"]) or re.sub(
         r"^(Input|String|Value|Tuple|List) (?=should )", "", item["msg"]
     )
     value = item["input"]
@@ -183,7 +178,7 @@ def _words(item: ErrorDetails) -> str:
     return message[:1].lower() + message[1:] + found
 
 
-def _joined(messages: list[str]) -> str:
+def _merge_messages(messages: list[str]) -> str:
     """`should be A, not X` and `should be B, not X` → `should be A or B, not X`."""
     if len(messages) == 1:
         return messages[0]
@@ -194,20 +189,20 @@ def _joined(messages: list[str]) -> str:
 
 
 def _names_at(model: type[BaseModel], key: KeyPath) -> list[str]:
-    """The field names of the model that stands at `key` below `model`; none if there is no model there."""
+    """The field names of the model at `key` below `model`; empty if there is no model there."""
     here: object = model
     for part in key:
         if isinstance(here, type) and issubclass(here, BaseModel):
             field = here.model_fields.get(str(part))
-            here = _certain(field.annotation) if field is not None else None
+            here = _unwrap_optional(field.annotation) if field is not None else None
         else:  # an element of a list or of a mapping: its type is the last argument
             arguments = [argument for argument in get_args(here) if argument is not Ellipsis]
             here = arguments[-1] if arguments else None
     return list(here.model_fields) if isinstance(here, type) and issubclass(here, BaseModel) else []
 
 
-def _certain(annotation: object) -> object:
-    """`Model` for `Model | None`: a table that may be left out is one when it is there."""
+def _unwrap_optional(annotation: object) -> object:
+    """Unwrap `Model | None` to `Model`."""
     arguments = [argument for argument in get_args(annotation) if argument is not type(None)]
     optional = len(arguments) == 1 and type(None) in get_args(annotation)
     return arguments[0] if optional else annotation

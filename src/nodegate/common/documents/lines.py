@@ -1,5 +1,4 @@
-"""On which line each key of a TOML text stands, and where the parts of a JSON text are. The standard library parses; this adds only
-the positions, which it does not give. Pure."""
+"""Source positions, which the standard parsers do not expose: lines of TOML keys, offsets of JSON values. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ _TOKEN = re.compile(
 
 
 def key_lines(text: str) -> dict[KeyPath, int]:
-    """Line (from 1) of each table, key and array element of a text that is known to be TOML."""
+    """The 1-based line of each table, key and array element. `text` must be valid TOML."""
     return _Lines(text).walk()
 
 
@@ -33,7 +32,7 @@ class _Token(NamedTuple):
 
 
 class _Lines:
-    """Walks a text that is known to be TOML and notes where each table, key and array element begins."""
+    """Scans valid TOML and records the line on which each table, key and array element begins."""
 
     def __init__(self, text: str) -> None:
         self.lines: dict[KeyPath, int] = {}
@@ -71,7 +70,7 @@ class _Lines:
                 path = (*path, self._elements[path] - 1)
                 self.lines.setdefault(path, line)
         if not array:
-            self.lines[path] = line  # [a.b] above may have brought [a] in by the way
+            self.lines[path] = line  # an earlier [a.b] may have defined [a] implicitly
         return path
 
     def _pair(self, table: KeyPath) -> None:
@@ -82,7 +81,7 @@ class _Lines:
         self._value(path)
 
     def _key(self, *, end: str) -> list[str]:
-        """The parts of a dotted key, up to and with the mark `end`."""
+        """Consume a dotted key and its terminator `end`; return the key's parts."""
         parts = []
         while (text := self._left.pop().text) != end:
             if text != ".":
@@ -120,11 +119,11 @@ def _tokens(text: str) -> list[_Token]:
 
 
 Span = tuple[int, int]
-_BETWEEN = re.compile(r"[\s:,]*")
+_SEPARATORS = re.compile(r"[\s:,]*")
 
 
-def cause(error: json.JSONDecodeError) -> str:
-    """Why a text is no JSON, in words for who wrote it: editors let pass what JSON does not have."""
+def explain_json_error(error: json.JSONDecodeError) -> str:
+    """Explain a JSON syntax error, with hints for extensions that editors tolerate."""
     rest, before = error.doc[error.pos :].lstrip(), error.doc[: error.pos].rstrip()
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments: remove this one"
@@ -136,27 +135,26 @@ def cause(error: json.JSONDecodeError) -> str:
 
 
 def spans(text: str, begin: int) -> list[Span]:
-    """Begin and end of each element of the array, or of each name and value of the object, that begins there. The text
-    is known to be JSON."""
+    """The span of each array element, or each object key and value, of the valid JSON that starts at `begin`."""
     scan = json.JSONDecoder().raw_decode
     found = []
-    at = after_blanks(text, begin + 1)
+    at = skip_separators(text, begin + 1)
     while text[at] not in "]}":
         _, end = scan(text, at)
         found.append((at, end))
-        at = after_blanks(text, end)
+        at = skip_separators(text, end)
     return found
 
 
-def members(text: str, begin: int) -> dict[str, Span]:
-    """Where the value of each name of the object that begins there stands."""
+def field_spans(text: str, begin: int) -> dict[str, Span]:
+    """The span of each field's value in the object that starts at `begin`."""
     found = spans(text, begin)
     names = (json.loads(text[slice(*span)]) for span in found[::2])
     return dict(zip(names, found[1::2], strict=True))
 
 
-def after_blanks(text: str, place: int) -> int:
-    """The next place with more than blanks, colons and commas."""
-    found = _BETWEEN.match(text, place)
+def skip_separators(text: str, offset: int) -> int:
+    """The next offset that is not whitespace, a colon or a comma."""
+    found = _SEPARATORS.match(text, offset)
     assert found is not None  # it may be empty
     return found.end()

@@ -1,7 +1,7 @@
-"""The values that nodegate's parts exchange. All are frozen."""
+"""The data model shared by all packages. All values are immutable."""
 
+from nodegate.common.model.health import *  # noqa: F403
 from nodegate.common.model.inventory import *  # noqa: F403
-from nodegate.common.model.judgement import *  # noqa: F403
 from nodegate.common.model.probing import *  # noqa: F403
 from nodegate.common.model.routing import *  # noqa: F403
 from nodegate.common.model.times import *  # noqa: F403

@@ -15,26 +15,25 @@ Scalar = str | int | float | bool
 
 
 class Intent(StrEnum):
-    """What the operator wants of a node, whatever its health."""
+    """A node's desired state, set by the operator and independent of its health."""
 
     SERVE = "serve"
-    DRAIN = "drain"  # no new requests, those under way finish
-    REMOVE = "remove"  # drain, then forget; the registry record goes when the last request is over
+    DRAIN = "drain"  # no new requests; those in flight finish
+    REMOVE = "remove"  # drain, then delete the registry record after the last request
 
 
 class Source(StrEnum):
-    """Who declared a node."""
+    """Where a node is declared."""
 
     REGISTRY = "registry"
     FILE = "file"
     SERVICE = "service"  # a service that others registered in Consul
-    DISCOVERED = "discovered"  # one of `[[sources]]` lists it
+    DISCOVERED = "discovered"  # listed by one of `[[sources]]`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Secret:
-    """What a node's key is now. `fault` says why it cannot be read; the `value` is then the last one that could, "" if
-    there was none."""
+    """A node's resolved key. If it is unreadable, `fault` is the reason and `value` is the last one read, or ""."""
 
     value: str = field(default="", repr=False)
     fault: str = ""
@@ -44,16 +43,14 @@ class Secret:
 class Node:
     """One full node as the registry declares it.
 
-    `url` is where the node's API answers (scheme, host, port, path). `weight` is HAProxy's scale, 0 to
-    256. Nodes of a higher `tier` serve only when those of lower ones are too few. `maxconn` bounds concurrent
-    requests to the node, None for no bound. `options` are the kind's own
-    (see each module of `nodegate.nodes.kinds`). `version` is the compare-and-set token: the registry's
-    index at the record's last change, 0 for a record that the registry does not hold. `address` is the only
-    IP address that is asked and that serves, whatever the name in `url` resolves to; None: what it resolves
-    to. It is set for nodes of strangers, who could point their name at our own network later. `headers` are added to each
-    request. `{key}` in them and in `url` stands for the node's key, and `key` says where that is: `file:PATH` or
-    `env:NAME`. Only within the registry may it be the key itself. `secret` is the key as last read; it is never shown.
-    `provider` is what whoever sells access grants, None for a node of one's own.
+    `url` is the node's API endpoint (scheme, host, port, path). `weight` uses HAProxy's scale, 0 to 256. A higher
+    `tier` serves only when lower ones have too few nodes. `maxconn` limits concurrent requests (None: no limit).
+    `options` are specific to the kind (see `nodegate.nodes.kinds`). `version` is the compare-and-set token: the
+    registry's index at the record's last change, 0 if the record is not stored. `address` pins the IP address for
+    probes and traffic (None: resolve the name in `url`); it is set for third-party nodes, whose owners could later
+    point the name at our own network. `headers` are added to each request. `{key}` in them and in `url` is replaced
+    by the node's key, which `key` locates: `file:PATH` or `env:NAME`, or a literal key only inside the registry.
+    `secret` is the key as last read; it is never shown. `provider` holds a provider's limits, None for own nodes.
     """
 
     id: str
@@ -74,13 +71,12 @@ class Node:
     key: str | None = field(default=None, repr=False)
     secret: Secret = field(default_factory=Secret, repr=False)
     by_owner: bool = False
-    """The intent is that of its owner, who may change it. With any intent of an operator's that is over."""
+    """The node's owner set the intent and may change it, until an operator sets one."""
     failing: str = ""
-    """Why it must not serve by its registry's own checks (Consul's), "" when nothing speaks against it."""
+    """Why the registry's own (Consul) checks exclude the node, "" if they do not."""
 
 
 def by_pool(nodes: Iterable[Node]) -> dict[str, list[Node]]:
-    """The nodes of each pool that has any."""
     pools: dict[str, list[Node]] = {}
     for node in nodes:
         pools.setdefault(node.pool, []).append(node)
@@ -89,8 +85,8 @@ def by_pool(nodes: Iterable[Node]) -> dict[str, list[Node]]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loss:
-    """Nodes that the registry has lost: nobody removed them, and it does not have them any more. They stay in the
-    inventory until an operator says what is to become of them. `text` is one sentence: why it is taken for a loss."""
+    """Nodes that vanished from the registry without being removed. They stay in the inventory until an operator
+    decides. `text` is one sentence on why this is considered data loss."""
 
     nodes: tuple[str, ...]
     text: str
@@ -98,8 +94,8 @@ class Loss:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceState:
-    """How one of `[[sources]]` is. `nodes` are so many as its last good list has, `read_at` is when that was last seen to
-    be true (None: there was none yet), `error` why it cannot be read now, "" while it can."""
+    """The state of one of `[[sources]]`: the number of `nodes` in its last good list, when that list was last
+    confirmed (`read_at`, None: never), and the current read `error` ("" if none)."""
 
     url: str
     nodes: int
@@ -109,12 +105,11 @@ class SourceState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inventory:
-    """All nodes as last read, in order of id.
+    """All nodes as last read, sorted by id.
 
-    `index` grows with every change of the registry. `faults` are records that could not be understood,
-    one sentence each: they are reported, never dropped in silence, and do not hide the good ones. `routes` are
-    those that services bring along, None where the registry knows of no such thing. `loss` are those of `nodes` that
-    the registry itself has no more.
+    `index` grows with every registry change. `faults` has one sentence per invalid record: these are reported, never
+    silently dropped, and do not hide valid ones. `routes` are those declared by services, None if the registry does
+    not support them. `loss` names the `nodes` that the registry no longer has.
     """
 
     nodes: tuple[Node, ...]
@@ -126,24 +121,23 @@ class Inventory:
     sources: tuple[SourceState, ...] = ()
 
 
-class Past(NamedTuple):
-    """Only some nodes have what belongs to blocks below `old`, and none has what belongs to those below `first`, which is
-    never the higher one."""
+class Retention(NamedTuple):
+    """Data retention in a pool: only some nodes have data for blocks below `old`, none below `first` (<= `old`)."""
 
     old: int = 0
     first: int = 0
 
 
-_ALL = Past()
+_FULL_HISTORY = Retention()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Heights:
-    """What verdicts on calls about blocks depend on: the pool's height and its newest block that is final, None while they are
-    not known, and how far back its nodes have the state, the blocks themselves, and their receipts."""
+    """Chain state for validating calls about blocks: the pool's head and latest finalised block (None if unknown),
+    and how far back its nodes keep state, blocks and receipts."""
 
     head: int | None = None
-    state: Past = _ALL
-    blocks: Past = _ALL
-    receipts: Past = _ALL
+    state: Retention = _FULL_HISTORY
+    blocks: Retention = _FULL_HISTORY
+    receipts: Retention = _FULL_HISTORY
     final: int | None = None

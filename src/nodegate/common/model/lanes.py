@@ -1,4 +1,4 @@
-"""Lanes and the backends that serve them. A lane is a bulkhead: a queue of its own, and a subset of a pool's nodes."""
+"""Lanes and their backends. A lane is a bulkhead: a separate queue, and a subset of a pool's nodes."""
 
 from __future__ import annotations
 
@@ -8,47 +8,46 @@ from dataclasses import dataclass
 from nodegate.common.model.probing import Traffic
 
 MAIN_LANE = "read"
-"""The lane whose backend is the pool's own; without a policy it is the only one."""
+"""The lane that uses the pool's main backend; without a policy it is the only one."""
 
 UPGRADE_LANE = "upgrade"
 """The lane of WebSockets, which have no cost."""
 
 ONCE_LANE = "once"
-"""The lane of requests that must not be sent twice, in pools that know no methods."""
+"""The lane of requests that must not be retried, in pools without method names."""
 
 HISTORY_LANE = "history"
-"""The lane of the nodes with the longest history, for what a client's own node has pruned."""
+"""The lane of the least-pruned nodes, for data that a client's sticky node has pruned."""
 
 LONGEST_HISTORY = "longest history"
-"""What a node must have to be in it. No node tells this: it is seen in comparison with the others."""
+"""The feature required for that lane. Nodes do not report it: it is derived by comparing them."""
 
 ARCHIVE_LANE = "archive"
-"""The lane of calls that read the state of old blocks, which not every node of their pool has."""
+"""The lane of calls that read historical state, which only archive nodes have."""
 
 BLOCKS_LANE = "blocks"
-"""The lane of calls for old blocks, where some nodes no longer have these."""
+"""The lane of calls for old blocks, which some nodes have pruned."""
 
 RECEIPTS_LANE = "receipts"
-"""The lane of calls for old receipts, logs and transactions, which some nodes forget before the blocks."""
+"""The lane of calls for old receipts, logs and transactions, which some nodes prune earlier than blocks."""
 
 OLD_STATE, OLD_BLOCKS, OLD_RECEIPTS = "old state", "old blocks", "old receipts"
 
-PAST = {ARCHIVE_LANE: OLD_STATE, BLOCKS_LANE: OLD_BLOCKS, RECEIPTS_LANE: OLD_RECEIPTS}
-"""What a node must have to be in these lanes. What each node has is seen by probes, and compared with the others."""
+HISTORY_FEATURES = {ARCHIVE_LANE: OLD_STATE, BLOCKS_LANE: OLD_BLOCKS, RECEIPTS_LANE: OLD_RECEIPTS}
+"""The feature required for each of these lanes, derived by probing and comparing the nodes."""
 
 SUBSCRIPTIONS_LANE = "subscriptions"
-"""The lane of calls that no node answers, but the gateway's own service (`nodegate.haproxy.config.relay.subscriptions`)."""
+"""The lane of calls that the relay serves instead of a node (`nodegate.haproxy.config.relay.subscriptions`)."""
 
 ISSUER_LANE = "issuer"
 """The lane of requests with a token, which go to the node that issued it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LaneShape:
-    """A bulkhead as a backend of its own: requests at once per node (None: as many as the node takes) and
-    seconds to wait for a place (None: as the pool has it). To `stateless` calls all nodes are alike, whatever they
-    know; none of those that come `once` may be sent to a second one. Only nodes with the `feature` are in it. That a node has nothing for
-    its `historic` methods has to be confirmed by the nodes with the longest history."""
+class LaneConfig:
+    """A lane's backend: concurrent requests per node (None: the node's limit) and the queue timeout in seconds (None:
+    the pool's). Any node can serve `stateless` calls, whatever its chain state. With `once`, calls are never retried.
+    Only nodes with `feature` are members. "Not found" for a `historic` method is retried on the least-pruned nodes."""
 
     concurrency: int | None
     queue_timeout: float | None
@@ -58,22 +57,22 @@ class LaneShape:
     historic: tuple[str, ...] = ()
 
 
-Lanes = Mapping[str, Mapping[str, LaneShape]]
+Lanes = Mapping[str, Mapping[str, LaneConfig]]
 """By pool and lane."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Topology:
-    """What the planner has to know of HAProxy's static configuration. `skeleton` is the configuration's hash."""
+    """The parts of HAProxy's static config that the planner needs."""
 
-    skeleton: str
+    config_hash: str
     maps: Mapping[str, Mapping[str, str]]
     traffic: Mapping[str, Traffic]
     lanes: Lanes
     policy_names: Mapping[str, str]
     """By pool; pools without a policy are absent."""
     service_pools: frozenset[str]
-    """The pools that routes of services lead to."""
+    """The pools that service routes lead to."""
     named: frozenset[str]
     """The pools whose nodes get their own names as Host header."""
 
@@ -82,12 +81,11 @@ BACKEND_PREFIX = "pool_"
 
 
 def backend_name(pool: str, lane: str = MAIN_LANE) -> str:
-    """The backend of a pool's lane: `pool_POOL`, and `pool_POOL:LANE` for other lanes than the main one.
-    A pool's name has no colon, so no two of them can share a backend."""
+    """`pool_POOL` for the main lane, else `pool_POOL:LANE`. Pool names have no colon, so these cannot collide."""
     return BACKEND_PREFIX + pool + ("" if lane == MAIN_LANE else f":{lane}")
 
 
 def pool_and_lane(backend: str) -> tuple[str, str]:
-    """The pool and the lane of a backend that `backend_name` named."""
+    """The inverse of `backend_name`."""
     pool, colon, lane = backend.removeprefix(BACKEND_PREFIX).partition(":")
     return pool, lane if colon else MAIN_LANE

@@ -1,4 +1,4 @@
-"""What is asked of a node, what it answers, and what its kind reads from that."""
+"""Probe requests and responses, and the readings that node kinds parse from them."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ from nodegate.common.model.times import Instant, Seconds
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """One HTTP request to a node.
+    """One HTTP request of a probe.
 
-    `path` is appended to the path of the node's URL, or with `absolute` stands in its place. `partial`: of an answer that
-    is longer than `probe.max_bytes` the beginning will do; without it such an answer is a failure. `parallel`: it may be
-    asked at the same time as the others that are. `http2`: over HTTP/2, without HTTP/1 before it. `optional`: a node that
-    does not answer it is no worse for that; the answer has status 0 and no body then. `calls`: how many calls providers
-    count for it.
+    `path` is appended to the path of the node's URL, or replaces it if `absolute`. `partial`: truncate a response
+    larger than `probe.max_bytes` instead of failing. `parallel`: may be sent concurrently with other parallel requests.
+    `http2`: use HTTP/2 with prior knowledge. `optional`: a failure does not count against the node, and yields a
+    response with status 0 and no body. `calls`: the number of calls that providers count for it.
     """
 
     method: str = "POST"
@@ -34,9 +33,9 @@ class Question:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer:
-    """A node's HTTP response: status, body, and the time from request to last byte. `location` is where a
-    redirect points to; it is never followed. `partial`: the body is only the beginning of what the node sent,
-    which its question allowed. `headers` are there over HTTP/2 only, with those that came behind the body."""
+    """A node's HTTP response. `duration` runs from the request to the last byte. `location` is a redirect's target,
+    which is never followed. `partial`: the body is truncated, as the request allowed. `headers` are set for HTTP/2
+    only, and include trailers."""
 
     status: int
     body: bytes
@@ -53,17 +52,17 @@ class FailureKind(StrEnum):
     REFUSED = "refused"
     TIMEOUT = "timeout"
     TLS = "tls"
-    CLOSED = "closed"  # connection lost before the whole answer
+    CLOSED = "closed"  # connection lost before the response was complete
     STATUS = "status"  # an HTTP status that the kind does not expect
     REDIRECT = "redirect"
     TOO_LARGE = "too large"
     MALFORMED = "malformed"
-    LIMITED = "limited"  # it has had enough requests, which says nothing of its health
+    LIMITED = "limited"  # rate limited, which is no evidence of its health
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failure:
-    """A probe that got no reading, with the reason in words."""
+    """A failed probe and its reason."""
 
     kind: FailureKind
     text: str
@@ -71,18 +70,16 @@ class Failure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """What a node said of itself, in terms that all kinds share. None means: this kind cannot know.
+    """A node's self-reported state, normalised across kinds. None: not available for this kind.
 
-    `height` is what the node has fully processed and serves; `claimed_tip` what it believes the network
-    has (IRI: latest milestone index). `syncing` is its own word for it, which counts as long as nothing that
-    can be seen speaks against it (docs/health.md). `chain` identifies the network (EVM chain id, IRI coordinator
-    address). `head_time` is the time stamp of the newest block. `exposed` names commands that answer
-    although they should be closed to the public. `expected` is False when the kind's own expectation of
-    the answer (status, body) is not met, explained by `note`. `healthy` is the node's own word on its whole state,
-    where its kind has one. Up to the height `pruned` the node has forgotten what it once knew, an EVM node the state; its
-    blocks begin with `first_block`, their receipts and logs with `first_receipt`. `unsettled` is how many of its newest blocks
-    are not final yet. `epoch` is that of the height, where a chain has epochs. `rested` is the age of
-    the newest block in seconds that makes such a node the second choice where no criterion says more.
+    `height` is the last block that the node has fully processed and serves; `claimed_tip` is its view of the network's
+    head (IRI: latest milestone index). `syncing` is its own flag, trusted unless observations contradict it
+    (docs/health.md). `chain` identifies the network (EVM chain id, IRI coordinator address). `head_time` is the latest
+    block's timestamp. `exposed` names commands that respond but should not be public. `expected` is False if the
+    response (status, body) is not what the kind expects; `note` explains why. `healthy` is the node's own overall
+    health flag. Data (EVM: state) is pruned up to height `pruned`; blocks start at `first_block`, receipts and logs at
+    `first_receipt`. `unsettled` is the number of blocks not yet finalised. `epoch` is the epoch of `height`. `rested`
+    is the head age in seconds at which the node is deprioritised, unless a criterion overrides it.
     """
 
     height: int | None = None
@@ -108,9 +105,9 @@ class Reading:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """What one probe of one node saw. `at` is its end, `duration` the whole probe, `latency` the first
-    answer's round trip (None if there was none), `address` the IP address that was asked. `hangs` says that clients'
-    requests have no answer either. `calls` are those that this gateway asked for it."""
+    """The result of one probe. `at` is its end, `duration` its total time, `latency` the first response's round trip
+    (None without a response), `address` the IP address probed. `hangs`: client requests get no response either.
+    `calls` counts the calls that this gateway made for it."""
 
     node_id: str
     at: Instant
@@ -124,20 +121,17 @@ class Observation:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Traffic:
-    """How clients of a kind name what they call, so that the data plane can tell methods apart.
+    """Protocol properties of a kind or pool, which the data plane needs to identify methods and route requests.
 
-    `method_key` is the JSON member that holds the method name (`command`, `method`), None for kinds that are plain
-    HTTP. `idempotent` are the methods which may be sent to a second node when the first one fails. `affinity` says
-    that nodes of the kind may know different things at one moment, so that a client should stay with one of them.
-    `api_path` is where some nodes of the kind have the API, and where clients may look for it whatever nodes there
-    are; such nodes take WebSockets at `socket_path`. `upstream_path` is the path that the nodes of one pool have.
-    Nodes with `http2` speak nothing else, those with `grpc` gRPC over it; `lasting` are the paths of its calls that
-    stay open for as long as the client wants, `historic` those of calls for what a node may have pruned.
-    `counts_hops` says that nodes find the client by counting the addresses in X-Forwarded-For: they get one, whatever
-    proxies are in front. `headers` are the names of those that some node of the pool gets of its own. `tells_server`:
-    a header says which server was chosen, where requests are rewritten for some node and the Host header does not say
-    it. In a `metered` pool some node's provider bounds what it gets. With `beacon_errors`, clients expect errors as
-    `{"code", "message"}`.
+    `method_key` is the JSON field with the method name (`command`, `method`), None for plain HTTP. `idempotent` methods
+    may be retried on another node. `affinity`: nodes may differ in state, so clients need sticky sessions.
+    `api_path` is where some nodes of the kind serve the API, and clients may use it with any node; such nodes accept
+    WebSockets at `socket_path`. `upstream_path` is the path common to a pool's nodes. `http2`: nodes speak only
+    HTTP/2; `grpc`: gRPC on top of it. `lasting` are the paths of long-lived streams, `historic` those of calls for data
+    that may be pruned. `counts_hops`: nodes identify the client by counting X-Forwarded-For entries, so they get exactly
+    one, whatever proxies are in front. `headers` names the per-node headers used in the pool. `tells_server`: a header
+    identifies the chosen server, because some node's requests are rewritten and the Host header does not. `metered`:
+    some node has provider limits. `beacon_errors`: clients expect errors as `{"code", "message"}`.
     """
 
     method_key: str | None = None

@@ -10,8 +10,8 @@ PARSE_ERROR, SERVER_ERROR, LIMIT_EXCEEDED = -32700, -32000, -32005
 """Codes of JSON-RPC 2.0 and EIP-1474."""
 
 
-class GatewayAnswer(NamedTuple):
-    """`status`, a sentence, and for those who should come back the seconds after which."""
+class GatewayResponse(NamedTuple):
+    """A response that the gateway generates itself; `retry_after` is in seconds, 0 for none."""
 
     status: int
     text: str
@@ -19,5 +19,5 @@ class GatewayAnswer(NamedTuple):
 
     @property
     def line(self) -> str:
-        """The answer in the map of texts, by its rule."""
+        """The value of the rule's entry in the map of messages."""
         return f"{self.status}|{self.retry_after}|{self.text}"

@@ -1,4 +1,4 @@
-"""What HAProxy does or should do, and the changes between the two."""
+"""HAProxy's running and desired routing, and the changes between the two."""
 
 from __future__ import annotations
 
@@ -17,15 +17,14 @@ class ServerState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Server:
-    """One server of one backend, wanted or running.
+    """One server of one backend, desired or running.
 
-    `name` is the node's id. `address` is an IP address: names are resolved by the prober, so that the address which
-    was proven healthy is the one that serves. `host` is the Host header that the node gets, which no other server of
-    the backend has; None: the client's own. A `backup` gets requests only when no other server can. `verify` and
-    `sni` count only with `tls`. Requests of a `rewritten` one pass the frontend for that on their way, which knows all but
-    its address and port (`nodegate.haproxy.config.providers.rewriting`). In a running routing
-    `marked_down` says that HAProxy itself took the server out after a refused connection, and `sessions`
-    how many requests it carries now.
+    `name` is the node's id. `address` is an IP address: the prober resolves names, so that traffic goes to the address
+    that was found healthy. `host` is the node's Host header, unique within the backend (None: the client's). A `backup`
+    gets requests only when no other server is available. `verify` and `sni` apply only with `tls`. Requests to a
+    `rewritten` server pass through the rewriting frontend, which holds everything except address and port
+    (`nodegate.haproxy.config.providers.rewriting`). For a running server, `marked_down` means that HAProxy itself took
+    it out after a refused connection, and `sessions` counts its requests in flight.
     """
 
     backend: str
@@ -46,31 +45,30 @@ class Server:
 
     @property
     def node_id(self) -> str:
-        """The id of its node. `name` is that, with more behind a colon for the former server of a node that is called
-        anew."""
+        """`name` without the `:suffix` that the old server gets when a node's server is replaced."""
         return self.name.partition(":")[0]
 
     @property
     def is_up(self) -> bool:
-        """Whether HAProxy may send it requests, if it has a weight."""
+        """True if HAProxy may send it requests, given a non-zero weight."""
         return self.state is ServerState.READY and not self.marked_down
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Routing:
-    """What HAProxy does, or should do.
+    """HAProxy's running or desired routing.
 
-    `skeleton` is the digest of everything that only a reload can change (listeners, backends, timeouts);
-    `servers` are keyed by (backend, name); `maps` hold, for each map file by name, its entries.
+    `config_hash` covers the static config, which only a reload can change (listeners, backends, timeouts).
+    `servers` are keyed by (backend, name); `maps` holds the entries of each map file by name.
     """
 
-    skeleton: str
+    config_hash: str
     servers: Mapping[tuple[str, str], Server] = field(default_factory=dict)
     maps: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
 class ChangeKind(StrEnum):
-    """All that can be done to a running routing, in the order in which a plan does it."""
+    """The possible routing changes, in the order in which a plan applies them."""
 
     RELOAD = "reload"
     ADD = "add"
@@ -85,21 +83,20 @@ class ChangeKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """One change, with the reason in words. `server` is the wanted server (for `delete` the running one);
-    `map_name` and `entries` (the whole wanted map) are set for `set map` only, `skeleton` (the wanted one)
-    for `reload` only."""
+    """One change and its reason. `server` is the desired server (for `delete`, the running one). `map_name` and
+    `entries` (the whole desired map) are set only for `set map`, the desired `config_hash` only for `reload`."""
 
     kind: ChangeKind
     why: str
     server: Server | None = None
     map_name: str | None = None
     entries: Mapping[str, str] | None = None
-    skeleton: str | None = None
+    config_hash: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Withheld:
-    """A change that safety does not allow now: which, by which rule, and why in numbers."""
+    """A change blocked by a safety check, with the rule and the figures behind it."""
 
     change: Change
     rule: str
@@ -108,7 +105,7 @@ class Withheld:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """Ordered changes from the running routing to the wanted one, and what safety withheld."""
+    """The ordered changes from the running to the desired routing, and those withheld by safety checks."""
 
     changes: tuple[Change, ...] = ()
     withheld: tuple[Withheld, ...] = ()
@@ -125,9 +122,9 @@ class ServerTraffic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Running:
-    """The routing that runs, with HAProxy's process id, uptime in seconds and per-server counters. `connections` are those
-    that clients hold now, of at most `max_connections` (0: not known). `alias_key` leads from nodes' ids to what clients are told they are called
-    (`nodegate.haproxy.config.backend.server_names`); None: their ids."""
+    """The running routing, with HAProxy's process id, uptime in seconds and per-server counters. `connections` counts
+    open client connections, limited to `max_connections` (0: unknown). `alias_key` derives the aliases that clients
+    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids."""
 
     routing: Routing
     pid: int

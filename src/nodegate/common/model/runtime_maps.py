@@ -9,30 +9,27 @@ STANDBY = "standby"
 """The pools that have nodes on standby (`nodegate.haproxy.config.backend.affinity`)."""
 
 ISSUERS = "issuers"
-"""The map of servers by the name that their nodes have in tokens, and their pool."""
+"""The map from a token's issuer name and pool to the server."""
 
 SECRETS = "provider_secrets"
-"""The map of the nodes by their ids (`Upstream`), and of their headers by `header_key`. Its file has a name that no
-bundle for a bug report takes in."""
+"""The map of nodes by id (`Upstream`), and of their headers by `header_key`. Support bundles skip it by file name."""
 
-CALLED = ":0"
-"""Stands behind the node's id in the Host header that brings it here. No node has port 0, so no server of another node has
-that name."""
+REWRITE_HOST_SUFFIX = ":0"
+"""Suffix of the node id in the Host header for the rewriting frontend. No node has port 0, so it cannot collide."""
 
 PLAIN, UNVERIFIED, VERIFIED = "plain", "unverified", "verified"
-"""Ways to speak to nodes; those of a pool with authorities of its own are called `verified:POOL`."""
+"""Transports to nodes; a pool with its own CA uses `verified:POOL`."""
 
-WHOLE = "whole"
-"""The node's path takes the place of the one that came."""
+WHOLE_PATH = "whole"
+"""The node's path replaces the whole request path."""
 
 NO_NAME = "."
 
-DEEPEST = 8
-"""Segments that the path of a pool's other nodes may have."""
+MAX_PATH_SEGMENTS = 8
+"""Maximum number of segments in the path of a pool's other nodes."""
 
 TERMS, QUOTA = ":terms", ":quota"
-"""Behind a node's id and a slash they are the keys of its terms, and of the count up to which it gets calls. No header has such
-a name."""
+"""Key suffixes after `NODE/`: the provider's terms, and the call count at which traffic stops. Not valid header names."""
 
 NO_POLICY = "."
 """In the place of a policy's name, for pools without one."""
@@ -41,12 +38,12 @@ MAX_ENTRY_BYTES = 7_000
 """A map entry has to fit into one command on the runtime socket."""
 
 MASK_KEY = ":forms"
-"""After a node's id and a slash, the map key of the strings to mask. No header has such a name."""
+"""Key suffix after `NODE/`: the strings to mask. Not a valid header name."""
 
 
 def mask_entries(node_id: str, forms: Iterable[str]) -> dict[str, str]:
-    """The map entry that has `forms` masked in the node's responses; none without forms. `forms` come in order of importance:
-    of a key with thousands of characters, the last ones do not fit."""
+    """The map entry that masks `forms` in the node's responses; empty without forms. Pass them in order of importance:
+    for a key with thousands of characters, the last ones do not fit."""
     kept, size = [], 0
     for form in forms:
         length = len(quote(form)) + 1
@@ -67,8 +64,8 @@ def header_key(node: str, header: str) -> str:
     return f"{node}/{header.lower()}"
 
 
-def way(*, tls: bool, verify: bool, pool: str | None, http2: bool) -> str:
-    """How nodes are spoken to; `pool` is the one whose own authorities count, None for the system's."""
+def transport_name(*, tls: bool, verify: bool, pool: str | None, http2: bool) -> str:
+    """The name of a transport; `pool` is the pool whose CA applies, None for the system's CAs."""
     name = (
         PLAIN if not tls else UNVERIFIED if not verify else VERIFIED if pool is None else f"{VERIFIED}:{pool}"
     )

@@ -1,7 +1,6 @@
-"""Instants and spans of time.
+"""Time types: `Seconds` is a duration, an `Instant` is seconds since the Unix epoch.
 
-An `Instant` is seconds since the Unix epoch on the daemon's own steady clock (set once at start, never stepped
-afterwards), `Seconds` is a span.
+Instants come from the daemon's monotonic clock, which is set once at start and never stepped.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""What the provider of a node grants (whoever sells access to it), how many calls it has counted, and what is left of its quotas.
-Days and months are those of UTC."""
+"""RPC providers: limits, call counts and remaining quotas. Days and months are in UTC."""
 
 from __future__ import annotations
 
@@ -11,26 +10,26 @@ from typing import Any
 
 from nodegate.common.model.times import Instant, Seconds
 
-WHOLE_PROBE_EVERY = 100
-"""Probes of one call each, until one asks everything again, which takes some 15 calls."""
+PROBES_PER_FULL_PROBE = 100
+"""Single-call probes between two full probes, which take about 15 calls."""
 
-SHARE_OF_PROBES = 0.0085
-"""Of a quota, for those of one call. With the others that makes 1 %."""
+PROBE_QUOTA_SHARE = 0.0085
+"""Share of a quota spent on single-call probes; with the full probes it adds up to 1 %."""
 
-RAREST = Seconds(6 * 3600.0)
-"""Between two probes, however small the quota is."""
+MAX_PROBE_INTERVAL = Seconds(6 * 3600.0)
+"""Upper limit of the probe interval, however small the quota is."""
 
-WITH_PRICE = Seconds(60.0)
-"""Between two probes of a node without a quota that costs money."""
+PAID_PROBE_INTERVAL = Seconds(60.0)
+"""Probe interval for a paid node without a quota."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Provider:
-    """What a node may be asked, and what it costs.
+    """A provider's limits and price for one node.
 
-    The rate counts calls a second, the quotas those of a day and of a month in UTC. `methods` are patterns with `*` for any
-    text; empty: all. `max_block_range` bounds the blocks of one `eth_getLogs`, `max_batch` the calls of one batch. `price`
-    is the money for 1,000,000 calls. None: no bound, and no price.
+    The rate limit is in calls per second, the quotas per UTC day and month. `methods` are patterns with `*` wildcards;
+    empty: all. `max_block_range` limits the blocks of one `eth_getLogs`, `max_batch` the calls of one batch. `price`
+    is per 1,000,000 calls. None: no limit, or no price.
     """
 
     requests_per_second: int | None = None
@@ -44,26 +43,26 @@ class Provider:
 
     @property
     def counts_calls(self) -> bool:
-        """Whether each call takes something of what it grants, or costs money."""
+        """True if calls count against a limit or cost money."""
         return any((self.requests_per_second, self.requests_per_day, self.requests_per_month, self.price))
 
 
 def provider_of(fields: Mapping[str, Any]) -> Provider | None:
-    """The provider with these fields; None for one that says nothing."""
+    """The provider with these fields; None if all have their defaults."""
     found = Provider(**fields)
     return None if found == Provider() else found
 
 
 def probe_interval(provider: Provider | None, usual: Seconds) -> Seconds:
-    """Seconds between two probes of a node, each of which is one call, so that they take a small part of its quotas."""
+    """The interval at which single-call probes use only a small part of the node's quotas."""
     if provider is None:
         return usual
-    rarest = max(usual, RAREST)
-    wanted = [usual, WITH_PRICE if provider.price else usual]
-    for seconds, most in ((86_400, provider.requests_per_day), (31 * 86_400, provider.requests_per_month)):
-        if most is not None:
-            wanted.append(Seconds(seconds / (most * SHARE_OF_PROBES)))
-    return Seconds(min(rarest, max(wanted)))
+    max_interval = max(usual, MAX_PROBE_INTERVAL)
+    wanted = [usual, PAID_PROBE_INTERVAL if provider.price else usual]
+    for seconds, quota in ((86_400, provider.requests_per_day), (31 * 86_400, provider.requests_per_month)):
+        if quota is not None:
+            wanted.append(Seconds(seconds / (quota * PROBE_QUOTA_SHARE)))
+    return Seconds(min(max_interval, max(wanted)))
 
 
 DAY = 86_400
@@ -71,15 +70,15 @@ DAY = 86_400
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """Calls on one day and in its month so far. `day` counts from the epoch."""
+    """Call counts for one day and its month so far. `day` counts from the epoch."""
 
     day: int = 0
     today: int = 0
     this_month: int = 0
 
     def at(self, now: Instant) -> Usage:
-        """What of it still counts. A clock that goes back over midnight does not bring the old day again; one that was far
-        ahead has left a day that says nothing."""
+        """The usage that still counts at `now`. A clock that steps back over midnight does not restore the previous
+        day; a day recorded by a clock that was far ahead is discarded."""
         day = int(now // DAY)
         if day <= self.day <= day + 1:
             return self
@@ -87,26 +86,25 @@ class Usage:
         return Usage(day=day, this_month=self.this_month if same_month else 0)
 
     def plus(self, calls: int, now: Instant) -> Usage:
-        """The usage after so many further calls."""
         usage = self.at(now)
         return Usage(day=usage.day, today=usage.today + calls, this_month=usage.this_month + calls)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Counted:
-    """Calls that HAProxy has sent to a node, and those of them that the provider refused and does not count."""
+class CallCounts:
+    """Calls that HAProxy has sent to a node, and how many of them the provider refused without counting them."""
 
     calls: int = 0
     refused: int = 0
 
     @property
     def taken(self) -> int:
-        """Those that the provider counts."""
+        """The calls that the provider counts."""
         return self.calls - self.refused
 
 
 def total_usage(usages: Iterable[Usage], now: Instant) -> Usage:
-    """That of several gateways together."""
+    """Sum the usage of several gateways."""
     present = [usage.at(now) for usage in usages]
     day = max((usage.day for usage in present), default=int(now // DAY))
     same_month = [usage for usage in present if _month(usage.day) == _month(day)]
@@ -119,8 +117,8 @@ def total_usage(usages: Iterable[Usage], now: Instant) -> Usage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedUsage:
-    """What the gateways of a cluster have told each other, by node: the usage of each of the `others`, and this one's as they
-    know it. So many `gateways` use the quotas now."""
+    """Usage shared in a cluster, by node: that of each of the `others`, and this gateway's `own` as they recorded it.
+    `gateways` is the number of gateways that share the quotas now."""
 
     others: tuple[Mapping[str, Usage], ...] = ()
     own: Mapping[str, Usage] = field(default_factory=dict)
@@ -129,22 +127,20 @@ class SharedUsage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quota:
-    """The calls that a provider grants in a `period` (day or month), and how many of them are `spent`. At `renews_at` it is
-    new."""
+    """A provider's call quota for a `period` (day or month), which resets at `renews_at`."""
 
     period: str
-    most: int
+    limit: int
     spent: int
     renews_at: Instant
 
     @property
     def left(self) -> int:
         """Never below 0, although a provider may have counted more."""
-        return max(0, self.most - self.spent)
+        return max(0, self.limit - self.spent)
 
 
 def quotas_of(provider: Provider | None, usage: Usage, now: Instant) -> tuple[Quota, ...]:
-    """The quotas of a node, none for one without."""
     if provider is None:
         return ()
     usage = usage.at(now)
@@ -153,9 +149,9 @@ def quotas_of(provider: Provider | None, usage: Usage, now: Instant) -> tuple[Qu
         ("month", provider.requests_per_month, usage.this_month, _next_month(usage.day)),
     )
     return tuple(
-        Quota(period=period, most=most, spent=spent, renews_at=Instant(float(renews_at)))
-        for period, most, spent, renews_at in periods
-        if most is not None
+        Quota(period=period, limit=limit, spent=spent, renews_at=Instant(float(renews_at)))
+        for period, limit, spent, renews_at in periods
+        if limit is not None
     )
 
 
@@ -171,22 +167,23 @@ def _next_month(day: int) -> int:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rest:
-    """A node gets no requests until then, although it is not down; `why` is a sentence."""
+class Cooldown:
+    """A period in which a node gets no requests although it is not down; `why` is a sentence."""
 
     until: Instant
     why: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Granted:
-    """What nodes behind providers may get now.
+class ProviderState:
+    """Current usage, limits and cooldowns of provider nodes.
 
-    `usage` is that of all gateways, by node (`NODE`), and by method too (`NODE/METHOD`). `limits` are the counts of
-    HAProxy's present process up to which it lets calls pass, for nodes with a quota. Some request to the nodes in `refusing` was refused lately.
+    `usage` covers all gateways, by node (`NODE`) and by method (`NODE/METHOD`). For nodes with a quota, `limits` are
+    the counter values up to which the current HAProxy process lets calls pass. Nodes in `refusing` recently had a
+    request refused.
     """
 
     usage: Mapping[str, Usage] = field(default_factory=dict)
     limits: Mapping[str, int] = field(default_factory=dict)
-    rests: Mapping[str, Rest] = field(default_factory=dict)
+    rests: Mapping[str, Cooldown] = field(default_factory=dict)
     refusing: frozenset[str] = frozenset()

@@ -1,6 +1,6 @@
 """nodegate.toml and NODEGATE_* as typed settings.
 
-Unknown keys are faults, and so is what contradicts itself: a document that loads is one that runs.
+Unknown keys and contradictory settings are errors: a file that loads also runs.
 """
 
 from nodegate.common.settings.alerts import *  # noqa: F403

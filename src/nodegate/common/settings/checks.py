@@ -1,4 +1,4 @@
-"""What the tables of the document are made of: names, addresses, URLs and paths, each checked by itself."""
+"""Validators for single values: names, addresses, URLs and paths."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pydantic.fields import FieldInfo
 from nodegate.common.addresses import bracketed
 from nodegate.common.kind_names import installed_name
 from nodegate.common.redaction import without_secrets
-from nodegate.common.suggestions import meant_address, meant_url
+from nodegate.common.suggestions import suggest_address, suggest_url
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 Scalar = str | int | float | bool
@@ -29,7 +29,7 @@ class Section(BaseModel):
 
 
 def section_in(field: FieldInfo) -> type[Section] | None:
-    """The model of a setting that is a table, or holds some; None for a plain value."""
+    """The model of a setting that is a table or a collection of tables; None for a plain value."""
     types = (field.annotation, *get_args(field.annotation))
     return next((each for each in types if isinstance(each, type) and issubclass(each, Section)), None)
 
@@ -55,26 +55,24 @@ def checked_host_or_ip(text: str) -> str:
         except ValueError as error:
             raise ValueError(f"{text!r} is not an IP address") from error
         if getattr(address, "scope_id", None) is not None:
-            raise ValueError(
-                f"{text!r} has a zone; an address that only counts on one link is of no use here"
-            )
+            raise ValueError(f"{text!r} has a zone id; link-local addresses are not supported")
         return name
     if len(name) > 253 or not re.fullmatch(r"[a-z0-9_]([a-z0-9._-]*[a-z0-9_])?\.?", name):
-        raise ValueError(f"{text!r} is not a host name; write names of other scripts in their xn-- form")
+        raise ValueError(f"{text!r} is not a host name; write international names in their xn-- form")
     return name
 
 
 def checked_address(text: str, usual: str = "") -> str:
-    """`HOST:PORT` with an IPv4 address, a name, or an IPv6 address in brackets; `*` is all addresses. Who left something
-    out is told the whole, with what is missing as in `usual`."""
+    """`HOST:PORT` with an IPv4 address, a name, or an IPv6 address in brackets; `*` is all addresses. If a part is
+    missing, the error suggests the one from `usual`."""
     host, colon, port = text.rpartition(":")
     if not colon or not host or not re.fullmatch(r"[0-9]{1,5}", port) or not 0 < int(port) < 65536:
-        words = f"{text!r} is not HOST:PORT with a port from 1 to 65535"
+        message = f"{text!r} is not HOST:PORT with a port from 1 to 65535"
         if usual and text:
-            meant = meant_address(text, usual)
+            suggestion = suggest_address(text, usual)
             with suppress(ValueError):
-                words += f"; did you mean {checked_address(meant)!r}?"
-        raise ValueError(words)
+                message += f"; did you mean {checked_address(suggestion)!r}?"
+        raise ValueError(message)
     bracketed = host.startswith("[") and host.endswith("]")
     if (":" in host) != bracketed:
         raise ValueError(
@@ -87,7 +85,7 @@ def checked_address(text: str, usual: str = "") -> str:
 
 def checked_url(text: str) -> str:
     """An absolute http or https URL without credentials, query or fragment. Scheme and host are
-    lower-cased, no trailing slash is kept. IOTA EVM's address for WebSockets becomes that of its API."""
+    lower-cased, and a trailing slash is removed. IOTA EVM's WebSocket URL becomes its API URL."""
     shown = without_secrets(text)
     try:
         parts = urlsplit(text)
@@ -95,21 +93,21 @@ def checked_url(text: str) -> str:
     except ValueError as error:
         raise ValueError(f"{shown!r} is not a URL: {without_secrets(str(error))}") from error
     if parts.scheme not in {"http", "https"} or not parts.hostname or port == 0:
-        meant = meant_url(text) or (
+        suggestion = suggest_url(text) or (
             f"http://{text}" if re.fullmatch(r"[\w.-]+:[0-9]{2,5}(/\S*)?", text) else None
         )
-        hint = f"; did you mean {without_secrets(meant)!r}?" if meant else ""
+        hint = f"; did you mean {without_secrets(suggestion)!r}?" if suggestion else ""
         raise ValueError(f"{shown!r} is not a URL such as http://192.0.2.1:14265{hint}")
     if not re.fullmatch(r"[^?#@\"'\\\s]*", text) or not text.isascii() or not text.isprintable():
         raise ValueError(
-            f"{shown!r} must have no user name, query, fragment, space, quote or character beyond ASCII"
+            f"{shown!r} must have no user name, query, fragment, space, quote or non-ASCII character"
         )
     host = checked_host_or_ip(parts.hostname)
-    place = bracketed(host)
+    url_host = bracketed(host)
     written = parts.netloc.lower()
-    if not written.startswith(place) or not re.fullmatch(r"(:[0-9]*)?", written[len(place) :]):
+    if not written.startswith(url_host) or not re.fullmatch(r"(:[0-9]*)?", written[len(url_host) :]):
         raise ValueError(f"{shown!r} is not a URL such as http://192.0.2.1:14265")
-    url = f"{parts.scheme}://{place}{'' if port is None else f':{port}'}{parts.path}".rstrip("/")
+    url = f"{parts.scheme}://{url_host}{'' if port is None else f':{port}'}{parts.path}".rstrip("/")
     return url.removesuffix("/ws") if url.endswith("/v1/chain/evm/ws") else url
 
 
@@ -137,7 +135,7 @@ def checked_network(text: str) -> str:
 
 Name = Annotated[str, AfterValidator(checked_name)]
 Kind = Annotated[Name, AfterValidator(installed_name)]
-"""A kind of node, in any case. Whether it is installed is for others to say: another gateway may have written it."""
+"""A node kind, case-insensitive. It need not be installed here: another gateway may have written it."""
 Address = Annotated[str, AfterValidator(checked_address)]
 ClientAddress = Annotated[str, AfterValidator(partial(checked_address, usual="*:14267"))]
 AdminAddress = Annotated[str, AfterValidator(partial(checked_address, usual="127.0.0.1:9780"))]

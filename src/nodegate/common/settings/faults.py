@@ -1,4 +1,4 @@
-"""Checks across fields: names taken twice, kinds that mix, files that cannot be used."""
+"""Cross-field validation: duplicate names, mixed kinds, unusable files."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from pathlib import Path
 
 from nodegate.common.documents import Document, KeyPath
 from nodegate.common.errors import Fault
-from nodegate.common.kind_names import claims, no_kind
+from nodegate.common.kind_names import installed_plugins, unknown_kind_message
 from nodegate.common.settings.alerts import channel_class
 from nodegate.common.settings.fabio import read_htpasswd
 from nodegate.common.settings.pools import PoolSettings, routes_of
 from nodegate.common.settings.sections import Settings
-from nodegate.common.systemfile.pem import authorities_in, check_plain, read_chain, read_pem
-from nodegate.common.systemfile.text import Unusable, is_missing, read_text
+from nodegate.common.systemfile.pem import check_plain, read_ca_bundle, read_chain, read_pem
+from nodegate.common.systemfile.text import UnusableFile, is_missing, read_text
 
 Found = Iterator[tuple[KeyPath, str]]
-"""What is wrong, and at which key."""
+"""Errors as (key, message)."""
 
 
 def cross_faults(settings: Settings, document: Document) -> list[Fault]:
-    """What single fields cannot show: names taken twice, routes claimed twice, kinds that mix."""
+    """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds."""
     checks = (_kinds, _nodes, _routes, _policies, _pools, _ages, _portal, _acme, _alerts, _gateways)
-    return [document.fault(key, words) for check in checks for key, words in check(settings, document)]
+    return [document.fault(key, message) for check in checks for key, message in check(settings, document)]
 
 
 def _kinds(settings: Settings, _: Document) -> Found:
@@ -38,25 +38,28 @@ def _kinds(settings: Settings, _: Document) -> Found:
             for number, kind in enumerate(rule.node_kinds)
         ),
     ]
-    yield from ((key, no_kind(kind, claims())) for key, kind in named if kind and kind not in claims())
+    yield from (
+        (key, unknown_kind_message(kind, installed_plugins()))
+        for key, kind in named
+        if kind and kind not in installed_plugins()
+    )
 
 
 def _portal(settings: Settings, _: Document) -> Found:
-    """What the portal needs beside its own table: where its links lead, who sends its mails, and what kind of
-    node a pool takes, since strangers must not decide that."""
+    """The portal needs a public URL, a mail server, and a kind for each pool, which third parties must not choose."""
     portal = settings.portal
     if portal.listen is None:
         if portal.path:
             yield (
                 ("portal", "path"),
-                "set portal.listen too: the address to which HAProxy hands these requests",
+                "set portal.listen too: HAProxy forwards these requests to that address",
             )
         return
     if portal.public_url is None:
-        words = (
+        message = (
             "is required with portal.listen: links in mails begin with it, such as https://nodes.example.org"
         )
-        yield ("portal", "public_url"), words
+        yield ("portal", "public_url"), message
     if settings.mail.server is None:
         yield ("portal", "listen"), "set mail.server: the portal confirms owners by mail"
     declared = {name for name, pool in settings.pools.items() if pool.kind}
@@ -67,44 +70,44 @@ def _portal(settings: Settings, _: Document) -> Found:
 
 
 def _acme(settings: Settings, _: Document) -> Found:
-    """ACME servers begin in plain HTTP."""
+    """ACME challenges use plain HTTP."""
     gateway = settings.gateway
     if gateway.tls_certificate is not None and gateway.acme in gateway.listen:
-        words = (
+        message = (
             f"{gateway.acme} is in gateway.listen too, where clients speak TLS with gateway.tls_certificate"
         )
-        yield ("gateway", "acme"), words
+        yield ("gateway", "acme"), message
 
 
 def _alerts(settings: Settings, _: Document) -> Found:
-    """What channels need beside their own tables, such as a mail server."""
+    """Settings that channels need in other tables, such as a mail server."""
     for name, each in settings.alerts.channels.items():
-        if (channel := channel_class(each.kind)) and (words := channel.missing(settings)):
-            yield ("alerts", "channels", name, "kind"), words
+        if (channel := channel_class(each.kind)) and (message := channel.missing(settings)):
+            yield ("alerts", "channels", name, "kind"), message
 
 
 def _gateways(settings: Settings, _: Document) -> Found:
-    """What gateways need that keep the registry together."""
+    """Settings required by a `gateways://` registry."""
     needs = {
         "exchange": "the address at which this gateway answers the others, such as 0.0.0.0:14269",
         "secret_file": "a file with the secret that all of them have",
     }
-    for key, words in needs.items():
+    for key, message in needs.items():
         if settings.registry.gateways and getattr(settings.cluster, key) is None:
-            yield ("registry", "url"), f"gateways:// needs cluster.{key}: {words}"
+            yield ("registry", "url"), f"gateways:// needs cluster.{key}: {message}"
 
 
 def _ages(settings: Settings, _: Document) -> Found:
-    """An observation must not grow too old before the next one can be there."""
+    """A probe result must not expire before the next one can arrive."""
     probe, max_age = settings.probe, settings.health.max_age
     needed = probe.interval * (1 + probe.jitter) + probe.timeout
-    longest = max(probe.interval, probe.backoff_max) * (1 + probe.jitter) + probe.timeout
+    probe_gap = max(probe.interval, probe.backoff_max) * (1 + probe.jitter) + probe.timeout
     if max_age <= needed:
-        words = f"{max_age:g} s is too short: the next probe of a node may end {needed:g} s after the last one (probe.interval, jitter and timeout)"
-        yield ("health", "max_age"), words
-    elif 2 * max_age <= longest:
-        words = f"{probe.backoff_max:g} s is too long for health.max_age = {max_age:g}: a dead node would turn unknown between two probes"
-        yield ("probe", "backoff_max"), words
+        message = f"{max_age:g} s is too short: the next probe of a node may end {needed:g} s after the last one (probe.interval, jitter and timeout)"
+        yield ("health", "max_age"), message
+    elif 2 * max_age <= probe_gap:
+        message = f"{probe.backoff_max:g} s is too long for health.max_age = {max_age:g}: a dead node would turn unknown between two probes"
+        yield ("probe", "backoff_max"), message
 
 
 def _nodes(settings: Settings, document: Document) -> Found:
@@ -116,12 +119,12 @@ def _nodes(settings: Settings, document: Document) -> Found:
             line = document.line_of(("nodes", other))
             yield ("nodes", number, "id"), f"the id {node.node_id!r} is taken by the node in line {line}"
         kind = kinds.setdefault(node.pool, node.kind)
-        if kind != node.kind and {kind, node.kind} <= claims().keys():
+        if kind != node.kind and {kind, node.kind} <= installed_plugins().keys():
             yield ("nodes", number, "kind"), f"pool {node.pool!r} holds {kind} nodes, this one is {node.kind}"
 
 
 def _policies(settings: Settings, _: Document) -> Found:
-    """A kind has one policy: two documents for it contradict each other."""
+    """All pools of a kind must use the same policy file."""
     kinds = {node.pool: node.kind for node in settings.nodes}
     chosen: dict[str, tuple[str, Path]] = {}
     for name, pool in settings.pools.items():
@@ -130,49 +133,49 @@ def _policies(settings: Settings, _: Document) -> Found:
             continue
         other, path = chosen.setdefault(kind, (name, pool.policy))
         if path != pool.policy:
-            words = (
+            message = (
                 f"pool {other!r} names another policy for {kind} nodes; all pools of a kind have one policy"
             )
-            yield ("pools", name, "policy"), words
+            yield ("pools", name, "policy"), message
 
 
 def _pools(settings: Settings, _: Document) -> Found:
-    """Two ways to pick a node, or two Host headers, of which only one can have effect."""
-    picks = "balance = {!r} picks nodes in its own way, which leaves clients no node of their own: set only one of the two"
-    words = "contradicts upstream_host, which gives all nodes another name than the client's: leave one of them out"
+    """Conflicting settings for load balancing or the Host header."""
+    affinity_message = "conflicts with balance = {!r}: set only one of the two"
+    message = "conflicts with upstream_host: set only one of the two"
     for name, pool in settings.pools.items():
         if pool.preserve_host and pool.upstream_host is not None:
-            yield ("pools", name, "preserve_host"), words
+            yield ("pools", name, "preserve_host"), message
         if pool.affinity and pool.balance != PoolSettings().balance:
-            yield ("pools", name, "affinity"), picks.format(pool.balance)
+            yield ("pools", name, "affinity"), affinity_message.format(pool.balance)
 
 
 def _routes(settings: Settings, _: Document) -> Found:
-    """Routes with two owners, also by the defaults of pools that only nodes name."""
-    places: dict[str, KeyPath] = {name: ("pools", name) for name in settings.pools}
+    """Routes claimed by two pools, including the default routes of implicit pools."""
+    keys: dict[str, KeyPath] = {name: ("pools", name) for name in settings.pools}
     for number, node in enumerate(settings.nodes):
-        places.setdefault(node.pool, ("nodes", number, "pool"))
+        keys.setdefault(node.pool, ("nodes", number, "pool"))
     for number, source in enumerate(settings.sources):
-        places.setdefault(source.pool, ("sources", number, "pool"))
+        keys.setdefault(source.pool, ("sources", number, "pool"))
     owners: dict[str, str] = {}
-    for name, place in places.items():
+    for name, key in keys.items():
         for route in routes_of(name, settings.pool(name)):
             if (owner := owners.setdefault(route, name)) != name:
-                yield place, f"the route {route!r} already leads to pool {owner!r}"
+                yield key, f"the route {route!r} already leads to pool {owner!r}"
 
 
 def file_faults(settings: Settings, document: Document) -> list[Fault]:
-    """What is wrong with the files that the settings name, tried as they will be used."""
+    """Errors in the files that the settings name, each loaded as it will be at run time."""
     named: list[tuple[KeyPath, Path | None, Callable[[Path], object]]] = [
         (("gateway", "tls_certificate"), _certificate(settings), read_chain),
         (("gateway", "haproxy"), settings.gateway.haproxy, _check_program),
-        (("cluster", "peers_certificate"), settings.cluster.peers_certificate, _check_haproxys_chain),
-        (("cluster", "peers_ca"), settings.cluster.peers_ca, _check_haproxys_authorities),
+        (("cluster", "peers_certificate"), settings.cluster.peers_certificate, _check_haproxy_chain),
+        (("cluster", "peers_ca"), settings.cluster.peers_ca, _check_haproxy_ca),
         (("cluster", "secret_file"), settings.cluster.secret_file, read_text),
         (("registry", "token_file"), settings.registry.token_file, read_text),
-        (("registry", "tls_ca"), settings.registry.tls_ca, authorities_in),
+        (("registry", "tls_ca"), settings.registry.tls_ca, read_ca_bundle),
         (("registry", "tls_certificate"), settings.registry.tls_certificate, read_chain),
-        (("mail", "tls_ca"), settings.mail.tls_ca, authorities_in),
+        (("mail", "tls_ca"), settings.mail.tls_ca, read_ca_bundle),
         (("mail", "password_file"), settings.mail.password_file, read_text),
         *(
             (("alerts", "channels", name, key), getattr(channel, key), read_text)
@@ -180,7 +183,7 @@ def file_faults(settings: Settings, document: Document) -> list[Fault]:
             for key in ("url_file", "secret_file")
         ),
         *(
-            (("pools", name, "tls_ca"), pool.tls_ca, _check_haproxys_authorities)
+            (("pools", name, "tls_ca"), pool.tls_ca, _check_haproxy_ca)
             for name, pool in settings.pools.items()
         ),
         *(
@@ -198,30 +201,30 @@ def file_faults(settings: Settings, document: Document) -> list[Fault]:
         try:
             if path is not None:
                 check(path)
-        except Unusable as error:
+        except UnusableFile as error:
             faults.append(document.fault(key, f"{path}: {error}"))
     return faults
 
 
 def _certificate(settings: Settings) -> Path | None:
-    """The listener's file; None also while an ACME server has still to give the first one."""
+    """The listener's certificate file; None also while ACME has not issued the first one."""
     path = settings.gateway.tls_certificate
     return None if path is None or (settings.gateway.acme and is_missing(path)) else path
 
 
-def _check_haproxys_chain(path: Path) -> None:
+def _check_haproxy_chain(path: Path) -> None:
     if read_chain(path) != read_pem(path):
-        raise Unusable("HAProxy reads it itself: put the private key's own certificate first")
+        raise UnusableFile("HAProxy reads it itself: put the private key's own certificate first")
     check_plain(path)
 
 
-def _check_haproxys_authorities(path: Path) -> None:
-    authorities_in(path)
+def _check_haproxy_ca(path: Path) -> None:
+    read_ca_bundle(path)
     check_plain(path)
 
 
 def _check_program(path: Path) -> None:
     if is_missing(path):
-        raise Unusable("does not exist")
+        raise UnusableFile("does not exist")
     if not os.path.isfile(path) or not os.access(path, os.X_OK):
-        raise Unusable("is no program that this user may run")
+        raise UnusableFile("is not executable by this user")

@@ -1,4 +1,4 @@
-"""The document and the environment as Settings, with every fault at its line."""
+"""Loads Settings from nodegate.toml and the environment, reporting every error with its line."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nodegate.common.documents import Document, dotted, faults_of
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.settings.checks import Section, section_in
 from nodegate.common.settings.faults import cross_faults, file_faults
-from nodegate.common.settings.nodes import FILE, NodeSettings
+from nodegate.common.settings.nodes import FILE_KEY_PREFIX, NodeSettings
 from nodegate.common.settings.sections import Settings
 
 
@@ -26,43 +26,44 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
 
     `NODEGATE_PROBE__INTERVAL=5` sets `probe.interval`, `NODEGATE_POOLS__MAIN__RETRIES=1` that of the pool
     `main`; lists are written with commas. Paths in the file are relative to the file, those in variables
-    to the working directory. Raises BadDocument with every fault; the files that are named are tried too, unless
-    `try_files` is False.
+    to the working directory. Raises BadDocument with every error; with `try_files`, also those in referenced files.
     """
     document = documents.load(path) if path is not None else Document(file="defaults", data={}, lines={})
     base = Path(os.path.expanduser(path)).absolute().parent if path is not None else Path.cwd()
     variables = _variables(environ)
-    data = _overlaid(_resolved(document.data, base), variables, environ)
+    data = _apply_variables(_resolved(document.data, base), variables, environ)
     merged = replace(document, data=data)
     try:
         settings = Settings.model_validate(data)
     except ValidationError as error:
         faults = faults_of(error, merged, Settings)
-        raise BadDocument([_named(fault, document, variables) for fault in faults]) from error
+        raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults]) from error
     if faults := [*cross_faults(settings, merged), *(file_faults(settings, merged) if try_files else [])]:
-        raise BadDocument([_named(fault, document, variables) for fault in faults])
+        raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults])
     return settings
 
 
-def names_beside(document: Document) -> list[str]:
-    """The files that a nodegate.toml names relative to itself, all of which belong to it wherever it is copied."""
+def relative_files(document: Document) -> list[str]:
+    """The files that a nodegate.toml references by relative path, which must be copied along with it."""
     mark = Path("/\0")
     names = [
-        text.rpartition(f"{mark}/")[2] for text in _texts(_resolved(document.data, mark)) if str(mark) in text
+        text.rpartition(f"{mark}/")[2]
+        for text in _strings(_resolved(document.data, mark))
+        if str(mark) in text
     ]
     return [name for name in names if ".." not in Path(name).parts]
 
 
-def _texts(value: Any) -> Iterator[str]:
+def _strings(value: Any) -> Iterator[str]:
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict | list):
         for each in value.values() if isinstance(value, dict) else value:
-            yield from _texts(each)
+            yield from _strings(each)
 
 
 def _variables(environ: Mapping[str, str]) -> dict[tuple[str, ...], str]:
-    """The key path that each variable with a `__` in its name sets, and that name."""
+    """The names of the `NODEGATE_*__*` variables, by the key path that each one sets."""
     return {
         tuple(name.removeprefix("NODEGATE_").lower().split("__")): name
         for name in sorted(environ)
@@ -71,14 +72,14 @@ def _variables(environ: Mapping[str, str]) -> dict[tuple[str, ...], str]:
 
 
 def _resolved(data: Mapping[str, Any], base: Path) -> dict[str, Any]:
-    """A copy of `data` in which the names of files are absolute, as seen from `base`."""
+    """A copy of `data` with file paths resolved against `base`."""
     resolved = copy.deepcopy(dict(data))
     _resolve(resolved, Settings, base)
     return resolved
 
 
 def _resolve(table: Any, model: type[Section], base: Path) -> None:
-    """Make the names of files in a table absolute, and those in the tables below it."""
+    """Make the file paths in a table absolute, recursively."""
     for key, value in table.items() if isinstance(table, dict) else ():
         field = model.model_fields.get(key)
         if field is None:
@@ -90,12 +91,19 @@ def _resolve(table: Any, model: type[Section], base: Path) -> None:
                 _resolve(each, inner, base)
         elif isinstance(value, str) and _is_file(field, value):
             table[key] = str(base / os.path.expanduser(value))
-        elif isinstance(value, str) and model is NodeSettings and key == "key" and value.startswith(FILE):
-            table[key] = FILE + str(base / os.path.expanduser(value.removeprefix(FILE).strip()))
+        elif (
+            isinstance(value, str)
+            and model is NodeSettings
+            and key == "key"
+            and value.startswith(FILE_KEY_PREFIX)
+        ):
+            table[key] = FILE_KEY_PREFIX + str(
+                base / os.path.expanduser(value.removeprefix(FILE_KEY_PREFIX).strip())
+            )
 
 
 def _is_file(field: FieldInfo, text: str) -> bool:
-    """Whether `text` names a file, where the setting takes no other word such as a policy's "off"."""
+    """True if the setting takes a path and `text` is not one of its keywords, such as a policy's "off"."""
     types = _types(field)
     return Path in types and not any(text in get_args(each) for each in types if get_origin(each) is Literal)
 
@@ -119,10 +127,10 @@ def _field(path: tuple[str, ...]) -> FieldInfo | None:
     return field
 
 
-def _overlaid(
+def _apply_variables(
     data: dict[str, Any], variables: Mapping[tuple[str, ...], str], environ: Mapping[str, str]
 ) -> dict[str, Any]:
-    """`data` with the variables laid over it. Raises BadDocument for those that lead to no table."""
+    """Apply the variables to `data`. Raises BadDocument for those whose key path is not in a table."""
     faults = []
     for (*above, key), name in variables.items():
         table: Any = data
@@ -131,8 +139,8 @@ def _overlaid(
         if isinstance(table, dict):
             table[key] = _variable_value((*above, key), environ[name])
         else:
-            words = f"{dotted((*above, key))} is not a setting that a variable can set"
-            faults.append(_variable_fault(name, words))
+            message = f"{dotted((*above, key))} is not a setting that a variable can set"
+            faults.append(_variable_fault(name, message))
     if faults:
         raise BadDocument(faults)
     return data
@@ -151,8 +159,10 @@ def _variable_fault(name: str, message: str) -> Fault:
     return Fault(file=name, line=None, key="", message=message)
 
 
-def _named(fault: Fault, document: Document, variables: Mapping[tuple[str, ...], str]) -> Fault:
-    """`fault` as one of the variable that set the value, if one did."""
+def _attribute_to_variable(
+    fault: Fault, document: Document, variables: Mapping[tuple[str, ...], str]
+) -> Fault:
+    """Attribute `fault` to the variable that set the value, if any."""
     written = {dotted(key) for key in document.lines}
     for path, name in variables.items():
         key = dotted(path)

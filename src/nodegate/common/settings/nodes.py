@@ -1,7 +1,7 @@
-"""`[[nodes]]`: nodes declared in the file, what their providers grant, and their keys: where a key is kept, where it stands in
-requests, and how it is found in a URL that somebody typed.
+"""`[[nodes]]`: nodes declared in the file, their provider limits and their API keys.
 
-`{key}` stands for it in the node's URL and headers. So neither of them is a secret, and both can be shown.
+A node's URL and headers hold the placeholder `{key}` instead of the key, so both can be shown. A key typed into a URL
+is detected and extracted.
 """
 
 from __future__ import annotations
@@ -23,33 +23,33 @@ from pydantic import (
 )
 
 from nodegate.common.addresses import url_host_port
-from nodegate.common.redaction import VARIABLE, looks_secret
+from nodegate.common.redaction import ENV_KEY_PREFIX, looks_secret
 from nodegate.common.settings.checks import Kind, Name, Scalar, Section, Url
 
 KEY = "{key}"
 
-FILE = "file:"
-"""What a key begins with that is not the secret itself, but tells where that is."""
+FILE_KEY_PREFIX = "file:"
+"""Prefix of a node key that refers to a file."""
 
 _PUBLIC = frozenset({"chains", "bc"})
-"""Segments of a path behind which the name of a chain stands, which looks like a key."""
+"""Path segments that are followed by a chain id, which looks like a key."""
 
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
 _VALUE = re.compile(r"[!-~]+(?: [!-~]+)*")
 _CONNECTION = frozenset(
     {"host", "connection", "content-length", "transfer-encoding", "upgrade", "te", "trailer"}
 )
-_TELLING = re.compile(r"auth|key|token|secret|password|cookie", re.IGNORECASE)
+_SENSITIVE_NAME = re.compile(r"auth|key|token|secret|password|cookie", re.IGNORECASE)
 
 
 def is_reference(key: str) -> bool:
-    """Whether this tells where a key is, and is not the key itself."""
-    return key.startswith((FILE, VARIABLE))
+    """True for a `file:` or `env:` reference, False for a literal key."""
+    return key.startswith((FILE_KEY_PREFIX, ENV_KEY_PREFIX))
 
 
-def with_key_apart(fields: Any) -> Any:
-    """The fields of a node, with `{key}` in place of a key that stands in the URL itself, and a user name with its password
-    as the header that they become. What is no URL stays for others to judge."""
+def extract_key(fields: Any) -> Any:
+    """Move a key in a node's URL to `key`, leaving `{key}`; turn user name and password into an Authorization header.
+    An invalid URL is left for later validation."""
     if not isinstance(fields, Mapping) or not isinstance(fields.get("url"), str) or fields.get("key"):
         return fields
     url, headers = fields["url"], fields.get("headers") or {}
@@ -59,9 +59,9 @@ def with_key_apart(fields: Any) -> Any:
         parts = urlsplit(url)
     except ValueError:
         return fields
-    login, at, place = parts.netloc.rpartition("@")
+    login, at, netloc = parts.netloc.rpartition("@")
     if at and ":" in login and not headers:
-        url = urlunsplit(parts._replace(netloc=place))
+        url = urlunsplit(parts._replace(netloc=netloc))
         return {**fields, "url": url, "key": unquote(login), "headers": {"Authorization": f"Basic {KEY}"}}
     before, key, after = _secret_in(parts.path)
     return (
@@ -72,7 +72,7 @@ def with_key_apart(fields: Any) -> Any:
 
 
 def _secret_in(path: str) -> tuple[str, str, str]:
-    """`path` in three parts, of which the second is its first segment that looks secret, empty if none does."""
+    """Split `path` around its first segment that looks secret; the middle part is empty if none does."""
     segments = path.split("/")
     for number, segment in enumerate(segments):
         if looks_secret(segment) and segments[number - 1] not in _PUBLIC:
@@ -81,41 +81,41 @@ def _secret_in(path: str) -> tuple[str, str, str]:
 
 
 def checked_key(text: str) -> str:
-    """Where a key is, or the key itself, without what an editor puts around it. No message quotes it."""
+    """Validate and strip a key or key reference. Errors never quote it."""
     text = text.strip()
-    if text.startswith(FILE) and not PurePath(text.removeprefix(FILE)).is_absolute():
-        raise ValueError(f"name the file with its whole path, such as {FILE}/etc/nodegate/keys/example")
+    if text.startswith(FILE_KEY_PREFIX) and not PurePath(text.removeprefix(FILE_KEY_PREFIX)).is_absolute():
+        raise ValueError(f"use an absolute path, such as {FILE_KEY_PREFIX}/etc/nodegate/keys/example")
     if (
-        text.startswith(VARIABLE)
-        and re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", text.removeprefix(VARIABLE)) is None
+        text.startswith(ENV_KEY_PREFIX)
+        and re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", text.removeprefix(ENV_KEY_PREFIX)) is None
     ):
-        raise ValueError(f"write {VARIABLE}NAME with the name of an environment variable")
+        raise ValueError(f"write {ENV_KEY_PREFIX}NAME with the name of an environment variable")
     if not text or not text.isprintable():
         raise ValueError(
-            f"write where the key is, such as {FILE}/etc/nodegate/keys/example or {VARIABLE}EXAMPLE_KEY"
+            f"write where the key is, such as {FILE_KEY_PREFIX}/etc/nodegate/keys/example or {ENV_KEY_PREFIX}EXAMPLE_KEY"
         )
     return text
 
 
 def checked_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    """Headers for each request to the node, with `{key}` where its key belongs. No message quotes a value."""
+    """Validate a node's headers, which must use `{key}` for secrets. Errors never quote a value."""
     for name, value in headers.items():
         if _HEADER.fullmatch(name) is None or name.lower() in _CONNECTION:
-            raise ValueError(f"{name[:80]!r} is not a header that a node can get of its own")
+            raise ValueError(f"{name[:80]!r} is not a header that can be set per node")
         if _VALUE.fullmatch(value) is None:
             raise ValueError(f"the value of {name} must be plain text, with single spaces at most")
-        if KEY not in value and (_TELLING.search(name) or any(map(looks_secret, value.split()))):
+        if KEY not in value and (_SENSITIVE_NAME.search(name) or any(map(looks_secret, value.split()))):
             raise ValueError(f"write {KEY} in place of the secret in {name}, and say in `key` where that is")
     return dict(headers)
 
 
-def must_fit(url: str, headers: Mapping[str, str], key: str | None) -> None:
-    """Raises ValueError when a node's requests need a key and it has none, or the other way round, and when they need a second
-    one, which nothing would hide. Beside a password, what looks like a key in the path is the account's name."""
+def check_key_usage(url: str, headers: Mapping[str, str], key: str | None) -> None:
+    """Raise ValueError if `{key}` is used without a key or vice versa, or if the URL holds a second secret, which would
+    not be redacted. With basic authentication, a key-like path segment is taken to be the account name."""
     used = KEY in url or any(KEY in value for value in headers.values())
     if used and key is None:
         raise ValueError(
-            f"{KEY} stands for a key: say where it is, such as key = {FILE}/etc/nodegate/keys/example"
+            f"{KEY} stands for a key: say where it is, such as key = {FILE_KEY_PREFIX}/etc/nodegate/keys/example"
         )
     if key is not None and not used:
         raise ValueError(f"is used nowhere: write {KEY} where it belongs, in `url` or `headers`")
@@ -135,22 +135,22 @@ MethodPattern = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.:*-]{1,64}$")]
 
 
 class ProviderSettings(Section):
-    """`[nodes.provider]`: what is left out has no bound."""
+    """`[nodes.provider]`: a provider's limits; an omitted key means no limit."""
 
     model_config = ConfigDict(strict=True)
 
     requests_per_second: int | None = Field(None, ge=1)
-    """Calls a second"""
+    """Rate limit in calls per second"""
     requests_per_day: int | None = Field(None, ge=1)
-    """Calls a day, which begins at 00:00 UTC"""
+    """Daily quota in calls; resets at 00:00 UTC"""
     requests_per_month: int | None = Field(None, ge=1)
-    """Calls a month, which begins on the first at 00:00 UTC"""
+    """Monthly quota in calls; resets on the first at 00:00 UTC"""
     methods: Annotated[tuple[MethodPattern, ...], Field(strict=False)] = ()
-    """Methods that it serves, with `*` for any text, such as `["eth_*", "net_version"]`; empty: all"""
+    """Methods that it serves, with `*` as a wildcard, such as `["eth_*", "net_version"]`; empty: all"""
     max_block_range: int | None = Field(None, ge=1)
-    """Blocks that one `eth_getLogs` may ask for"""
+    """Maximum block range of one `eth_getLogs`"""
     max_batch: int | None = Field(None, ge=1)
-    """Calls in one batch"""
+    """Maximum calls in one batch"""
     price: Annotated[Decimal | None, Field(strict=False)] = Field(None, ge=0)
     """Price of 1,000,000 calls"""
     currency: str = Field("", max_length=12, pattern=r"^[\p{L}\p{N}\p{Sc}]*$")
@@ -158,7 +158,7 @@ class ProviderSettings(Section):
 
 
 def provider_value(name: str, text: object) -> object:
-    """The value of the field `name` for what tables and Consul have as text; what is none stays as it is."""
+    """Parse a provider field that tables and Consul store as a string; other values are returned unchanged."""
     if not isinstance(text, str):
         return text
     if name == "methods":
@@ -167,10 +167,10 @@ def provider_value(name: str, text: object) -> object:
 
 
 class NodeSettings(Section):
-    """`[[nodes]]`: a node declared in the file. The descriptions of fields are for the admin API, which takes them, too."""
+    """`[[nodes]]`: a node declared in the file. The field descriptions are for the admin API, which shares them."""
 
     url: Url
-    """Where the node's API answers: scheme, host, port, path, with `{key}` in place of a key. No query or fragment"""
+    """The node's API endpoint: scheme, host, port, path, with `{key}` in place of a key. No query or fragment"""
     kind: Kind
     """[Kind](node-kinds.md) of the node, such as `iri` or `evm`"""
     id: Name | None = None
@@ -179,14 +179,14 @@ class NodeSettings(Section):
     """Pool of the node"""
     weight: int = Field(100, ge=0, le=256)
     """Share of requests relative to the pool's other nodes; 0: no new requests"""
-    maxconn: int | None = Field(None, ge=1, description="requests at once; null: the pool's setting")
-    """Requests the node gets at once; none: the pool's setting"""
+    maxconn: int | None = Field(None, ge=1, description="concurrent requests; null: the pool's setting")
+    """Maximum concurrent requests; none: the pool's setting"""
     tls_verify: bool = True
     """Verify the node's certificate, for https"""
     tier: int = Field(1, ge=1, le=9, description="nodes of a higher tier serve when lower ones have too few")
-    """[Tier](nodes.md#own-nodes-first-others-on-standby): 2 and more serve only while better ones have too few healthy nodes"""
+    """Failover [tier](nodes.md#own-nodes-first-others-on-standby): 2 and up are backups, which serve only while lower tiers have too few healthy nodes"""
     provider: ProviderSettings | None = Field(
-        None, description="what the provider of the node grants; null: it is a node of one's own"
+        None, description="the provider's limits and price; null: a self-hosted node"
     )
     options: Mapping[str, Scalar] = Field(default_factory=dict)
     """The [kind's own options](node-kinds.md)"""
@@ -202,15 +202,15 @@ class NodeSettings(Section):
 
     @model_validator(mode="before")
     @classmethod
-    def _key_apart(cls, fields: Any) -> Any:
-        return with_key_apart(fields)
+    def _extract_key(cls, fields: Any) -> Any:
+        return extract_key(fields)
 
     @field_validator("key")
     @classmethod
     def _is_used(cls, key: str | None, info: ValidationInfo) -> str | None:
         url, headers = info.data.get("url"), info.data.get("headers")
-        if url is not None and headers is not None:  # else these are wrong themselves
-            must_fit(url, headers, key)
+        if url is not None and headers is not None:  # otherwise they failed validation
+            check_key_usage(url, headers, key)
         return key
 
     @property

@@ -1,4 +1,4 @@
-"""`[pools.NAME]`: where requests come in for a set of nodes, how they are sent on, and how many nodes there should be."""
+"""`[pools.NAME]`: a pool's routes, load balancing, health criteria and autoscaling."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from pydantic import Field, model_validator
 
 from nodegate.common.settings.checks import HostName, Kind, PathPrefix, PolicyChoice, Section
 
-Word = Annotated[str, Field(min_length=1, pattern=r"^[^\x00]*$")]
-Command = Annotated[tuple[Word, ...], Field(min_length=1)]
+CommandArgument = Annotated[str, Field(min_length=1, pattern=r"^[^\x00]*$")]
+Command = Annotated[tuple[CommandArgument, ...], Field(min_length=1)]
 
 
 class ScalingSettings(Section):
-    """`[pools.NAME.scaling]`: keep the pool at its size by calling a provider."""
+    """`[pools.NAME.scaling]`: autoscaling through start and stop commands."""
 
     size: int = Field(ge=1, le=10_000)
     """Healthy nodes to keep, whatever the load"""
@@ -23,13 +23,13 @@ class ScalingSettings(Section):
     stop: Command
     """Program and arguments that stop one node; no shell"""
     max_started: int = Field(5, ge=1, le=10_000)
-    """Nodes started by nodegate that may exist at once, broken ones too; limits what a fault can cost"""
+    """Maximum nodes started by nodegate that may exist at once, including broken ones; caps the cost of a malfunction"""
     load_per_node: float | None = Field(None, gt=0)
-    """Requests a second that one node should carry; with more, nodes are added. None: the load does not matter"""
+    """Target requests per second per node; above it, nodes are added. None: load is ignored"""
     max_size: int | None = Field(None, ge=1, le=10_000)
-    """Most healthy nodes that are kept because of load; none: no limit"""
+    """Maximum healthy nodes when scaling for load; none: no limit"""
     cooldown: float = Field(60.0, ge=0, le=86_400)
-    """Seconds between two actions; after a failed one twice that, then four times, up to an hour"""
+    """Seconds between two actions; doubles after each failed one, up to an hour"""
     timeout: float = Field(300.0, ge=0.1, le=3600)
     """Seconds a command may take; a cloud needs a minute or two for a machine"""
     join_timeout: float = Field(900.0, gt=0, le=604_800)
@@ -39,7 +39,7 @@ class ScalingSettings(Section):
     idle_for: float = Field(600.0, ge=0, le=604_800)
     """Seconds a node must have been superfluous before it is stopped"""
     dry_run: bool = False
-    """Decide, log and show, but call no program"""
+    """Log and show decisions, but run no commands"""
 
     @model_validator(mode="after")
     def _sizes_fit(self) -> Self:
@@ -49,18 +49,18 @@ class ScalingSettings(Section):
 
 
 class PoolSettings(Section):
-    """`[pools.NAME]`: nodes that answer for each other. A pool that is only named by nodes has the defaults."""
+    """`[pools.NAME]`: a set of interchangeable nodes. A pool that is only named by nodes has the defaults."""
 
     kind: Kind | None = None
     """Kind of the nodes; none: that of the pool's first node"""
     hosts: tuple[HostName, ...] = ()
-    """Host names that lead to this pool"""
+    """Host names routed to this pool"""
     paths: tuple[PathPrefix, ...] | None = None
-    """Path prefixes that lead to this pool; none: /NAME, and everything that matches nothing else for the pool `main`"""
+    """Path prefixes routed to this pool; none: /NAME, and everything that matches nothing else for the pool `main`"""
     policy: PolicyChoice | None = None
-    """What clients may ask: `"default"` (the shipped [policy](policies.md) with the changes of `nodegate policy apply`), `"off"`, or the path of a policy file. None: `"default"`, but `"off"` for http"""
+    """Firewall policy: `"default"` (the shipped [policy](policies.md) with the changes of `nodegate policy apply`), `"off"`, or the path of a policy file. None: `"default"`, but `"off"` for http"""
     strip_path: bool = True
-    """Cut the matched prefix before the request goes to a node"""
+    """Strip the matched prefix before forwarding the request"""
     upstream_path: PathPrefix = ""
     """Usual path of the API on the pool's nodes, such as /api; empty: that of most nodes' URLs. Requests to other nodes are rewritten, which costs some CPU"""
     upstream_host: HostName | None = None
@@ -68,41 +68,41 @@ class PoolSettings(Section):
     preserve_host: bool = False
     """Send nodes the client's Host header instead of their own name"""
     balance: Literal["leastconn", "roundrobin", "source", "first"] = "leastconn"
-    """How HAProxy picks a node; leastconn: the one with the fewest requests under way"""
+    """Load-balancing algorithm; leastconn: the node with the fewest requests in flight"""
     affinity: bool | None = None
-    """Keep each client with one node, so that it never sees the chain [go back](health.md#one-view-of-the-chain). None: true, but false for http and where `balance` is set to something else"""
+    """Sticky sessions: keep each client on one node, so that it never sees the chain [go back](health.md#one-view-of-the-chain). None: true, but false for http and where `balance` is set to something else"""
     websocket: bool = True
     """Let WebSocket upgrades through"""
     degraded_weight: float = Field(0.1, ge=0, le=1)
     """Share of its weight that a degraded node keeps"""
     tier_min_healthy: int = Field(1, ge=1)
-    """Healthy nodes that the better [tiers](nodes.md#own-nodes-first-others-on-standby) need; while they have fewer, the next tier serves too"""
+    """Minimum healthy nodes in the preferred [tiers](nodes.md#own-nodes-first-others-on-standby); with fewer, the next tier serves too"""
     tier_recovery: float = Field(30.0, ge=0)
-    """Seconds that nodes must have been healthy before a worse tier hands back to them"""
+    """Seconds that nodes must have been healthy before traffic fails back from a backup tier"""
     tier_max_wait: float | None = Field(None, ge=0)
-    """Seconds for which requests may have to wait for better tiers until the next one serves too; without it, however long"""
+    """Seconds for which requests may queue for preferred tiers before the next one serves too; none: no limit"""
     recent_state: int = Field(128, ge=1)
-    """Newest blocks whose state every node has; calls for [older state](node-kinds.md#old-state-and-traces) go to the nodes that have it"""
+    """Number of recent blocks whose state every node has; calls for [older state](node-kinds.md#old-state-and-traces) go to archive nodes"""
     maxconn: int | None = Field(None, ge=1)
-    """Requests a node gets at once, unless the node has its own `maxconn`; none: no limit"""
+    """Maximum concurrent requests per node, unless the node has its own `maxconn`; none: no limit"""
     connect_timeout: float = Field(2.0, gt=0, le=60)
-    """Seconds to reach a node"""
+    """Seconds to connect to a node"""
     server_timeout: float = Field(30.0, gt=0, le=3600)
     """Seconds a node may be silent before the request ends in 504; a policy has its own for each method"""
     queue_timeout: float = Field(5.0, gt=0, le=600)
     """Seconds a request waits for a free node"""
     tunnel_timeout: float = Field(3600.0, gt=0, le=2_000_000)
-    """Seconds a WebSocket may be silent; HAProxy's timers end at 24 days"""
+    """Seconds a WebSocket may be idle; HAProxy's timers are limited to 24 days"""
     drain_timeout: float = Field(30.0, ge=0, le=2_000_000)
-    """Seconds that WebSockets and gRPC's streams may stay at a node that is [drained or removed](nodes.md); then they are closed, so that clients reconnect to another one"""
+    """Seconds that WebSockets and gRPC streams may stay on a node that is [drained or removed](nodes.md); then they are closed, so that clients reconnect to another one"""
     retries: int = Field(5, ge=0, le=10)
-    """Further tries, on other nodes, when a node refuses the connection; of idempotent requests also when it is lost before the answer"""
+    """Retries on other nodes when a node refuses the connection; for idempotent requests also when it is lost before the response"""
     tls_ca: Path | None = None
-    """PEM file of the authorities that sign the nodes' certificates; none: the system's"""
+    """CA bundle (PEM) to verify the nodes' certificates; none: the system's"""
     chain: str | None = None
     """Chain that every node must be on; none: the one that the pool [remembers](health.md#one-chain-per-pool), at first that of most nodes"""
     max_lag: int | None = Field(None, ge=0)
-    """Heights a node may be behind; none: the kind's default"""
+    """Blocks (or slots, checkpoints, milestones) a node may be behind; none: the kind's default"""
     min_peers: int | None = Field(None, ge=0)
     """Peers a node must have; none: the kind's default"""
     min_version: str | None = None
@@ -110,11 +110,11 @@ class PoolSettings(Section):
     app: str | None = None
     """Name the software must report; none: the kind's default"""
     max_latency: float | None = Field(None, gt=0)
-    """Seconds a node may take to answer a probe; a slower one is degraded. None: the kind's default"""
+    """Maximum probe latency in seconds; a slower node is degraded. None: the kind's default"""
     max_head_age: float | None = Field(None, gt=0)
-    """Seconds the newest block may be old; none: the kind's default"""
+    """Maximum age of the latest block in seconds; none: the kind's default"""
     max_stall: float | None = Field(None, gt=0)
-    """Seconds a height may stand still while the pool moves on; none: learned from the pool's usual step"""
+    """Seconds a node's height may stall while the pool advances; none: derived from the pool's block time"""
     scaling: ScalingSettings | None = None
 
 

@@ -1,4 +1,4 @@
-"""`[registry]` and `[[sources]]`: where nodes are declared, and where they are listed beside that."""
+"""`[registry]` and `[[sources]]`: the node registry and service discovery."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from nodegate.common.settings.checks import Kind, Name, Scalar, Section, checked
 
 SQLITE = "sqlite"
 SCHEMES = {"consul": "http", "consuls": "https", "http": "http", "https": "https"}
-"""How Consul is reached: `consul://` in clear, `consuls://` over TLS; its own tools write http and https."""
+"""Consul's URL schemes: `consul://` is plain HTTP, `consuls://` TLS; Consul's own tools use http and https."""
 GATEWAYS = "gateways"
-"""The scheme of names in DNS that have the addresses of gateways, which keep the registry together."""
+"""The scheme for a registry replicated among the gateways, which find each other through a DNS name."""
 
 
-def _checked_place(text: str) -> str:
+def _checked_registry_url(text: str) -> str:
     """`sqlite`, gateways://HOST:PORT, or Consul's address as consul://HOST:PORT, 8500 where no port is given (TLS: 8501)."""
     if text == SQLITE:
         return text
@@ -33,15 +33,17 @@ def _checked_place(text: str) -> str:
     ):
         raise ValueError(f'{text!r} is neither "sqlite" nor an address such as consul://127.0.0.1:8500')
     if "@" in parts.netloc:
-        raise ValueError("an address holds no user name and no token; use token_file")
-    usual = "14269" if parts.scheme == GATEWAYS else "8500" if SCHEMES[parts.scheme] == "http" else "8501"
-    port = "" if re.search(r":[0-9]+$", parts.netloc) else f":{usual}"
+        raise ValueError("the URL must not contain a user name or token; use token_file")
+    default_port = (
+        "14269" if parts.scheme == GATEWAYS else "8500" if SCHEMES[parts.scheme] == "http" else "8501"
+    )
+    port = "" if re.search(r":[0-9]+$", parts.netloc) else f":{default_port}"
     checked_address(parts.netloc + port)
     return f"{parts.scheme}://{parts.netloc}{port}"
 
 
-def _many(value: object) -> object:
-    """One address stands for a list of one; in a variable they are parted by commas."""
+def _as_list(value: object) -> object:
+    """Accept a string as a list: one address, or several separated by commas, as in a variable."""
     return [part.strip() for part in value.split(",") if part.strip()] if isinstance(value, str) else value
 
 
@@ -49,46 +51,46 @@ def _checked_service(text: str) -> str:
     try:
         name = text.format(kind="iri", pool="main")
     except (KeyError, IndexError, ValueError) as error:
-        raise ValueError(f"{text!r}: only {{kind}} and {{pool}} may stand in braces") from error
+        raise ValueError(f"{text!r}: the only placeholders are {{kind}} and {{pool}}") from error
     if re.fullmatch(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?", name) is None:
-        raise ValueError(f"{text!r}: Consul DNS knows letters, digits and dashes only")
+        raise ValueError(f"{text!r}: Consul DNS allows only letters, digits and dashes")
     return text
 
 
-Place = Annotated[str, AfterValidator(_checked_place)]
+RegistryUrl = Annotated[str, AfterValidator(_checked_registry_url)]
 
 
 class RegistrySettings(Section):
-    """Where nodes are declared: in a file of this machine, or in Consul for all gateways."""
+    """The node registry: a local file, or a store that all gateways share."""
 
-    url: Annotated[tuple[Place, ...], BeforeValidator(_many)] = Field((SQLITE,), min_length=1)
-    """"sqlite"; Consul as consul://HOST:PORT (consuls:// with TLS), the agent of this machine first, several are tried in turn; or gateways://NAME:PORT: the gateways at all addresses of the name keep the registry together"""
+    url: Annotated[tuple[RegistryUrl, ...], BeforeValidator(_as_list)] = Field((SQLITE,), min_length=1)
+    """"sqlite"; Consul as consul://HOST:PORT (consuls:// with TLS), several are tried in turn, so list the local agent first; or gateways://NAME:PORT: the gateways that the name resolves to replicate the registry among themselves"""
     token: SecretStr | None = None
-    """Consul's ACL token; better in `token_file`, or in the variable CONSUL_HTTP_TOKEN"""
+    """Consul's ACL token; prefer `token_file` or the variable CONSUL_HTTP_TOKEN"""
     token_file: Path | None = None
-    """File that holds the token; a changed one counts at the next request. none: no file"""
+    """File that holds the token; a change takes effect with the next request. none: no file"""
     tls_ca: Path | None = None
-    """PEM file of the authority that signed Consul's certificate; none: the system's"""
+    """CA bundle (PEM) to verify Consul's certificate; none: the system's"""
     tls_certificate: Path | None = None
-    """PEM file with certificate and key that Consul asks clients for; none: it asks for none"""
+    """PEM file with the client certificate and key for Consul; none: no client certificate"""
     datacenter: str | None = Field(None, pattern=r"^[a-z0-9_-]+$")
     """Consul data centre to read and write; none: the agent's own"""
     timeout: float = Field(5.0, gt=0, le=60)
-    """Seconds for Consul to answer before the next address is tried"""
+    """Seconds to wait for Consul before the next address is tried"""
     services: tuple[str, ...] = ()
-    """Names of services to look at, `*` and `?` allowed; empty: all. Services without tags or meta for nodegate are ignored"""
+    """Names of services to watch, `*` and `?` allowed; empty: all. Services without tags or meta for nodegate are ignored"""
     service: Annotated[str, AfterValidator(_checked_service)] = "nodegate-{kind}"
     """Name of the service under which `nodegate nodes add` registers a node; {kind} and {pool} are the node's"""
     check: Literal["http", "script", "none"] = "http"
-    """Check of such a service: http asks what the kind asks first, script runs `nodegate check` (the agent needs enable_script_checks), none leaves it to nodegate's probes"""
+    """Consul check of such a service: http sends the kind's first probe request, script runs `nodegate check` (the agent needs enable_script_checks), none leaves it to nodegate's probes"""
     check_command: tuple[str, ...] = Field(("nodegate", "check"), min_length=1)
     """Command line of the script check, before the node's URL"""
     check_interval: float = Field(10.0, ge=1, le=3600)
     """Seconds between two runs of such a check"""
     publish_verdict: bool = False
-    """Write nodegate's verdict on each service of this machine's agent to Consul, as a TTL check, so that Fabio, Traefik and Consul DNS follow it"""
+    """Publish nodegate's health state for each service of the local agent to Consul, as a TTL check, so that Fabio, Traefik and Consul DNS follow it"""
     verdict_ttl: float = Field(60.0, ge=3, le=3600)
-    """Seconds after which a verdict that is not confirmed turns critical in Consul"""
+    """Seconds after which that check turns critical in Consul unless it is refreshed"""
     take_over_after: float = Field(60.0, ge=5, le=86400)
     """Seconds a Consul agent must be gone before another gateway registers its nodes (those of `nodegate nodes add`)"""
     max_vanish: float = Field(0.5, ge=0, le=1)
@@ -99,51 +101,51 @@ class RegistrySettings(Section):
     @model_validator(mode="after")
     def _fits_together(self) -> Self:
         if len(self.url) > 1 and SQLITE in self.url:
-            raise ValueError('url: "sqlite" stands alone')
+            raise ValueError('url: "sqlite" cannot be combined with other URLs')
         if self.gateways and self.consul_urls:
-            raise ValueError("url: either Consul or the gateways keep the registry")
+            raise ValueError("url: Consul and gateways:// cannot be combined")
         if self.token is not None and self.token_file is not None:
             raise ValueError("token and token_file: set one of them")
-        if len({SCHEMES[place.partition("://")[0]] for place in self.consul_urls}) > 1:
-            raise ValueError("url: all addresses are reached with TLS, or none")
+        if len({SCHEMES[url.partition("://")[0]] for url in self.consul_urls}) > 1:
+            raise ValueError("url: use TLS for all addresses or for none")
         return self
 
     @property
     def consul_urls(self) -> tuple[str, ...]:
         """Consul's base URLs, empty for other registries."""
-        return tuple(place for place in self.url if place.partition("://")[0] in SCHEMES)
+        return tuple(url for url in self.url if url.partition("://")[0] in SCHEMES)
 
     @property
     def gateways(self) -> tuple[str, ...]:
-        """`HOST:PORT` of the gateways that keep the registry together; a host may have many addresses."""
-        return tuple(place.partition("://")[2] for place in self.url if place.startswith(f"{GATEWAYS}:"))
+        """`HOST:PORT` of the gateways that replicate the registry; a host may have many addresses."""
+        return tuple(url.partition("://")[2] for url in self.url if url.startswith(f"{GATEWAYS}:"))
 
     @property
     def base_urls(self) -> tuple[str, ...]:
         """`consul_urls` as http and https."""
-        parted = (place.partition("://") for place in self.consul_urls)
-        return tuple(f"{SCHEMES[scheme]}://{rest}" for scheme, _, rest in parted)
+        parts = (url.partition("://") for url in self.consul_urls)
+        return tuple(f"{SCHEMES[scheme]}://{rest}" for scheme, _, rest in parts)
 
 
 def _checked_source(text: str) -> str:
-    scheme, mark, place = text.strip().partition("://")
-    if not mark or not scheme or not place:
-        raise ValueError(f"{text!r} is no URL such as file:///etc/nodegate/nodes.csv or dns://NAME:PORT")
-    return f"{scheme.lower()}://{place}"
+    scheme, mark, location = text.strip().partition("://")
+    if not mark or not scheme or not location:
+        raise ValueError(f"{text!r} is not a URL such as file:///etc/nodegate/nodes.csv or dns://NAME:PORT")
+    return f"{scheme.lower()}://{location}"
 
 
 class SourceSettings(Section):
-    """`[[sources]]`: all other keys are options of the source's own, which knows them."""
+    """`[[sources]]`: service discovery. All other keys are options that the source validates."""
 
     model_config = ConfigDict(extra="allow")
     __pydantic_extra__: dict[str, Scalar | list[Scalar]]
 
     url: Annotated[str, AfterValidator(_checked_source)]
-    """What lists the nodes, such as `kubernetes://NAMESPACE`; packages may bring further schemes"""
+    """Service discovery URL, such as `kubernetes://NAMESPACE`; plug-ins may add schemes"""
     pool: Name = "main"
     """Pool of the nodes for which the source names none"""
     kind: Kind | None = None
-    """[Kind](node-kinds.md) of the nodes for which the source names none; without it they are asked"""
+    """[Kind](node-kinds.md) of the nodes for which the source names none; without it the kind is detected by probing"""
 
     @property
     def scheme(self) -> str:

@@ -1,6 +1,5 @@
-"""Files of this machine. Here: reading those that are not nodegate's own to edit them, and replacing them whole or not
-at all, with form, mode and owner kept. `text`: whatever people's editors save. `private`: nodegate's own text files.
-`sqlite`: what its own databases have in common."""
+"""Local files. This module edits files that nodegate does not own: atomically, keeping encoding, mode and owner.
+See `text` for operators' text files, `private` for nodegate's own, and `sqlite` for its databases."""
 
 from __future__ import annotations
 
@@ -11,21 +10,21 @@ import tempfile
 from pathlib import Path
 
 from nodegate.common.errors import NotFound, Refused, Unavailable
-from nodegate.common.systemfile.text import STANDARD_INPUT, Unusable, decoded, read_bytes
+from nodegate.common.systemfile.text import STANDARD_INPUT, UnusableFile, decoded, read_bytes
 
 _DENIED = {errno.EACCES, errno.EPERM, errno.EROFS}
 
 
 def read(path: Path) -> str:
-    """The text of `path`, to be edited: lines end in a line feed, bytes that are not UTF-8 survive.
+    """Read a file for editing: line endings become line feeds, and non-UTF-8 bytes are preserved.
 
-    Raises NotFound, Refused, Unavailable, and BadDocument for what is no text.
+    Raises NotFound, Refused, Unavailable, or BadDocument if it is not text.
     """
     if path == STANDARD_INPUT:
         raise Refused("standard input cannot be edited; name a file")
     try:
         return decoded(read_bytes(path), errors="surrogateescape")[0]
-    except Unusable as error:
+    except UnusableFile as error:
         match error.__cause__:
             case FileNotFoundError():
                 raise NotFound(f"{path}: no such file") from error
@@ -37,38 +36,35 @@ def read(path: Path) -> str:
 
 
 def replace(target: Path, text: str, *, backup: Path) -> None:
-    """Put `text` into `target`, which is no link, in the form that its own text has; and what it had into `backup`.
+    """Replace `target` (not a symlink) with `text` in the file's existing format; save the old content to `backup`.
 
-    Raises Refused when this user may not, Unavailable for other failures; the file is as before then.
+    Raises Refused without permission, Unavailable for other failures; the file is then unchanged.
     """
     try:
         before = target.read_bytes()
         _, form = decoded(before, errors="surrogateescape")
-        _renamed(backup, before, like=target)
-        _written(target, form.encoded(text))
+        _write_atomically(backup, before, like=target)
+        _overwrite(target, form.encoded(text))
     except OSError as error:
         kind = Refused if error.errno in _DENIED else Unavailable
         raise kind(f"{target} cannot be written: {error.strerror}; it is as before") from error
 
 
 def write(path: Path, text: str) -> None:
-    """Put `text` into a file that an operator named: one that is there is replaced whole and keeps mode and owner.
-
-    `~` is the home directory, and a link is followed. Raises Unavailable.
-    """
+    """Atomically write an operator's file, keeping mode and owner. Expands `~`, follows symlinks. Raises Unavailable."""
     target, content = Path(os.path.expanduser(path)).resolve(), text.encode()
     try:
         if target.is_file() and os.access(target.parent, os.W_OK):
-            _written(target, content)
+            _overwrite(target, content)
         else:
             target.write_bytes(content)
     except OSError as error:
         raise Unavailable(f"{path} cannot be written: {error.strerror}") from error
 
 
-def _written(target: Path, content: bytes) -> None:
+def _overwrite(target: Path, content: bytes) -> None:
     try:
-        _renamed(target, content, like=target)
+        _write_atomically(target, content, like=target)
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
@@ -80,8 +76,8 @@ def _written(target: Path, content: bytes) -> None:
             os.fsync(file.fileno())
 
 
-def _renamed(target: Path, content: bytes, *, like: Path) -> None:
-    """Write beside `target` and rename over it, with owner, mode, access lists and labels of `like`."""
+def _write_atomically(target: Path, content: bytes, *, like: Path) -> None:
+    """Write a temporary file and rename it over `target`, with the owner, mode, ACLs and labels of `like`."""
     known = like.stat()
     handle, name = tempfile.mkstemp(prefix=f".{target.name}.", dir=target.parent)
     try:
@@ -90,7 +86,7 @@ def _renamed(target: Path, content: bytes, *, like: Path) -> None:
             if (known.st_uid, known.st_gid) != (os.geteuid(), os.getegid()):
                 os.fchown(file.fileno(), known.st_uid, known.st_gid)
             shutil.copystat(like, name)
-            os.utime(name)  # that came along too, and it is changed now
+            os.utime(name)  # copystat also copied the old modification time
             file.flush()
             os.fsync(file.fileno())
         os.replace(name, target)

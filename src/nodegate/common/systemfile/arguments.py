@@ -1,4 +1,4 @@
-"""Takes secrets out of this process's line in the list of processes, which all users of a machine can read."""
+"""Removes secrets from this process's command line, which every local user can read in the process list."""
 
 from __future__ import annotations
 
@@ -7,12 +7,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 _ARGUMENTS_START = 45
-"""Where /proc/self/stat says at which address the arguments begin, counted behind the program's name."""
+"""Index of `arg_start` in /proc/self/stat, counted from the field after the program name."""
 
 
 def replace_arguments(given: Sequence[str], shown: Sequence[str], proc: Path = Path("/proc/self")) -> None:
-    """Have lists of processes show `shown` in place of the last arguments, `given`. A longer one is cut. Where the system
-    does not allow it, nothing changes: it is Linux's alone."""
+    """Overwrite the last arguments, `given`, with `shown`, truncated to fit. Does nothing if unsupported (non-Linux)."""
     try:
         line = (proc / "cmdline").read_bytes()
         start = int((proc / "stat").read_text().rpartition(")")[2].split()[_ARGUMENTS_START])

@@ -1,5 +1,4 @@
-"""Text files that only nodegate reads and writes: readable by its user alone, and replaced as a whole; random tokens among them, read
-again when their file has changed. All functions block."""
+"""nodegate's private files: mode 0600 and replaced atomically. Includes token files. All functions block."""
 
 from __future__ import annotations
 
@@ -14,8 +13,7 @@ from nodegate.common.errors import Unavailable
 
 
 def read_private(path: Path, *, errors: str = "strict") -> str | None:
-    """The text of `path`, None when there is no such file. `errors` is what becomes of bytes that are not UTF-8, as
-    in `bytes.decode`. Raises Unavailable when it cannot be read."""
+    """Read `path`; None if it does not exist. `errors` is as in `bytes.decode`. Raises Unavailable."""
     try:
         return path.read_text(encoding="utf-8", errors=errors)
     except FileNotFoundError:
@@ -27,7 +25,7 @@ def read_private(path: Path, *, errors: str = "strict") -> str | None:
 
 
 def write_private(path: Path, text: str | bytes, *, owner: tuple[int, int] | None = None) -> None:
-    """Replace `path` in one step; `owner` is the user and group that it is for, None for this process's. Raises Unavailable when the disk does not take it: the old file stays."""
+    """Replace `path` atomically, optionally owned by (uid, gid). Raises Unavailable on failure; the old file stays."""
     draft = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_ident()}")  # two may write at once
     try:
         handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -45,14 +43,13 @@ def write_private(path: Path, text: str | bytes, *, owner: tuple[int, int] | Non
 
 
 def owner_for(path: Path) -> tuple[int, int] | None:
-    """Whom a file in that directory is for when root writes it: whoever uses sudo writes for the user that runs
-    nodegate. None for everybody else."""
+    """The directory's owner when running as root, so that files written with sudo belong to the service; else None."""
     folder = path.parent.stat()
     return (folder.st_uid, folder.st_gid) if os.geteuid() == 0 else None
 
 
 def set_aside(path: Path) -> Path:
-    """Rename a file that cannot be understood, so that nothing writes over it, and return its new name. Raises OSError."""
+    """Rename a corrupt file so that it is not overwritten, and return its new path. Raises OSError."""
     number = 1
     while (aside := path.with_name(f"{path.name}.damaged-{number}")).exists():
         number += 1
@@ -60,10 +57,10 @@ def set_aside(path: Path) -> Path:
 
 
 def owner_name(path: Path) -> str:
-    """The user to whom `path` belongs; if it is hidden or not there, the one of the nearest folder above that is not."""
-    for place in (path.absolute(), *path.absolute().parents):
+    """The owner of `path`, or of its nearest accessible ancestor if it is missing or inaccessible."""
+    for candidate in (path.absolute(), *path.absolute().parents):
         try:
-            user = place.stat().st_uid
+            user = candidate.stat().st_uid
         except OSError:
             continue
         try:
@@ -74,8 +71,8 @@ def owner_name(path: Path) -> str:
 
 
 class TokenFile:
-    """The token in the file at `path`, which is made if it is missing; what the disk does not take, nobody knows. A new
-    token counts at once, in place of the old one. Raises Unavailable for a file that cannot be read."""
+    """A token file, created if missing and reloaded as soon as it changes. If it cannot be written, the token is
+    known to nobody else. Raises Unavailable if the file is unreadable."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -88,15 +85,15 @@ class TokenFile:
 
     @property
     def token(self) -> str:
-        """The token in force: the last one that could be read."""
+        """The active token: the last one that could be read."""
         try:
-            facts = self._path.stat()
-            seen = (facts.st_mtime_ns, facts.st_ino, facts.st_size)
+            stat = self._path.stat()
+            seen = (stat.st_mtime_ns, stat.st_ino, stat.st_size)
             if seen != self._seen:
                 self._token = read_token(self._path) or self._token
                 self._seen = seen
         except (OSError, Unavailable):
-            pass  # whoever wants to end a token writes another one
+            pass  # to revoke a token, write a new one
         return self._token
 
 
@@ -106,7 +103,7 @@ def read_token(path: Path) -> str:
 
 
 def renew_token(path: Path) -> str:
-    """Write a new token. Raises Unavailable when the disk does not take it: the old one stays."""
+    """Write a new token. Raises Unavailable on failure; the old one stays."""
     token = secrets.token_urlsafe(32)
     write_private(path, token + "\n", owner=owner_for(path))
     return token

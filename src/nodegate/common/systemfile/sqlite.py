@@ -1,7 +1,7 @@
-"""What nodegate's SQLite files have in common: whose a file is, one transaction at a time, failures in words.
+"""Shared SQLite code: schema and ownership checks, serialised transactions, readable errors.
 
-A file is made whole or not at all, and one that is not ours, or not whole, is never written to. `SqliteFile` is for one
-thread, `SqliteStore` gives it that thread.
+A database is created atomically, and a foreign or corrupt one is never written to. `SqliteFile` is single-threaded;
+`SqliteStore` provides its thread.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from nodegate.common.errors import Unavailable
 T = TypeVar("T")
 
 _HARMLESS = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL}
-"""Failures after which the connection is as good as before."""
-_NO_ROOM = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
-"""What SQLite says when it cannot make its files."""
+"""Errors that leave the connection usable."""
+_DISK_FULL = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
+"""Errors that SQLite reports when it cannot create its files."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Form:
-    """What a file is. `application` in its header tells `file` and us whose it is; `tables` are SQL statements.
+class DatabaseSpec:
+    """A database's identity and schema. `application` is the header's application id; `tables` are SQL statements.
 
-    `synchronous`: with FULL what was confirmed outlives a power cut; NORMAL may forget the last commits, but is as
-    safe against damage. `busy` is how long to wait for another process's lock, in seconds.
+    `synchronous`: with FULL, commits survive a power cut; NORMAL may lose the last ones, but is as safe against
+    corruption. `busy` is the timeout in seconds for another process's lock.
     """
 
     name: str
@@ -47,10 +47,9 @@ class NewerSchema(sqlite3.DatabaseError):
 
 
 class SqliteFile:
-    """The database at `path`, of one `form`; made at the first use, mode 0600. A failure closes it: the next use
-    opens it again. All methods raise Unavailable, in words."""
+    """A database file, created with mode 0600 on first use and reopened after a failure. Methods raise Unavailable."""
 
-    def __init__(self, path: Path, form: Form) -> None:
+    def __init__(self, path: Path, form: DatabaseSpec) -> None:
         self._path = path
         self._form = form
         self._db: sqlite3.Connection | None = None
@@ -59,12 +58,12 @@ class SqliteFile:
         return f"{self._form.name} {self._path}"
 
     def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
-        """The result of `work` in one transaction; what it raises rolls back and goes on. Without `write` it works on a full
-        disk, too, which has no room for the files that SQLite makes beside this one."""
+        """Run `work` in one transaction; an exception rolls back and propagates. Without `write` it also works on a
+        full disk, where SQLite cannot create its auxiliary files."""
         try:
             return self._transact(work, write=write)
         except Unavailable as error:
-            if write or code_of(error.__cause__) not in _NO_ROOM or self._has_log():
+            if write or code_of(error.__cause__) not in _DISK_FULL or self._has_wal():
                 raise
             try:
                 with closing(
@@ -90,7 +89,7 @@ class SqliteFile:
         except (sqlite3.Error, UnicodeDecodeError, OSError) as error:
             if code_of(error) not in _HARMLESS:
                 self.close()
-            raise Unavailable(self._words(error)) from error
+            raise Unavailable(self._error_message(error)) from error
         return result
 
     def close(self) -> None:
@@ -99,12 +98,12 @@ class SqliteFile:
                 self._db.close()
         self._db = None
 
-    def _has_log(self) -> bool:
-        """Whether something may be committed that is not in the file yet."""
+    def _has_wal(self) -> bool:
+        """True if the WAL may hold commits that are not in the main file yet."""
         log = self._path.with_name(f"{self._path.name}-wal")
         return log.exists() and log.stat().st_size > 0
 
-    # What a kind of file may do in its own way
+    # Hooks for subclasses
 
     def _ready(self) -> sqlite3.Connection:
         if self._db is None:
@@ -113,20 +112,19 @@ class SqliteFile:
 
     def _connect(self) -> sqlite3.Connection:
         os.close(os.open(self._path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
-        return connected(str(self._path), self._form)
+        return open_database(str(self._path), self._form)
 
     def _committed(self, db: sqlite3.Connection) -> None:
-        """After each write."""
+        """Called after each write."""
 
-    def _words(self, error: Exception) -> str:
-        """What happened to the file and what to do about it."""
+    def _error_message(self, error: Exception) -> str:
         if isinstance(error, OSError):
             return f"{self}: {error.strerror}; check its directory"
         return f"{self}: {error}; check the disk, its free space and the file's owner"
 
 
 class SqliteStore:
-    """A file that is used on a thread of its own, off the event loop. All methods raise Unavailable."""
+    """Runs a `SqliteFile` on its own thread, off the event loop. All methods raise Unavailable."""
 
     def __init__(self, file: SqliteFile, thread: str) -> None:
         self._file = file
@@ -142,8 +140,7 @@ class SqliteStore:
         return result
 
     async def next_index(self, index: Callable[[sqlite3.Connection], int], after: int, every: float) -> int:
-        """Wait until `index` finds another number than `after`: at once for a write through this object, within `every`
-        seconds for one of another process."""
+        """Wait until `index` differs from `after`: at once for own writes, within `every` seconds for others."""
         while True:
             written = self._written
             found = await self.transact(index, write=False)
@@ -154,7 +151,7 @@ class SqliteStore:
                     await written.wait()
 
     async def close(self) -> None:
-        """Close the file; later calls raise Unavailable, and so do those that wait. May be called again."""
+        """Close the file; waiting and later calls raise Unavailable. Idempotent."""
         if self._closed:
             return
         closed = self._worker.submit(self._file.close)
@@ -173,15 +170,16 @@ class SqliteStore:
         return await asyncio.wrap_future(self._worker.submit(work))
 
 
-def connected(place: str, form: Form, *, uri: bool = False, make: bool = True) -> sqlite3.Connection:
-    """A connection to a file that is whole and of that form; with `make` an empty file gets its tables. Raises
-    sqlite3.Error, and DatabaseError for a file that is not ours, or damaged."""
-    db = sqlite3.connect(place, uri=uri, isolation_level=None, timeout=form.busy, check_same_thread=False)
+def open_database(
+    database: str, form: DatabaseSpec, *, uri: bool = False, make: bool = True
+) -> sqlite3.Connection:
+    """Verify the database; `make` creates the tables if empty. Raises sqlite3.Error (DatabaseError: foreign, corrupt)."""
+    db = sqlite3.connect(database, uri=uri, isolation_level=None, timeout=form.busy, check_same_thread=False)
     try:
         if make and _is_empty(db):
-            lay_out(db, form)
+            create_schema(db, form)
         else:
-            _require(db, form)
+            _verify(db, form)
             db.execute("PRAGMA journal_mode = WAL")
         db.execute(f"PRAGMA synchronous = {form.synchronous}")
     except BaseException:
@@ -190,8 +188,8 @@ def connected(place: str, form: Form, *, uri: bool = False, make: bool = True) -
     return db
 
 
-def lay_out(db: sqlite3.Connection, form: Form) -> None:
-    """Make the tables in an empty file, all or none."""
+def create_schema(db: sqlite3.Connection, form: DatabaseSpec) -> None:
+    """Create the tables in an empty file, atomically."""
     db.execute("PRAGMA journal_mode = WAL")
     marks = f"PRAGMA application_id = {form.application}; PRAGMA user_version = {form.schema};"
     db.executescript(f"BEGIN; {marks} {form.tables} COMMIT;")
@@ -204,25 +202,25 @@ def code_of(error: BaseException | None) -> int:
 
 def _is_empty(db: sqlite3.Connection) -> bool:
     tables: int = db.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
-    return not tables and _marks(db) == (0, 0)
+    return not tables and _header_ids(db) == (0, 0)
 
 
-def _marks(db: sqlite3.Connection) -> tuple[int, int]:
-    """The file's application and schema; (0, 0) for a new one."""
+def _header_ids(db: sqlite3.Connection) -> tuple[int, int]:
+    """The file's application id and schema version; (0, 0) for a new one."""
     application: int = db.execute("PRAGMA application_id").fetchone()[0]
     schema: int = db.execute("PRAGMA user_version").fetchone()[0]
     return application, schema
 
 
-def _require(db: sqlite3.Connection, form: Form) -> None:
-    """Raises DatabaseError for a file that is not ours or not whole."""
-    application, schema = _marks(db)
+def _verify(db: sqlite3.Connection, form: DatabaseSpec) -> None:
+    """Raise DatabaseError for a foreign or corrupt file."""
+    application, schema = _header_ids(db)
     if application != form.application:
-        raise sqlite3.DatabaseError("it is a database of something else")
+        raise sqlite3.DatabaseError("it is another application's database")
     if schema > form.schema:
         raise NewerSchema(f"schema {schema}, this one knows {form.schema}")
     if schema < form.schema:
-        raise sqlite3.DatabaseError(f"schema {schema} never was")
+        raise sqlite3.DatabaseError(f"schema {schema} is unknown")
     found = str(db.execute("PRAGMA quick_check(1)").fetchone()[0])
     if found != "ok":
         raise sqlite3.DatabaseError(found)

@@ -1,4 +1,4 @@
-"""Text that people bring, in whatever form their editor saved it, and an edited one in the form that it had."""
+"""Operators' text files: detects encoding and line endings, and restores them when a file is edited."""
 
 from __future__ import annotations
 
@@ -13,44 +13,41 @@ from typing import BinaryIO
 
 from nodegate.common.errors import BadDocument
 
-LARGEST = 64_000_000
-"""Bytes. A list of 100,000 nodes has a third of it; a log that is named by mistake must not fill the memory."""
+MAX_FILE_BYTES = 64_000_000
+"""A list of 100,000 nodes takes a third of this; a log file named by mistake must not exhaust memory."""
 
 STANDARD_INPUT = Path("-")
 
-_MARKS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
+_BOMS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 _LINE_END = re.compile(r"\r*\n\ufeff*")
-"""With the byte-order marks that stand in the middle of files that were put together from several."""
+"""Also matches the byte-order marks inside concatenated files."""
 
 
-class Unusable(ValueError):
-    """Why a file cannot be used, in words. `line` counts from 1, None where it is the whole file."""
+class UnusableFile(ValueError):
+    """A file cannot be used. `line` counts from 1; None for the whole file."""
 
-    def __init__(self, words: str, line: int | None = None) -> None:
-        super().__init__(words if line is None else f"line {line}: {words}")
-        self.words = words
+    def __init__(self, message: str, line: int | None = None) -> None:
+        super().__init__(message if line is None else f"line {line}: {message}")
+        self.message = message
         self.line = line
 
     def of(self, file: Path | str, key: str = "") -> BadDocument:
-        return BadDocument.at(str(file), self.words, line=self.line, key=key)
+        return BadDocument.at(str(file), self.message, line=self.line, key=key)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Form:
-    """How a file writes its text: byte-order mark, encoding, and what ends its lines."""
-
+class TextFormat:
     mark: bytes = b""
     encoding: str = "utf-8"
     newline: str = "\n"
 
     def encoded(self, text: str) -> bytes:
-        """`text`, as `decoded` gives it, in this form."""
         errors = "surrogateescape" if self.encoding == "utf-8" else "strict"
         return self.mark + text.replace("\n", self.newline).encode(self.encoding, errors)
 
 
 def is_missing(path: Path) -> bool:
-    """Whether there is no such file. One that cannot be looked at counts as there: reading it says why."""
+    """True if the file does not exist. An inaccessible one counts as present, so that reading it reports why."""
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -60,55 +57,54 @@ def is_missing(path: Path) -> bool:
     return False
 
 
-def decoded(raw: bytes, *, errors: str = "strict") -> tuple[str, Form]:
-    """The text and its form; `form.encoded(text)` gives `raw` back.
+def decoded(raw: bytes, *, errors: str = "strict") -> tuple[str, TextFormat]:
+    """Decode to text and format; `form.encoded(text)` restores `raw`.
 
-    The mark says the encoding, without one it is UTF-8. Where all lines end alike they end in a line feed here.
-    `errors` is what becomes of bytes that are not UTF-8, as in `bytes.decode`: "surrogateescape" keeps them, for files
-    whose other lines are not ours. Raises Unusable.
+    The byte-order mark selects the encoding (default UTF-8). Uniform line endings become line feeds. `errors` is as in
+    `bytes.decode`: "surrogateescape" preserves non-UTF-8 bytes in lines that are not ours. Raises UnusableFile.
     """
-    mark, encoding = next((known for known in _MARKS if raw.startswith(known[0])), (b"", "utf-8"))
+    mark, encoding = next((known for known in _BOMS if raw.startswith(known[0])), (b"", "utf-8"))
     if encoding == "utf-8" and b"\0" in raw:
-        raise Unusable("holds NUL bytes: it is no text, or UTF-16 without its mark; save it as UTF-8")
+        raise UnusableFile("contains NUL bytes: it is binary, or UTF-16 without a BOM; save it as UTF-8")
     try:
         text = raw[len(mark) :].decode(encoding, errors if encoding == "utf-8" else "strict")
     except UnicodeDecodeError as error:
         line = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
-        words = "not UTF-8" if encoding == "utf-8" else "not UTF-16, as its byte-order mark says"
-        raise Unusable(f"{words}; save the file as UTF-8", line) from error
+        problem = "not UTF-8" if encoding == "utf-8" else "not UTF-16, as its byte-order mark says"
+        raise UnusableFile(f"{problem}; save the file as UTF-8", line) from error
     ends = text.count("\n")
     newline = "\r\n" if ends and text.count("\r\n") == ends else "\r" if not ends and "\r" in text else "\n"
-    return text.replace(newline, "\n"), Form(mark=mark, encoding=encoding, newline=newline)
+    return text.replace(newline, "\n"), TextFormat(mark=mark, encoding=encoding, newline=newline)
 
 
 def read_text(path: Path, *, errors: str = "strict") -> str:
-    """The text of a file that an operator named, its lines ended by line feeds; `-` is standard input, `~` the home
-    directory. `errors` as in `decoded`: "replace" where letters beyond ASCII stand in comments only. Raises Unusable."""
+    """Read an operator's file with line feeds as line endings; `-` is standard input, and `~` is expanded.
+    Pass `errors="replace"` if non-ASCII characters occur only in comments. Raises UnusableFile."""
     return text_of(read_bytes(path), errors=errors)
 
 
 def text_of(raw: bytes, *, errors: str = "strict") -> str:
-    """The text that a file with these bytes has for `read_text`. Raises Unusable."""
+    """Decode bytes as `read_text` does. Raises UnusableFile."""
     text, _ = decoded(raw, errors=errors)
     return _LINE_END.sub("\n", text.lstrip("\ufeff"))
 
 
 def read_bytes(path: Path) -> bytes:
-    """What the file holds, by the same names. Raises Unusable, from the OSError if there was one."""
+    """Read a file named as for `read_text`. Raises UnusableFile, chained to the OSError if there is one."""
     try:
         if path == STANDARD_INPUT:
-            raw = _whole(sys.stdin.buffer)
+            raw = _read_stdin(sys.stdin.buffer)
         else:
             with open(os.path.expanduser(path), "rb") as file:
-                raw = file.read(LARGEST + 1)
+                raw = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
-        raise Unusable(f"cannot be read: {error.strerror}") from error
-    if len(raw) > LARGEST:
-        raise Unusable(f"is larger than {LARGEST // 1_000_000} MB; is it the right file?")
+        raise UnusableFile(f"cannot be read: {error.strerror}") from error
+    if len(raw) > MAX_FILE_BYTES:
+        raise UnusableFile(f"is larger than {MAX_FILE_BYTES // 1_000_000} MB; is it the right file?")
     return raw
 
 
 @lru_cache(maxsize=1)
-def _whole(stream: BinaryIO) -> bytes:
-    """It can be read only once, and a document is asked for its values and then for its lines."""
-    return stream.read(LARGEST + 1)
+def _read_stdin(stream: BinaryIO) -> bytes:
+    """Cached: standard input can be read only once, but a document is read for its values and again for its lines."""
+    return stream.read(MAX_FILE_BYTES + 1)

@@ -1,12 +1,19 @@
-"""Judges nodes: from observations to verdicts. Pure. There are rules for one node (`rules`), with memory (`memory`),
-and of the pool (`pool`).
+"""Health evaluation: from probe observations to each node's status. Pure. docs/health.md explains the limits.
 
-`assess` applies the rules that need no other node, `judge` adds those of the pool and the patience
-(rise, fall) that turns single observations into a status. docs/health.md says what can be known.
+There are single-node rules (`rules`), stateful rules (`memory`) and pool rules (`pool`). `assess` applies the
+single-node rules; `evaluate_health` adds the pool rules and the hysteresis (rise, fall).
 """
 
+from nodegate.core.health.evaluation import evaluate_health, restore_since
 from nodegate.core.health.formats import parse_version
-from nodegate.core.health.judge import judge, resumed
-from nodegate.core.health.rules import Finding, assess, criteria_of
+from nodegate.core.health.rules import Finding, assess, criteria_of, format_reasons
 
-__all__ = ["Finding", "assess", "criteria_of", "judge", "parse_version", "resumed"]
+__all__ = [
+    "Finding",
+    "assess",
+    "criteria_of",
+    "evaluate_health",
+    "format_reasons",
+    "parse_version",
+    "restore_since",
+]

@@ -1,7 +1,7 @@
-"""The chain of a pool: the one that is set, else the one that it remembers, else the one that its nodes elect.
+"""A pool's chain: the configured one, else the remembered one, else the one that its nodes elect.
 
-An election takes place once. Afterwards no majority changes the chain, because a transaction that was sent to another network
-cannot be taken back. docs/health.md has the rules for operators.
+The election happens once. No later majority changes the chain, because a transaction sent to another network cannot
+be undone. docs/health.md has the rules for operators.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from nodegate.common.model import Criteria, Intent, Node, Observation, Reading, Verdict
-from nodegate.core.facts import PassFacts
+from nodegate.common.model import Criteria, Intent, Node, NodeHealth, Observation, Reading
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.formats import listed, quoted
 from nodegate.core.health.rules import CHAIN, Finding, down
 
@@ -21,41 +21,41 @@ MAX_SHOWN_CHARS = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolChain:
-    """The `name` of a pool's chain. Without one, the election is `pending`, or some chains are `tied`, or no node reports any."""
+    """A pool's chain. Without a `name`, the election is `pending`, chains are `tied`, or no node reports a chain."""
 
     pool: str
     name: str | None = None
     pending: bool = False
     tied: tuple[str, ...] = ()
 
-    def objection(self, chain: str | None) -> Finding | None:
-        """Why a node on `chain` must not serve in the pool; None if it may."""
+    def mismatch(self, chain: str | None) -> Finding | None:
+        """The finding against a node on `chain`; None if it may serve in this pool."""
         if chain is None or chain == self.name or (self.name is None and not self.tied):
             return None
         if self.name is None:
-            conflict = f"the pool's nodes are evenly split between {listed(map(shown_chain, self.tied))}"
+            conflict = f"the pool's nodes are evenly split between {listed(map(format_chain, self.tied))}"
         else:
-            conflict = f"the pool is on {shown_chain(self.name)}"
-        remedy = f"give the node another pool, or set chain = {shown_chain(chain)} in [pools.{self.pool}] and restart"
-        return down(CHAIN, f"on chain {shown_chain(chain)}, but {conflict}: {remedy}")
+            conflict = f"the pool is on {format_chain(self.name)}"
+        remedy = f"give the node another pool, or set chain = {format_chain(chain)} in [pools.{self.pool}] and restart"
+        return down(CHAIN, f"on chain {format_chain(chain)}, but {conflict}: {remedy}")
 
 
-def reported_chain(observation: Observation | None, old: Verdict | None) -> str | None:
-    """The last chain that a node reported. A probe that fails, or does not learn the chain, changes nothing."""
+def reported_chain(observation: Observation | None, old: NodeHealth | None) -> str | None:
+    """The last chain that a node reported. A probe that fails or returns no chain does not change it."""
     outcome = None if observation is None else observation.outcome
     if isinstance(outcome, Reading) and outcome.chain is not None:
         return outcome.chain
     return None if old is None else old.chain
 
 
-def chain_of(pool: str, nodes: Sequence[Node], facts: PassFacts) -> PoolChain:
-    """The chain of `pool`. The one with the most nodes is elected as soon as the nodes that were not probed yet cannot change
-    that. Of chains with equally many, the one in the better tier wins."""
+def chain_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> PoolChain:
+    """Determine the chain of `pool`. The chain with the most nodes is elected as soon as the unprobed nodes cannot
+    change the result. On a tie, the chain in the better tier wins."""
     known = facts.criteria.get(pool, Criteria()).chain or facts.chains.get(pool)
     if known is not None:
         return PoolChain(pool=pool, name=known)
     tiers: dict[str, list[int]] = {}
-    unheard = 0
+    unprobed = 0
     for node in nodes:
         if node.intent is Intent.REMOVE:
             continue
@@ -63,19 +63,19 @@ def chain_of(pool: str, nodes: Sequence[Node], facts: PassFacts) -> PoolChain:
         if (chain := reported_chain(observation, facts.judgement.verdicts.get(node.id))) is not None:
             tiers.setdefault(chain, []).append(node.tier)
         elif observation is None and facts.ages.get(node.id) != math.inf:
-            unheard += 1
+            unprobed += 1
     if not tiers:
         return PoolChain(pool=pool)
-    most, second, *_ = sorted((0, *map(len, tiers.values())), reverse=True)
-    if not facts.may_elect or (unheard and most <= second + unheard):
+    first, second, *_ = sorted((0, *map(len, tiers.values())), reverse=True)
+    if not facts.may_elect or (unprobed and first <= second + unprobed):
         return PoolChain(pool=pool, pending=True)
-    best_tiers = {chain: min(each) for chain, each in tiers.items() if len(each) == most}
+    best_tiers = {chain: min(each) for chain, each in tiers.items() if len(each) == first}
     leaders = sorted(chain for chain, tier in best_tiers.items() if tier == min(best_tiers.values()))
     if len(leaders) > 1:
         return PoolChain(pool=pool, tied=tuple(leaders))
     return PoolChain(pool=pool, name=leaders[0])
 
 
-def shown_chain(chain: str) -> str:
-    """A chain's name in quotes, as TOML takes it."""
+def format_chain(chain: str) -> str:
+    """Quote a chain's name so that it is valid in TOML."""
     return quoted(chain, max_chars=MAX_SHOWN_CHARS)

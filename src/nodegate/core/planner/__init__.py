@@ -1,4 +1,4 @@
-"""From verdicts to changes: what HAProxy should do, how it differs from what it does, what is safe to do.
+"""The planner: the desired HAProxy routing, the diff to the running one, and safety checks. Pure.
 
-`steps` has all of it in order: plain functions of one value, `PassFacts`; all pure. docs/health.md has the rules of safety.
+`steps` calls the stages in order, each a function of `ReconcileFacts`. docs/health.md has the safety rules.
 """

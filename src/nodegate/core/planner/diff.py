@@ -1,4 +1,4 @@
-"""The ordered changes from what runs to what is wanted, and what a routing is after them."""
+"""Routing diff: the ordered changes from the running routing to the desired one, and their result."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nodegate.common.model import Change, ChangeKind, Routing, Server, ServerSta
 from nodegate.core.planner.plan import Key, pool_of
 
 _RANK = {kind: rank for rank, kind in enumerate(ChangeKind)}
-_SETS = {
+_CHANGED_FIELDS = {
     ChangeKind.SET_ADDRESS: ("address", "port"),
     ChangeKind.SET_WEIGHT: ("weight",),
     ChangeKind.SET_MAXCONN: ("maxconn",),
@@ -21,44 +21,43 @@ _STATE_RANK = {ServerState.READY: 0, ServerState.DRAIN: 1, ServerState.MAINT: 2}
 
 
 def diff(running: Routing, wanted: Routing) -> tuple[Change, ...]:
-    """What to do, in this order: reload, add, set what a server is, bring servers in, take servers out, set
-    maps, delete. So capacity never dips on the way, and no route leads to what is not there yet.
+    """The changes, in this order: reload, add, set attributes, enable servers, disable servers, set maps, delete.
+    Capacity therefore never dips, and no route points to something that does not exist yet.
 
-    Each change but `reload` and `add` sets one thing of one server, so safety can withhold one without the
-    others. A `reload` carries the wanted skeleton; the plan goes on behind it as if there were none, since
-    a reload may be refused. The driver writes the whole outcome (`applied`) into the configuration file
-    before it reloads: after a reload that succeeded, the changes behind it are already done.
+    Every change except `reload` and `add` sets one attribute of one server, so safety checks can withhold it alone.
+    A `reload` carries the desired config hash. It may be refused, so the plan continues as if there were none. The
+    driver writes the whole result (`applied`) to the configuration file before reloading, so a successful reload
+    includes the changes that follow it.
 
-    TLS, its server name and its verification are fixed when a server is born. A server that serves nothing
-    now is deleted and added again; for one in service the same pair follows a reload, which swaps it
-    without losing a request. A server with another Host header is another one to HAProxy: both are there for a while,
-    and the next pass takes the former one out. One that becomes a backup, or is one no more, is drained and deleted; the next
-    pass adds it again.
+    TLS, SNI and certificate verification are fixed when a server is created. To change them, an idle server is
+    deleted and added again; for one in service that pair follows a reload, which swaps it without losing a request.
+    A different Host header makes a different HAProxy server: both exist until the next reconciliation removes the old
+    one. A server whose backup flag changes is drained and deleted, and the next reconciliation adds it again.
     """
     changes: list[Change] = []
     replaced: list[Change] = []
     reloads: list[str] = []
-    runs = running.servers
+    current = running.servers
     for key, want in wanted.servers.items():
-        have = runs.get(key)
+        have = current.get(key)
         if have is want:
             continue
         if have is None:
-            changes.append(Change(kind=ChangeKind.ADD, why="not there yet", server=want))
+            changes.append(Change(kind=ChangeKind.ADD, why="new server", server=want))
         elif have.host != want.host:
-            changes += _called_anew(have, want)
+            changes += _host_changes(have, want)
         elif have.backup != want.backup:
-            changes += _leaving(have, "is on standby now" if want.backup else "is not on standby any more")
-        elif not (why := _rebirth(have, want)):
-            changes += _settings(have, want)
+            changes += _removal_changes(have, "now on standby" if want.backup else "no longer on standby")
+        elif not (why := _recreate_reason(have, want)):
+            changes += _attribute_changes(have, want)
         else:
-            if not _idle(have):
+            if not _is_idle(have):
                 reloads.append(f"{want.name} in pool {pool_of(want.backend)}: {why}")
             replaced.append(Change(kind=ChangeKind.DELETE, why=why, server=have))
             replaced.append(Change(kind=ChangeKind.ADD, why=why, server=want))
     changes += [
-        Change(kind=ChangeKind.DELETE, why="not wanted any more", server=have)
-        for key, have in runs.items()
+        Change(kind=ChangeKind.DELETE, why="no longer needed", server=have)
+        for key, have in current.items()
         if key not in wanted.servers
     ]
     changes += [
@@ -73,23 +72,23 @@ def diff(running: Routing, wanted: Routing) -> tuple[Change, ...]:
     ]
     changes.sort(key=_rank)
     reason = _reload_reason(running, wanted, reloads)
-    first = (Change(kind=ChangeKind.RELOAD, why=reason, skeleton=wanted.skeleton),) if reason else ()
+    first = (Change(kind=ChangeKind.RELOAD, why=reason, config_hash=wanted.config_hash),) if reason else ()
     return (*first, *changes, *replaced)
 
 
 def applied(running: Routing, changes: Iterable[Change]) -> Routing:
-    """The routing after `changes`, if HAProxy takes them all: what the configuration file has to say."""
-    skeleton = running.skeleton
+    """The routing if HAProxy accepts all `changes`. The configuration file is written from it."""
+    config_hash = running.config_hash
     servers = dict(running.servers)
     maps = dict(running.maps)
     for change in changes:
         if change.kind is ChangeKind.RELOAD:
-            skeleton = change.skeleton or skeleton
+            config_hash = change.config_hash or config_hash
         elif change.kind is ChangeKind.SET_MAP and change.map_name is not None:
             maps[change.map_name] = change.entries or {}
         elif change.server is not None:
             _apply(servers, change.kind, change.server)
-    return Routing(skeleton=skeleton, servers=servers, maps=maps)
+    return Routing(config_hash=config_hash, servers=servers, maps=maps)
 
 
 def _apply(servers: dict[Key, Server], kind: ChangeKind, server: Server) -> None:
@@ -100,7 +99,7 @@ def _apply(servers: dict[Key, Server], kind: ChangeKind, server: Server) -> None
     elif kind is ChangeKind.DELETE:
         servers.pop(key, None)
     elif have is not None:
-        servers[key] = replace(have, **{name: getattr(server, name) for name in _SETS[kind]})
+        servers[key] = replace(have, **{name: getattr(server, name) for name in _CHANGED_FIELDS[kind]})
 
 
 def _rank(change: Change) -> tuple[int, int, str, str]:
@@ -111,65 +110,62 @@ def _rank(change: Change) -> tuple[int, int, str, str]:
     return _RANK[change.kind], state, server.backend, server.name
 
 
-def _called_anew(have: Server, want: Server) -> list[Change]:
-    """A new server for the node, in the state of the present one: what takes it out is a change that safety sees."""
-    why = f"its Host header is {want.host or 'as clients send it'} now"
-    called = replace(want, state=have.state)
-    changes = [Change(kind=ChangeKind.SET_HOST, why=why, server=called)]
-    return changes + _settings(called, want)
+def _host_changes(have: Server, want: Server) -> list[Change]:
+    """Create the new server in the old one's state, so that disabling it is a separate change that safety checks see."""
+    why = f"Host header is now {want.host or 'passed through'}"
+    renamed = replace(want, state=have.state)
+    changes = [Change(kind=ChangeKind.SET_HOST, why=why, server=renamed)]
+    return changes + _attribute_changes(renamed, want)
 
 
-def _settings(have: Server, want: Server) -> list[Change]:
-    """The changes of one server that stays."""
-    told = {
+def _attribute_changes(have: Server, want: Server) -> list[Change]:
+    descriptions = {
         ChangeKind.SET_ADDRESS: f"{host_port(have.address, have.port)} → {host_port(want.address, want.port)}",
         ChangeKind.SET_WEIGHT: f"weight {have.weight} → {want.weight}",
-        ChangeKind.SET_MAXCONN: f"requests at once {have.maxconn or 'unbounded'} → {want.maxconn or 'unbounded'}",
+        ChangeKind.SET_MAXCONN: f"maxconn {have.maxconn or 'unlimited'} → {want.maxconn or 'unlimited'}",
         ChangeKind.SET_STATE: f"{have.state} → {want.state}",
     }
     return [
         Change(kind=kind, why=why, server=want)
-        for kind, why in told.items()
-        if any(getattr(have, name) != getattr(want, name) for name in _SETS[kind])
+        for kind, why in descriptions.items()
+        if any(getattr(have, name) != getattr(want, name) for name in _CHANGED_FIELDS[kind])
     ]
 
 
-def _leaving(have: Server, why: str) -> list[Change]:
-    """What takes a server out without losing a request, in one pass or two."""
-    if _idle(have):
+def _removal_changes(have: Server, why: str) -> list[Change]:
+    """Remove a server without losing a request, in one or two reconciliations."""
+    if _is_idle(have):
         return [Change(kind=ChangeKind.DELETE, why=why, server=have)]
     if have.state is ServerState.DRAIN:
         return []
     return [Change(kind=ChangeKind.SET_STATE, why=why, server=replace(have, state=ServerState.DRAIN))]
 
 
-def _rebirth(have: Server, want: Server) -> str:
-    """Why a server must be born again, in words; empty when it need not."""
+def _recreate_reason(have: Server, want: Server) -> str:
+    """Why a server must be recreated; empty if it need not be."""
     if have.rewritten != want.rewritten:
-        what = "has requests of its own form now" if want.rewritten else "gets requests as they come now"
+        what = "request rewriting enabled" if want.rewritten else "request rewriting disabled"
     elif have.tls != want.tls:
-        what = "speaks TLS now" if want.tls else "speaks plain HTTP now"
+        what = "TLS enabled" if want.tls else "TLS disabled"
     elif want.tls and have.verify != want.verify:
-        what = (
-            "its certificate is verified now" if want.verify else "its certificate is not verified any more"
-        )
+        what = "certificate verification enabled" if want.verify else "certificate verification disabled"
     elif want.tls and have.sni != want.sni:
-        what = f"its TLS server name is {want.sni or 'none'} now"
+        what = f"TLS server name is now {want.sni or 'none'}"
     else:
         return ""
-    return f"{what}, which no running server can change"
+    return f"{what}, which requires a new server"
 
 
-def _idle(server: Server) -> bool:
-    """Whether a server serves nothing now and gets nothing new."""
+def _is_idle(server: Server) -> bool:
+    """True if a server has no requests in flight and gets no new ones."""
     return server.sessions == 0 and (server.state is not ServerState.READY or server.marked_down)
 
 
 def _reload_reason(running: Routing, wanted: Routing, reloads: list[str]) -> str:
-    """Why a reload is needed, naming what is known to have changed; empty when none is."""
-    if running.skeleton == wanted.skeleton:
+    """Why a reload is needed, with the known changes; empty if none is needed."""
+    if running.config_hash == wanted.config_hash:
         return "; ".join(reloads[:3]) + (f" and {len(reloads) - 3} more" if len(reloads) > 3 else "")
     known = {backend for backend, _ in running.servers}
-    fresh = sorted({pool_of(backend) for backend, _ in wanted.servers if backend not in known})
-    reason = "the shape of the gateway changed (listeners, pools or their settings), which no running HAProxy can take on"
-    return f"{reason}; pools without servers so far: {', '.join(fresh[:5])}" if fresh else reason
+    new_pools = sorted({pool_of(backend) for backend, _ in wanted.servers if backend not in known})
+    reason = "the static configuration changed (listeners, pools or their settings), which requires a reload"
+    return f"{reason}; pools without servers so far: {', '.join(new_pools[:5])}" if new_pools else reason

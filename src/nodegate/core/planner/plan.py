@@ -1,4 +1,4 @@
-"""The wanted routing: inventory, verdicts and intents as servers."""
+"""The desired routing: turns the inventory, health and intents into HAProxy servers."""
 
 from __future__ import annotations
 
@@ -14,36 +14,36 @@ from nodegate.common.model import (
     Intent,
     Inventory,
     Node,
+    NodeHealth,
     Routing,
     Server,
     ServerState,
     Standing,
     Status,
-    Verdict,
 )
 from nodegate.common.model.lanes import BACKEND_PREFIX, MAIN_LANE, Topology, backend_name
 from nodegate.common.settings import PoolSettings
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.upstream import Hosts
 
 RESERVE_WEIGHT = 1
-"""The weight of a node that is held in reserve."""
+"""The weight of a deprioritised node."""
 
-THINNED = {1000: 50, 100: 10}
-"""By what the weights are divided in pools with affinity and more nodes than this. HAProxy keeps 16 places on its ring for
-each unit of weight, which takes 75 KB and 2 to 4 ms for a node in each lane; many nodes make an even ring with less."""
+WEIGHT_DIVISORS = {1000: 50, 100: 10}
+"""Weight divisor by pool size, for pools with affinity. HAProxy keeps 16 hash ring points per unit of weight, which
+costs 75 KB and 2 to 4 ms per node and lane; a large pool gets an even ring with fewer points."""
 
 Key = tuple[str, str]
 
-what_it_is = attrgetter(
+server_attributes = attrgetter(
     "address", "port", "weight", "state", "tls", "verify", "sni", "host", "backup", "rewritten"
 )
-"""All of a server but its place, its bound on requests, and what it carries now."""
+"""A server's attributes, except for its backend, name, maxconn and runtime state."""
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """Where a URL leads: its host, port, and whether to speak TLS and with which server name."""
+    """A URL's host and port, with its TLS flag and server name."""
 
     host: str
     port: int
@@ -56,12 +56,11 @@ class Endpoint:
 
 
 def pool_of(backend: str) -> str:
-    """The pool of a backend, with its lane if it is another than the main one."""
+    """A backend's pool name, including the lane unless that is the main one."""
     return backend.removeprefix(BACKEND_PREFIX)
 
 
 def by_server(inventory: Inventory) -> dict[Key, Node]:
-    """The nodes by the server that each has or would have."""
     return {(backend_name(node.pool), node.id): node for node in inventory.nodes}
 
 
@@ -76,38 +75,35 @@ def endpoint(url: str) -> Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class _Pool:
-    """What all servers of one pool have in common."""
-
     backend: str
     settings: PoolSettings
     fall: int
-    bound: int | None
+    policy_maxconn: int | None
     divisor: int
     hosts: Hosts
 
 
-def desired(facts: PassFacts, topology: Topology, rewritten: Set[str] = frozenset()) -> Routing:
-    """What HAProxy should do in the main lanes, as if nothing could go wrong; safety comes after. Of a policy's bound on
-    requests at once and the node's own the lesser counts. `rewritten` are the ids of the nodes whose requests are rewritten.
+def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[str] = frozenset()) -> Routing:
+    """The desired routing of the main lanes, before safety checks. The lower of the policy's and the node's
+    concurrency limit applies. `rewritten` are the ids of the nodes whose requests are rewritten.
 
-    | node                    | runs                                        | does not run |
+    | node                    | server exists                               | no server    |
     |-------------------------|---------------------------------------------|--------------|
     | intent remove, or gone  | DRAIN while it has requests, then absent    | absent       |
     | intent drain            | DRAIN                                       | absent       |
     | up                      | READY with its weight                       | READY        |
     | degraded                | READY with a share of its weight (≥ 1)      | READY        |
-    | in reserve              | READY with weight 1                         | READY        |
-    | resting                 | DRAIN                                       | absent       |
+    | deprioritised           | READY with weight 1                         | READY        |
+    | in provider cooldown    | DRAIN                                       | absent       |
     | on standby              | READY as a backup                           | READY        |
-    | healthy, not for long   | as it runs                                  | READY        |
-    | down                    | MAINT, all else as it runs                  | absent       |
-    | unknown                 | as it runs                                  | absent       |
+    | healthy only recently   | unchanged                                   | READY        |
+    | down                    | MAINT, otherwise unchanged                  | absent       |
+    | unknown                 | unchanged                                   | absent       |
 
-    A node whose only failure so far is its very first observation counts as unknown here: the server was
-    left by an earlier nodegate, and one lost packet must not take it out. An unknown node of a pool that was
-    renamed runs on as it did under the pool's old name. Weight 0 is the operator's word
-    for "no traffic" and stays 0 when degraded. The address is the one that probes proved, not what a name
-    resolves to elsewhere.
+    A node whose very first observation is its only failure counts as unknown here: its server was left by an earlier
+    nodegate, and one lost packet must not disable it. An unknown node in a renamed pool keeps the state that it had
+    under the old name. Weight 0 is the operator's "no traffic" and stays 0 when degraded. The address is the one that
+    probes verified, not what the name resolves to elsewhere.
     """
     present, settings = facts.main.servers, facts.settings
     pools: dict[str, _Pool] = {}
@@ -120,86 +116,88 @@ def desired(facts: PassFacts, topology: Topology, rewritten: Set[str] = frozense
         pool = pools.get(node.pool)
         if pool is None:
             pool = pools[node.pool] = _Pool(
-                key[0], settings.pool(node.pool), settings.health.fall, _bound(topology, node.pool),
-                divisor=divisor_of(sizes[node.pool]), hosts=hosts,
+                key[0], settings.pool(node.pool), settings.health.fall, _policy_maxconn(topology, node.pool),
+                divisor=weight_divisor(sizes[node.pool]), hosts=hosts,
             )  # fmt: skip
-        runs = present.get(key)
-        known = former.get(key) if runs is None else runs
-        server = _server(node, facts.judgement.verdicts.get(node.id), runs, pool, known)
+        current = present.get(key)
+        known = former.get(key) if current is None else current
+        server = _server(node, facts.judgement.verdicts.get(node.id), current, pool, known)
         if server is not None:
             wanted[key] = server
-    for key, runs in present.items():
+    for key, current in present.items():
         if key in nodes:
             continue
-        # HAProxy's other backends (the answers to no pool, the exporter) are none of the planner's business.
-        kept = _leaving(runs) if key[0].startswith(BACKEND_PREFIX) else runs
+        # The planner does not manage HAProxy's other backends (the no-pool responses, the exporter).
+        kept = _retire(current) if key[0].startswith(BACKEND_PREFIX) else current
         if kept is not None:
             wanted[key] = kept
-    return Routing(skeleton=topology.skeleton, servers=wanted, maps=topology.maps)
+    return Routing(config_hash=topology.config_hash, servers=wanted, maps=topology.maps)
 
 
-def _bound(topology: Topology, pool: str) -> int | None:
-    """The policy's bound on a node's requests at once, if there is one."""
+def _policy_maxconn(topology: Topology, pool: str) -> int | None:
     lane = topology.lanes.get(pool, {}).get(MAIN_LANE)
     return lane.concurrency if lane is not None else None
 
 
 def _of_renamed_pools(present: Mapping[Key, Server], nodes: Mapping[Key, Node]) -> dict[Key, Server]:
-    """The servers of pools that no node belongs to any more, as their nodes' pools would have them now. Only those
-    that lead to the same place: what is known of another one vouches for nothing."""
+    """The servers of pools that have no nodes left, moved to their nodes' new pools. Only servers with an unchanged
+    endpoint qualify: the state of a different endpoint proves nothing."""
     backends = {backend for backend, _ in nodes}
-    left = {
-        name: runs
-        for (backend, name), runs in present.items()
+    orphans = {
+        name: current
+        for (backend, name), current in present.items()
         if backend not in backends and backend.startswith(BACKEND_PREFIX)
     }
-    found: dict[Key, Server] = {}
+    moved: dict[Key, Server] = {}
     for (backend, name), node in nodes.items():
-        if (runs := left.get(name)) is None:
+        if (current := orphans.get(name)) is None:
             continue
         target = endpoint(node.url)
-        if (runs.port, runs.tls) == (target.port, target.tls) and target.literal in {None, runs.address}:
-            found[backend, name] = replace(runs, backend=backend, host=None, sessions=0, marked_down=False)
-    return found
+        if (current.port, current.tls) == (target.port, target.tls) and target.literal in {
+            None,
+            current.address,
+        }:
+            moved[backend, name] = replace(current, backend=backend, host=None, sessions=0, marked_down=False)
+    return moved
 
 
 def _server(
-    node: Node, verdict: Verdict | None, runs: Server | None, pool: _Pool, known: Server | None
+    node: Node, health: NodeHealth | None, current: Server | None, pool: _Pool, known: Server | None
 ) -> Server | None:
-    """The wanted server of one node, None for no server. What runs is given back itself if it is right. `known` is
-    what runs, else what ran under the pool's former name: it stands until more is known."""
+    """The desired server of one node, or None; `current` itself if it already matches. `known` is `current`, else the
+    server under the pool's former name; it is kept until the node's health is known."""
     if node.intent is Intent.REMOVE:
-        return _leaving(runs) if runs is not None else None
-    if node.intent is Intent.DRAIN or (verdict is not None and verdict.rests_until is not None):
-        return _in_state(runs, ServerState.DRAIN) if runs is not None else None
-    if verdict is None or verdict.status is Status.UNKNOWN:
+        return _retire(current) if current is not None else None
+    if node.intent is Intent.DRAIN or (health is not None and health.rests_until is not None):
+        return _with_state(current, ServerState.DRAIN) if current is not None else None
+    if health is None or health.status is Status.UNKNOWN:
         return known and pool.hosts.kept(node, known)
-    if verdict.status is Status.DOWN:
-        if 0 < verdict.failures < pool.fall:
+    if health.status is Status.DOWN:
+        if 0 < health.failures < pool.fall:
             return known and pool.hosts.kept(node, known)
-        return _in_state(runs, ServerState.MAINT) if runs is not None else None
-    if verdict.standing is Standing.REPLACED and runs is not None:
-        return runs
-    return _serving(node, verdict, runs, pool)
+        return _with_state(current, ServerState.MAINT) if current is not None else None
+    if health.standing is Standing.REPLACED and current is not None:
+        return current
+    return _serving(node, health, current, pool)
 
 
-def _serving(node: Node, verdict: Verdict, runs: Server | None, pool: _Pool) -> Server | None:
-    """The server of a node that may serve; None only if no address is known, which proves no probe."""
+def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool) -> Server | None:
+    """The server of a node that may serve; None only if no probe has verified an address."""
     target = endpoint(node.url)
-    address = node.address or verdict.address or (runs.address if runs is not None else target.literal)
+    address = node.address or health.address or (current.address if current is not None else target.literal)
     if address is None:
         return None
     maxconn = node.maxconn if node.maxconn is not None else pool.settings.maxconn
-    if pool.bound is not None:
-        maxconn = pool.bound if maxconn is None else min(maxconn, pool.bound)
+    if pool.policy_maxconn is not None:
+        maxconn = pool.policy_maxconn if maxconn is None else min(maxconn, pool.policy_maxconn)
     rewritten = node.id in pool.hosts.rewritten
     tls = target.tls and not rewritten
-    weight, host = _weight(node, verdict, pool), pool.hosts.of(node, runs)
-    backup = _is_backup(verdict.standing, runs)
+    weight, host = _weight(node, health, pool), pool.hosts.of(node, current)
+    backup = _is_backup(health.standing, current)
     verify, sni = (node.tls_verify, target.sni) if tls else (True, None)
-    what = (address, target.port, weight, ServerState.READY, tls, verify, sni, host, backup, rewritten)
-    if runs is not None and runs.maxconn == maxconn and what_it_is(runs) == what:
-        return runs
+    attributes = (address, target.port, weight, ServerState.READY, tls, verify, sni, host, backup, rewritten)
+    if current is not None and current.maxconn == maxconn and server_attributes(current) == attributes:
+        return current
     return Server(
         backend=pool.backend,
         name=node.id,
@@ -217,32 +215,31 @@ def _serving(node: Node, verdict: Verdict, runs: Server | None, pool: _Pool) -> 
     )
 
 
-def _is_backup(standing: Standing, runs: Server | None) -> bool:
-    if standing is Standing.REPLACES:  # either does, and a change would interrupt its service
-        return runs is None or runs.backup
+def _is_backup(standing: Standing, current: Server | None) -> bool:
+    if standing is Standing.REPLACES:  # either works, and switching would interrupt its service
+        return current is None or current.backup
     return standing in {Standing.STANDBY, Standing.WAITS}
 
 
-def divisor_of(size: int) -> int:
-    """By what the weights are divided in a pool of `size` nodes with affinity."""
-    return next((divisor for more, divisor in THINNED.items() if size > more), 1)
+def weight_divisor(size: int) -> int:
+    return next((divisor for more, divisor in WEIGHT_DIVISORS.items() if size > more), 1)
 
 
-def _weight(node: Node, verdict: Verdict, pool: _Pool) -> int:
-    if not node.weight or verdict.standing is Standing.WAITS:
+def _weight(node: Node, health: NodeHealth, pool: _Pool) -> int:
+    if not node.weight or health.standing is Standing.WAITS:
         return 0
-    if verdict.reserve:
+    if health.reserve:
         return RESERVE_WEIGHT
-    share = pool.settings.degraded_weight if verdict.status is Status.DEGRADED else 1.0
+    share = pool.settings.degraded_weight if health.status is Status.DEGRADED else 1.0
     return max(1, round(node.weight * share / pool.divisor))
 
 
-def _leaving(runs: Server) -> Server | None:
-    """No new requests; gone once it is out of service and the last request is over."""
-    if runs.state is ServerState.READY:
-        return _in_state(runs, ServerState.DRAIN)
-    return runs if runs.sessions else None
+def _retire(current: Server) -> Server | None:
+    """Drain the server; None once it is out of service and has no requests in flight."""
+    if current.state is ServerState.READY:
+        return _with_state(current, ServerState.DRAIN)
+    return current if current.sessions else None
 
 
-def _in_state(runs: Server, state: ServerState) -> Server:
-    return runs if runs.state is state else replace(runs, state=state)
+def _with_state(current: Server, state: ServerState) -> Server:
+    return current if current.state is state else replace(current, state=state)

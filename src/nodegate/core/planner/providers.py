@@ -1,4 +1,4 @@
-"""Which nodes get requests of their own form, and what HAProxy has to know of them (`nodegate.haproxy.config.providers.rewriting`)."""
+"""Request rewriting: which nodes need it, and their map entries (see `haproxy.config.providers.rewriting`)."""
 
 from __future__ import annotations
 
@@ -10,9 +10,17 @@ from nodegate.common.addresses import url_path
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Change, ChangeKind, Node, Plan, Server, Traffic
 from nodegate.common.model.lanes import Topology, backend_name
-from nodegate.common.model.runtime_maps import DEEPEST, NO_NAME, SECRETS, WHOLE, header_key, mask_entries, way
+from nodegate.common.model.runtime_maps import (
+    MAX_PATH_SEGMENTS,
+    NO_NAME,
+    SECRETS,
+    WHOLE_PATH,
+    header_key,
+    mask_entries,
+    transport_name,
+)
 from nodegate.common.settings import Settings
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.lanes import websocket_port
 from nodegate.core.planner.plan import endpoint
@@ -20,46 +28,47 @@ from nodegate.core.planner.quotas import terms_entries
 from nodegate.core.planner.upstream import host_header, key_forms, upstream_of
 
 
-def rewritten_nodes(facts: PassFacts, topology: Topology) -> frozenset[str]:
-    """The ids of the nodes whose requests are not those of the other nodes of their pool, or are counted. The paths of what
-    services get are for their routes to say. A node whose certificate cannot be verified is none of them: HAProxy refuses
-    its server, and says why."""
+def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
+    """The ids of the nodes whose requests differ from the rest of their pool's, or are metered. In service pools the
+    routes determine the path. Nodes whose certificate cannot be verified are left out: HAProxy then refuses their
+    server with a reason."""
     settings = facts.settings
-    usual = {pool: _usual_path(pool, settings, each) for pool, each in topology.traffic.items()}
+    default_paths = {pool: _default_path(pool, settings, each) for pool, each in topology.traffic.items()}
     return frozenset(
         node.id
         for node in facts.inventory.nodes
-        if _is_rewritten(node, None if node.pool in topology.service_pools else usual.get(node.pool, ""))
+        if _is_rewritten(
+            node, None if node.pool in topology.service_pools else default_paths.get(node.pool, "")
+        )
         and _is_verifiable(node, settings)
     )
 
 
-def own_headers(
+def custom_header_names(
     nodes: Iterable[Node], paths: Mapping[str, str], settings: Settings
 ) -> dict[str, frozenset[str]]:
-    """The pools that have such nodes, with the names of the headers that these get. `paths` are the usual ones."""
-    found: dict[str, frozenset[str]] = {}
+    """The names of the nodes' custom headers, for each pool with rewritten nodes. `paths` are the default paths."""
+    headers: dict[str, frozenset[str]] = {}
     for node in nodes:
         if _is_rewritten(node, settings.pool(node.pool).upstream_path or paths.get(node.pool, "")):
             names = frozenset(name.lower() for name in node.headers)
-            found[node.pool] = found.get(node.pool, frozenset()) | names
-    return found
+            headers[node.pool] = headers.get(node.pool, frozenset()) | names
+    return headers
 
 
 def _is_rewritten(node: Node, path: str | None) -> bool:
-    """`path` is the usual one of its pool, None where it does not count."""
+    """`path` is the pool's default path; None if paths are not compared."""
     special = node.key is not None or bool(node.headers) or node.provider is not None
     return special or (path is not None and url_path(node.url) != path)
 
 
 def _is_verifiable(node: Node, settings: Settings) -> bool:
-    place = endpoint(node.url)
-    return not place.tls or not node.tls_verify or bool(place.sni or settings.pool(node.pool).tls_ca)
+    target = endpoint(node.url)
+    return not target.tls or not node.tls_verify or bool(target.sni or settings.pool(node.pool).tls_ca)
 
 
-def with_upstreams(plan: Plan, facts: PassFacts, topology: Topology) -> Plan:
-    """`plan` with the map of the nodes whose requests are rewritten. It comes before the servers that need it, and a node
-    stays in it for as long as it has one."""
+def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Plan:
+    """Add the map of rewritten nodes. It is set before the servers that need it, and keeps a node while it has a server."""
     outcome = applied(facts.running, plan.changes)
     servers = {server.node_id: server for server in outcome.servers.values() if server.rewritten}
     known = facts.running.maps.get(SECRETS, {})
@@ -67,13 +76,13 @@ def with_upstreams(plan: Plan, facts: PassFacts, topology: Topology) -> Plan:
     for node in facts.inventory.nodes if servers else ():
         main = outcome.servers.get((backend_name(node.pool), node.id))
         if main is not None and main.rewritten:
-            with suppress(Malformed):  # what is known of it stays; its probes fail, and say why
-                sent, traffic = upstream_of(node), topology.traffic.get(node.pool, Traffic())
-                # Where the method is in the path, a page may be what was asked for.
+            with suppress(Malformed):  # keep its old entries; its probes fail with the reason
+                upstream, traffic = upstream_of(node), topology.traffic.get(node.pool, Traffic())
+                # For REST APIs (method in the path), an HTML page may be a valid response.
                 policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
                 entries[node.id] = {
-                    node.id: _line(node, main, sent.path, facts.settings, traffic),
-                    **{header_key(node.id, name): value for name, value in sent.headers.items()},
+                    node.id: _map_entry(node, main, upstream.path, facts.settings, traffic),
+                    **{header_key(node.id, name): value for name, value in upstream.headers.items()},
                     **mask_entries(node.id, key_forms(node)),
                     **terms_entries(node, policy, facts.granted.limits),
                 }
@@ -93,41 +102,41 @@ def with_upstreams(plan: Plan, facts: PassFacts, topology: Topology) -> Plan:
     return replace(plan, changes=tuple(changes))
 
 
-def with_key_faults(facts: PassFacts) -> PassFacts:
-    """`facts` with a reason for each node whose key cannot be read any more, and which goes on with the last one."""
-    told = {
-        node.id: replace(verdict, reasons=(*verdict.reasons, f"its last key stays in use: {node.secret.fault}"))
+def with_key_errors(facts: ReconcileFacts) -> ReconcileFacts:
+    """Add a reason for each node whose key has become unreadable, and which still uses the last one."""
+    updated = {
+        node.id: replace(health, reasons=(*health.reasons, f"its last key stays in use: {node.secret.fault}"))
         for node in facts.inventory.nodes
         if node.secret.fault and node.secret.value
-        and (verdict := facts.judgement.verdicts.get(node.id)) is not None
+        and (health := facts.judgement.verdicts.get(node.id)) is not None
     }  # fmt: skip
-    return facts.with_verdicts(told)
+    return facts.with_health(updated)
 
 
-def _usual_path(pool: str, settings: Settings, traffic: Traffic) -> str:
+def _default_path(pool: str, settings: Settings, traffic: Traffic) -> str:
     return settings.pool(pool).upstream_path or traffic.upstream_path
 
 
-def _line(node: Node, server: Server, path: str, settings: Settings, traffic: Traffic) -> str:
-    """What the map says of the node; its fields are those of `providers.Upstream`."""
-    place, pool = endpoint(node.url), settings.pool(node.pool)
+def _map_entry(node: Node, server: Server, path: str, settings: Settings, traffic: Traffic) -> str:
+    """The node's map entry, with the fields of `rewriting.Upstream`."""
+    target, pool = endpoint(node.url), settings.pool(node.pool)
     path, socket = path.replace("|", "%7C"), ""
-    cut: str | int = min(_usual_path(node.pool, settings, traffic).count("/"), DEEPEST)
+    cut: str | int = min(_default_path(node.pool, settings, traffic).count("/"), MAX_PATH_SEGMENTS)
     if traffic.method_key is not None:
-        api, cut = traffic.api_path, WHOLE
+        api, cut = traffic.api_path, WHOLE_PATH
         socket = path.removesuffix(api) + traffic.socket_path if api and path.endswith(api) else path or "/"
         path = path or "/"
     fields = (
         server.address,
         server.port,
-        way(
-            tls=place.tls,
+        transport_name(
+            tls=target.tls,
             verify=node.tls_verify,
             pool=node.pool if pool.tls_ca else None,
             http2=traffic.http2,
         ),
         (pool.upstream_host if node.key is None else None) or host_header(node.url),
-        place.sni or NO_NAME,
+        target.sni or NO_NAME,
         path,
         socket,
         cut,

@@ -1,4 +1,4 @@
-"""What nodes behind providers may get: the rest of their quotas, and who gets nothing for a while."""
+"""Provider quotas: each gateway's share of the remaining calls, and cooldowns for throttled nodes."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 from nodegate.common.model import (
-    Granted,
+    Cooldown,
     Instant,
     Intent,
     Node,
+    ProviderState,
     Quota,
-    Rest,
     SharedUsage,
     Usage,
     quotas_of,
     total_usage,
 )
 from nodegate.common.model.runtime_maps import NO_POLICY, QUOTA, TERMS
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 
-SHORT = 5.0
-"""Seconds of a rest that HAProxy sees to alone: to take the node out and bring it back would take as long. Where a worse
-tier is on standby each rest takes the node out, because HAProxy tries no backup while it has a usual server."""
+SHORT_COOLDOWN_SECONDS = 5.0
+"""Cooldowns up to this many seconds are left to HAProxy, since draining and restoring the node would take as long.
+With a backup tier every cooldown drains the node, because HAProxy uses no backup while it has a primary server."""
 
-RATE = "/rate"
-"""Behind a node's id it is the key of the calls a second that this gateway may have, among the limits of `Granted`."""
+RATE_SUFFIX = "/rate"
+"""Key suffix in `ProviderState.limits`: `<node id>/rate` is this gateway's share of the provider's requests per second."""
 
 
 def granted(
@@ -36,16 +36,16 @@ def granted(
     counted: Mapping[str, int],
     refused_until: Mapping[str, Instant],
     now: Instant,
-) -> Granted:
-    """What `nodes` may get.
+) -> ProviderState:
+    """Compute the usage, limits and cooldowns of `nodes`.
 
-    `own` is this gateway's usage, `counted` what HAProxy's present process has let through, `refused_until` when providers
-    want to be asked again. What is left of a quota is shared out: until the gateways have told each other more, none may take
-    more than its part, so that all together do not exceed it. The same goes for the calls of a second.
+    `own` is this gateway's usage, `counted` the calls passed by the current HAProxy process, and `refused_until` when
+    each provider accepts requests again. The remaining quota is split between the gateways: until they next exchange
+    usage, each may use only its share, so that the total stays within the quota. The rate limit is split too.
     """
     usage: dict[str, Usage] = {}
     limits: dict[str, int] = {}
-    rests: dict[str, Rest] = {}
+    cooldowns: dict[str, Cooldown] = {}
     for node in nodes:
         if node.provider is None and node.id not in refused_until:
             continue
@@ -53,35 +53,34 @@ def granted(
         usage[node.id] = total_usage((mine, *(each.get(node.id, Usage()) for each in shared.others)), now)
         quotas = quotas_of(node.provider, usage[node.id], now)
         if quotas:
-            untold = mine.today - shared.own.get(node.id, Usage()).at(now).today
-            part = (min(quota.left for quota in quotas) + untold) // shared.gateways - untold
+            unpublished = mine.today - shared.own.get(node.id, Usage()).at(now).today
+            share = (min(quota.left for quota in quotas) + unpublished) // shared.gateways - unpublished
             before = counted.get(node.id, 0)
-            limit = before + max(0, part)
-            limits[node.id] = rounded(limit, before) if shared.gateways > 1 else limit
+            limit = before + max(0, share)
+            limits[node.id] = round_limit(limit, before) if shared.gateways > 1 else limit
         if node.provider is not None and (rate := node.provider.requests_per_second):
-            limits[node.id + RATE] = max(1, rate // shared.gateways)
+            limits[node.id + RATE_SUFFIX] = max(1, rate // shared.gateways)
         until = refused_until.get(node.id, now)
         if spent := [quota for quota in quotas if quota.left < shared.gateways]:
-            rests[node.id] = _spent(max(spent, key=lambda quota: quota.renews_at))
-        elif until - now > SHORT or (until > now and _has_standby(node, nodes)):
-            rests[node.id] = Rest(
+            cooldowns[node.id] = _quota_cooldown(max(spent, key=lambda quota: quota.renews_at))
+        elif until - now > SHORT_COOLDOWN_SECONDS or (until > now and _has_standby(node, nodes)):
+            cooldowns[node.id] = Cooldown(
                 until=until,
-                why=f"rests until {datetime.fromtimestamp(until, UTC):%H:%M:%S} UTC: its provider refuses more",
+                why=f"paused until {datetime.fromtimestamp(until, UTC):%H:%M:%S} UTC: throttled by its provider",
             )
     by_method = usage_by_method(usage, (own, *shared.others), now)
-    return Granted(usage={**usage, **by_method}, limits=limits, rests=rests)
+    return ProviderState(usage={**usage, **by_method}, limits=limits, rests=cooldowns)
 
 
-def rounded(limit: int, counted: int) -> int:
-    """`limit` without a small part of the calls that are left up to it from `counted`. In a cluster it changes with each call
-    that another gateway lets through, and each new one goes into HAProxy's map, to the disk and into the log. The fewer are
-    left, the finer it is, so that a quota is used up to its last call."""
+def round_limit(limit: int, counted: int) -> int:
+    """Round `limit` down by a small fraction of the calls left above `counted`. In a cluster the exact limit changes
+    with every call on another gateway, and each change goes to HAProxy's map, the disk and the log. The rounding gets
+    finer as fewer calls are left, so that the whole quota is used."""
     left = max(0, limit - counted)
     return limit - limit % (1 << max(0, left.bit_length() - 5))
 
 
 def _has_standby(node: Node, nodes: Iterable[Node]) -> bool:
-    """Whether a worse tier may serve in the node's place."""
     return any(
         other.tier > node.tier and other.pool == node.pool and other.intent is Intent.SERVE and other.weight
         for other in nodes
@@ -89,39 +88,37 @@ def _has_standby(node: Node, nodes: Iterable[Node]) -> bool:
 
 
 def terms_entries(node: Node, policy: str | None, limits: Mapping[str, int]) -> dict[str, str]:
-    """What HAProxy has to know of the node's provider, as entries of its map. `policy` is that of its pool, `limits` are as in
-    `Granted`."""
+    """The map entries for the node's provider limits. `policy` is its pool's; `limits` are as in `ProviderState`."""
     if (provider := node.provider) is None:
         return {}
     fields = (
-        policy or NO_POLICY, node.pool, limits.get(node.id + RATE, provider.requests_per_second or 0),
+        policy or NO_POLICY, node.pool, limits.get(node.id + RATE_SUFFIX, provider.requests_per_second or 0),
         provider.max_batch or 0, provider.max_block_range or 0, ",".join(provider.methods),
     )  # fmt: skip
     quota = {f"{node.id}/{QUOTA}": str(limits[node.id])} if node.id in limits else {}
     return {f"{node.id}/{TERMS}": "|".join(map(str, fields)), **quota}
 
 
-def with_rests(facts: PassFacts) -> PassFacts:
-    """`facts` with the nodes marked that get nothing for a while, each with the reason."""
-    return facts.with_verdicts(
+def with_cooldowns(facts: ReconcileFacts) -> ReconcileFacts:
+    return facts.with_health(
         {
-            name: replace(verdict, rests_until=rest.until, reasons=(rest.why, *verdict.reasons))
-            for name, rest in facts.granted.rests.items()
-            if (verdict := facts.judgement.verdicts.get(name)) is not None
+            name: replace(health, rests_until=cooldown.until, reasons=(cooldown.why, *health.reasons))
+            for name, cooldown in facts.granted.rests.items()
+            if (health := facts.judgement.verdicts.get(name)) is not None
         }
     )
 
 
-def _spent(quota: Quota) -> Rest:
+def _quota_cooldown(quota: Quota) -> Cooldown:
     day = datetime.fromtimestamp(quota.renews_at, UTC)
     when = "00:00" if quota.period == "day" else f"{day:%Y-%m-%d}"
-    why = f"rests until {when} UTC: its {quota.most:,} calls of the {quota.period} are spent"
-    return Rest(until=quota.renews_at, why=why)
+    why = f"paused until {when} UTC: quota of {quota.limit:,} calls per {quota.period} exhausted"
+    return Cooldown(until=quota.renews_at, why=why)
 
 
 def usage_by_method(
     nodes: Container[str], gateways: Sequence[Mapping[str, Usage]], now: Instant
 ) -> dict[str, Usage]:
-    """That of all `gateways` together, by `NODE/METHOD`."""
+    """The total usage of all `gateways`, by `NODE/METHOD`."""
     names = {name for each in gateways for name in each if "/" in name and name.partition("/")[0] in nodes}
     return {name: total_usage((each[name] for each in gateways if name in each), now) for name in names}

@@ -1,8 +1,7 @@
-"""What stands between plan and apply: which changes must not happen now, with the rule and the numbers; and the cause behind each
-change, in words.
+"""Safety checks: withhold the changes that are unsafe now, and add each change's cause to its description.
 
-Only what is done on health grounds, or because a node is missing from an inventory that cannot be trusted,
-is ever withheld. An operator's drain and remove are obeyed; the plan says what they leave behind.
+Only two types of change are ever withheld: those made on health grounds, and removals of nodes that are missing from
+an unreliable inventory. An operator's drain or remove is always applied; the plan warns if it empties a pool.
 docs/health.md has the rules for operators.
 """
 
@@ -20,50 +19,48 @@ from nodegate.common.model import (
     Intent,
     Inventory,
     Node,
+    NodeHealth,
     Plan,
     PoolView,
     Server,
     ServerState,
     Standing,
     Status,
-    Verdict,
     Withheld,
 )
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.settings import SafetySettings
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import Key, by_server, pool_of
 
 PANIC = "panic threshold"
 LAST_READY = "last ready server"
 STALE_INVENTORY = "stale inventory"
 UNREADABLE_RECORD = "unreadable record"
-"""The rules, by the names that a plan shows."""
+"""Rule names, as shown in a plan."""
 
 WRONG_CHAIN = "chain"
-"""The verdict's rule that no panic overrules: data of another network is worse than no answer."""
+"""The health rule that panic mode never overrides: data from another network is worse than no response."""
 
-_NO_ANSWER = frozenset(str(kind) for kind in FailureKind)
-_LAG_BUCKET = 3
-"""Lags are compared in powers of 2³: nodes within a factor of 8 are equally bad, so that they do not take
-turns in serving."""
+_PROBE_FAILURES = frozenset(str(kind) for kind in FailureKind)
+_LAG_BUCKET_BITS = 3
+"""Lags are compared in powers of 2³: nodes within a factor of 8 rank equally, so that they do not flap."""
 
 
-def withhold_unsafe(changes: Sequence[Change], facts: PassFacts) -> Plan:
-    """The changes that may be done now, and those that may not.
+def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
+    """Split `changes` into allowed and withheld ones, and prefix each `why` with its cause (health or intent).
 
-    Every change's `why` is completed by its cause (verdict, intent). Three things are withheld: taking out
-    more of a pool on health grounds than `panic_threshold` allows, taking out a pool's last ready server on
-    health grounds, and removing a server because an inventory older than `max_inventory_age` seconds, or
-    one with a record that cannot be read, does not have its node. When a pool is in panic the least bad
-    nodes keep serving; one that is out already is brought back if it is clearly better than those that are
-    left. Withheld changes come back with the next pass, and the same choice is made again.
+    Three things are withheld: disabling more of a pool on health grounds than `panic_threshold` allows; disabling a
+    pool's last ready server on health grounds; and removing a server whose node is missing from an inventory that is
+    older than `max_inventory_age` seconds or has an unreadable record. In panic mode the least bad nodes keep serving,
+    and a disabled one is restored if it is clearly better than the rest. The next reconciliation proposes withheld
+    changes again and makes the same choice.
     """
     running, inventory, settings = facts.main.servers, facts.inventory, facts.settings.safety
     states = {
         _key(change): change.server.state for change in changes if _sets_state(change) and change.server
     }
-    after = _After(
+    after = _Outcome(
         running=running, verdicts=facts.judgement.verdicts, pools=facts.judgement.pools, states=states
     )
     kept = _kept_on_health(by_server(inventory), after, settings)
@@ -71,18 +68,18 @@ def withhold_unsafe(changes: Sequence[Change], facts: PassFacts) -> Plan:
     withheld: list[Withheld] = []
     on_missing = _on_missing_nodes(inventory, facts.now, settings)
     for change in _explained(changes, inventory, after):
-        objection = on_missing(change) or (kept.get(_key(change)) if _takes_out(change) else None)
+        objection = on_missing(change) or (kept.get(_key(change)) if _disables(change) else None)
         if objection is None:
             allowed.append(change)
         else:
             withheld.append(Withheld(change=change, rule=objection.rule, why=objection.why))
-    back = [
+    restored = [
         Change(kind=ChangeKind.SET_STATE, why=keep.why, server=replace(server, state=ServerState.READY))
         for key, keep in kept.items()
         if (server := running[key]).state is not ServerState.READY
     ]
     reloads = 1 if allowed and allowed[0].kind is ChangeKind.RELOAD else 0
-    return Plan(changes=(*allowed[:reloads], *back, *allowed[reloads:]), withheld=tuple(withheld))
+    return Plan(changes=(*allowed[:reloads], *restored, *allowed[reloads:]), withheld=tuple(withheld))
 
 
 def may_be_out(total: int, panic_threshold: float) -> int:
@@ -92,7 +89,7 @@ def may_be_out(total: int, panic_threshold: float) -> int:
 
 @dataclass(frozen=True, slots=True)
 class _Objection:
-    """Why something is not done, or why a node serves although it is down."""
+    """Why a change is withheld, or why a down node serves."""
 
     rule: str
     why: str
@@ -101,7 +98,7 @@ class _Objection:
 def _on_missing_nodes(
     inventory: Inventory, now: Instant, settings: SafetySettings
 ) -> Callable[[Change], _Objection | None]:
-    """What speaks against taking out servers whose nodes the inventory does not have."""
+    """Build the check against removing servers whose nodes are missing from the inventory."""
     age, faults = now - inventory.read_at, inventory.faults
     is_stale = age > settings.max_inventory_age
     known = {node.id for node in inventory.nodes} if is_stale or faults else set()
@@ -110,11 +107,11 @@ def _on_missing_nodes(
         server = change.server
         if server is None or server.node_id in known or not (is_stale or faults):
             return None
-        if change.kind is not ChangeKind.DELETE and not _takes_out(change):
+        if change.kind is not ChangeKind.DELETE and not _disables(change):
             return None
         if is_stale:
-            why = f"the inventory was last read {age:,.0f} s ago (at most {settings.max_inventory_age:g} s): "
-            return _Objection(STALE_INVENTORY, why + "a node that it does not have may exist by now")
+            why = f"the inventory was last read {age:,.0f} s ago (limit {settings.max_inventory_age:g} s): "
+            return _Objection(STALE_INVENTORY, why + "the missing node may exist by now")
         fault = next((fault for fault in faults if server.node_id in fault), "")
         why = f"its record may be the one that cannot be read: {fault}"
         return _Objection(UNREADABLE_RECORD, why) if fault else None
@@ -123,21 +120,19 @@ def _on_missing_nodes(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _After:
-    """What runs, what is thought of it, and the states that the changes would set."""
+class _Outcome:
+    """The running servers, their health, and the states that the changes would set."""
 
     running: Mapping[Key, Server]
-    verdicts: Mapping[str, Verdict]
+    verdicts: Mapping[str, NodeHealth]
     pools: Mapping[str, PoolView]
     states: Mapping[Key, ServerState]
 
     def state(self, key: Key, server: Server) -> ServerState:
-        """A server's state once the changes are done."""
         return self.states.get(key, server.state)
 
     def emptied(self) -> frozenset[str]:
-        """Backends in which the changes leave no server ready. Servers still to be added are not counted:
-        they have not proved that HAProxy takes them."""
+        """Backends left without a ready server. Servers still to be added do not count: HAProxy may refuse them."""
         touched = {backend for backend, _ in self.states}
         ready = {
             key[0] for key, server in self.running.items() if self.state(key, server) is ServerState.READY
@@ -147,81 +142,82 @@ class _After:
 
 @dataclass(slots=True)
 class _Tally:
-    """One pool in numbers: servers of nodes that should serve, how many stay ready after the changes, how
-    many of those HAProxy has not taken out itself, and which are out on health grounds."""
+    """Counts for one pool: servers that should serve (`total`), those still ready after the changes (`stay`), those
+    of them that HAProxy has not marked down (`responding`), and those disabled on health grounds (`out`)."""
 
     total: int = 0
     stay: int = 0
-    answering: int = 0
+    responding: int = 0
     out: list[Key] = field(default_factory=list)
 
 
 def _kept_on_health(
-    nodes: Mapping[Key, Node], after: _After, settings: SafetySettings
+    nodes: Mapping[Key, Node], after: _Outcome, settings: SafetySettings
 ) -> dict[Key, _Objection]:
-    """The servers that serve although their nodes are down, with the rule and the numbers."""
-    usual: defaultdict[str, _Tally] = defaultdict(_Tally)
+    """The servers that must serve although their nodes are down, with the reason."""
+    primaries: defaultdict[str, _Tally] = defaultdict(_Tally)
     backups: defaultdict[str, _Tally] = defaultdict(_Tally)
     for key, node in nodes.items():
         server = after.running.get(key)
         if server is None or node.intent is not Intent.SERVE or 0 in (server.weight, node.weight):
             continue
-        verdict = after.verdicts.get(key[1])
-        if verdict and (verdict.standing in {Standing.STANDBY, Standing.WAITS} or verdict.rests_until):
+        health = after.verdicts.get(key[1])
+        if health and (health.standing in {Standing.STANDBY, Standing.WAITS} or health.rests_until):
             continue  # it does not carry a share of the pool's requests
-        tally = (backups if server.backup else usual)[key[0]]
+        tally = (backups if server.backup else primaries)[key[0]]
         tally.total += 1
         if after.state(key, server) is ServerState.READY:
             tally.stay += 1
-            tally.answering += server.is_up
-        elif _may_be_kept(verdict) and not _may_be_on_another_chain(
-            server, verdict, after.pools.get(node.pool)
+            tally.responding += server.is_up
+        elif _may_be_kept(health) and not _may_be_on_another_chain(
+            server, health, after.pools.get(node.pool)
         ):
             tally.out.append(key)
     kept: dict[Key, _Objection] = {}
-    for backend in backups | usual:
-        tally = _in_charge(usual[backend], backups[backend], after)
+    for backend in backups | primaries:
+        tally = _responsible_group(primaries[backend], backups[backend], after)
         if tally.out:
-            kept |= _kept_in(backend, tally, after, settings)
+            kept |= _choose_kept(backend, tally, after, settings)
     return kept
 
 
-def _in_charge(usual: _Tally, backups: _Tally, after: _After) -> _Tally:
-    """Who has to serve if nobody is healthy: the usual servers, unless there are none, a backup comes into their place, or one on
-    standby is less bad."""
-    if not usual.total or (backups.stay and not usual.stay):
+def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _Tally:
+    """The group that serves if no node is healthy: the primaries, unless absent, replaced or worse than a backup."""
+    if not primaries.total or (backups.stay and not primaries.stay):
         return backups
 
     def least(tally: _Tally) -> tuple[int, int]:
         found = (_badness(after.running[key], after.verdicts[key[1]])[:2] for key in tally.out)
         return min(found, default=(3, 0))  # worse than any node
 
-    if usual.answering or backups.answering or least(usual) <= least(backups):
-        return usual
+    if primaries.responding or backups.responding or least(primaries) <= least(backups):
+        return primaries
     return backups
 
 
-def _may_be_kept(verdict: Verdict | None) -> bool:
-    """Whether a node is down, and better than none: not on the wrong chain, and no other tier serves in its place."""
+def _may_be_kept(health: NodeHealth | None) -> bool:
+    """True if a node is down but better than nothing: not on the wrong chain, and not replaced by another tier."""
     return (
-        verdict is not None
-        and verdict.status is Status.DOWN
-        and verdict.standing is not Standing.REPLACED
-        and WRONG_CHAIN not in verdict.rules
+        health is not None
+        and health.status is Status.DOWN
+        and health.standing is not Standing.REPLACED
+        and WRONG_CHAIN not in health.rules
     )
 
 
-def _may_be_on_another_chain(server: Server, verdict: Verdict | None, pool: PoolView | None) -> bool:
-    """Whether a server is out, and its node has not responded since a restart: its chain may be why it was taken out."""
-    if server.state is ServerState.READY or verdict is None or pool is None or pool.chain is None:
+def _may_be_on_another_chain(server: Server, health: NodeHealth | None, pool: PoolView | None) -> bool:
+    """True if a disabled server's node has not responded since a restart: it may have been disabled for its chain."""
+    if server.state is ServerState.READY or health is None or pool is None or pool.chain is None:
         return False
-    return verdict.chain is None and not _NO_ANSWER.isdisjoint(verdict.rules)
+    return health.chain is None and not _PROBE_FAILURES.isdisjoint(health.rules)
 
 
-def _kept_in(backend: str, tally: _Tally, after: _After, settings: SafetySettings) -> dict[Key, _Objection]:
-    """The least bad of one pool, as many as its rules ask for.
+def _choose_kept(
+    backend: str, tally: _Tally, after: _Outcome, settings: SafetySettings
+) -> dict[Key, _Objection]:
+    """Choose as many of a pool's least bad servers as the rules require.
 
-    While one is brought back, nobody else goes: HAProxy has to show first that it has taken the change.
+    While one is being restored no other is disabled: HAProxy must first show that it has applied the change.
     """
     lacking = tally.total - may_be_out(tally.total, settings.panic_threshold) - tally.stay
     ranked = sorted(tally.out, key=lambda key: _badness(after.running[key], after.verdicts[key[1]]))
@@ -229,7 +225,7 @@ def _kept_in(backend: str, tally: _Tally, after: _After, settings: SafetySetting
     chosen = ranked[: max(lacking, 0 if tally.stay else 1)]
     if any(after.running[key].state is not ServerState.READY for key in chosen):
         chosen += [key for key in ready if key not in chosen]
-    if not tally.answering and not any(after.running[key].is_up for key in chosen):
+    if not tally.responding and not any(after.running[key].is_up for key in chosen):
         chosen += [key for key in ready if after.running[key].is_up][:1]
     out = tally.total - tally.stay
     if lacking > 0:
@@ -243,14 +239,14 @@ def _kept_in(backend: str, tally: _Tally, after: _After, settings: SafetySetting
     return dict.fromkeys(chosen, objection)
 
 
-def _badness(server: Server, verdict: Verdict) -> tuple[int, int, bool, str]:
-    """The least bad first: one that answers before one that leads beyond belief before one that is silent;
-    then by lag, in coarse steps; then the one that serves already, which also outweighs one step."""
+def _badness(server: Server, health: NodeHealth) -> tuple[int, int, bool, str]:
+    """Sort key, least bad first: responding, then implausibly far ahead, then unresponsive; next by lag bucket; then
+    the server that is already serving, which also gets a bonus of one bucket."""
     serves = server.state is ServerState.READY
-    if not _NO_ANSWER.isdisjoint(verdict.rules):
+    if not _PROBE_FAILURES.isdisjoint(health.rules):
         return 2, 0, not serves, server.name
-    steps = (verdict.lag or 0).bit_length() // _LAG_BUCKET
-    return int("ahead" in verdict.rules), max(0, steps - serves), not serves, server.name
+    steps = (health.lag or 0).bit_length() // _LAG_BUCKET_BITS
+    return int("ahead" in health.rules), max(0, steps - serves), not serves, server.name
 
 
 def _key(change: Change) -> Key:
@@ -261,12 +257,11 @@ def _sets_state(change: Change) -> bool:
     return change.kind is ChangeKind.SET_STATE
 
 
-def _takes_out(change: Change) -> bool:
+def _disables(change: Change) -> bool:
     return _sets_state(change) and change.server is not None and change.server.state is not ServerState.READY
 
 
-def _explained(changes: Iterable[Change], inventory: Inventory, after: _After) -> list[Change]:
-    """`changes`, each `why` led by its cause."""
+def _explained(changes: Iterable[Change], inventory: Inventory, after: _Outcome) -> list[Change]:
     emptied = after.emptied()
     nodes: dict[str, Node] = {}
     explained = []
@@ -278,33 +273,32 @@ def _explained(changes: Iterable[Change], inventory: Inventory, after: _After) -
         nodes = nodes or {node.id: node for node in inventory.nodes}
         node = nodes.get(server.node_id)
         cause = _cause(server, node, after.verdicts)
-        left = _aftermath(change, server, node, emptied)
-        explained.append(Change(kind=change.kind, why=f"{cause} ({change.why}){left}", server=server))
+        warning = _empty_pool_warning(change, server, node, emptied)
+        explained.append(Change(kind=change.kind, why=f"{cause} ({change.why}){warning}", server=server))
     return explained
 
 
-def _cause(server: Server, node: Node | None, verdicts: Mapping[str, Verdict]) -> str:
+def _cause(server: Server, node: Node | None, health_by_node: Mapping[str, NodeHealth]) -> str:
     if node is None:
-        return "not in the inventory any more"
+        return "no longer in the inventory"
     if backend_name(node.pool) != server.backend:
         return f"moved to pool {node.pool}"
     if server.name != node.id:
-        return "its node has another name now"
+        return "its node was renamed"
     if node.intent is Intent.DRAIN:
-        return "it is to drain"
+        return "draining"
     if node.intent is Intent.REMOVE:
-        return "it is to be removed"
-    verdict = verdicts.get(server.name)
-    if verdict is None:
-        return "not judged yet"
-    reasons = "; ".join(verdict.reasons[:2])
-    return f"{verdict.status}: {reasons}" if reasons else str(verdict.status)
+        return "being removed"
+    health = health_by_node.get(server.name)
+    if health is None:
+        return "not evaluated yet"
+    reasons = "; ".join(health.reasons[:2])
+    return f"{health.status}: {reasons}" if reasons else str(health.status)
 
 
-def _aftermath(change: Change, server: Server, node: Node | None, emptied: frozenset[str]) -> str:
-    """What an operator should know that a drain leaves behind."""
+def _empty_pool_warning(change: Change, server: Server, node: Node | None, emptied: frozenset[str]) -> str:
     if (
-        not _takes_out(change)
+        not _disables(change)
         or server.backend not in emptied
         or (node is not None and node.intent is Intent.SERVE)
     ):

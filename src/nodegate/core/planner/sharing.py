@@ -1,9 +1,9 @@
-"""Routes that several services share: which pools that takes, and with which weights.
+"""Routes shared by several services: the pools and weights that they need.
 
-A node has one pool of its own, that of its service. A route that leads to all nodes of one pool needs nothing
-more. Where a route leads to nodes of several pools, to some nodes of a pool, or to the same nodes with other
-weights, they are guests in a further pool: the same nodes once more, with their own weights there. Targets of
-one route that are treated differently cannot share a pool; requests are then drawn by lot between pools.
+Each node belongs to its service's pool, which is enough for a route to all nodes of that pool. A route to nodes of
+several pools, to part of a pool, or to the same nodes with other weights gets an extra pool of guests: copies of those
+nodes with their own weights. Targets of one route with different treatments cannot share a pool, so requests are then
+distributed randomly between pools.
 """
 
 from __future__ import annotations
@@ -12,16 +12,15 @@ import hashlib
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.model import Intent, Inventory, Judgement, Node, Status
-from nodegate.common.routes import PlacedRoute, Route, Target, Treatment, Variant, by_node, shares, weights
+from nodegate.common.model import FleetHealth, Intent, Inventory, Node, Status
+from nodegate.common.routes import PlacedRoute, Route, RouteActions, Target, Variant, by_node, shares, weights
 
-LONGEST_NAME = 63
+MAX_NAME_CHARS = 63
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shared:
-    """An inventory as the planner needs it, with guests beside the nodes, and the routes by pool; None where
-    the registry knows of no routes."""
+class SharedRoutes:
+    """The inventory including guests, and the routes mapped to pools (None if the registry has no routes)."""
 
     inventory: Inventory
     routes: tuple[PlacedRoute, ...] | None = None
@@ -29,12 +28,12 @@ class Shared:
 
 @dataclass(slots=True)
 class _Group:
-    """Targets of one route that are treated alike and are of one kind. `shared` are the shares as things are,
-    `usual` the weights when all serve: which pools there are must not depend on who serves now."""
+    """A route's targets with the same treatment and kind. `shared` are the current shares, `usual` the weights when
+    all nodes serve: the set of pools must not depend on which nodes serve now."""
 
     route: Route
     kind: str
-    treatment: Treatment
+    treatment: RouteActions
     targets: tuple[Target, ...]
     shared: dict[str, float]
     usual: dict[str, int]
@@ -44,7 +43,7 @@ class _Group:
 
 @dataclass(slots=True)
 class _Pools:
-    """Own pools with their nodes, and the weights of pools and of their guests as they become known."""
+    """The services' own pools with their nodes, and the weights of all pools as they are computed."""
 
     nodes: dict[str, Node]
     own: dict[str, set[str]] = field(default_factory=dict)
@@ -53,14 +52,13 @@ class _Pools:
     names: dict[tuple[object, ...], str] = field(default_factory=dict)
 
 
-def share_out(inventory: Inventory, judgement: Judgement) -> Shared:
-    """The inventory with guests, and its routes by pool. Nodes that do not serve now count for nothing in the
-    shares of the others."""
+def assign_route_pools(inventory: Inventory, judgement: FleetHealth) -> SharedRoutes:
+    """Add guest pools and map the routes to pools. Nodes that are not serving are ignored in the others' shares."""
     if not inventory.routes:
-        return Shared(inventory=inventory, routes=None if inventory.routes is None else ())
+        return SharedRoutes(inventory=inventory, routes=None if inventory.routes is None else ())
     nodes = {node.id: node for node in inventory.nodes}
     out = {name for name, node in nodes.items() if node.intent is not Intent.SERVE}
-    out |= {name for name, verdict in judgement.verdicts.items() if verdict.status is Status.DOWN}
+    out |= {name for name, health in judgement.verdicts.items() if health.status is Status.DOWN}
     pools = _Pools(nodes=nodes)
     for node in inventory.nodes:
         pools.own.setdefault(node.pool, set()).add(node.id)
@@ -79,24 +77,26 @@ def share_out(inventory: Inventory, judgement: Judgement) -> Shared:
         if pool not in pools.own
         for name, weight in each.items()
     ]
-    return Shared(
+    return SharedRoutes(
         inventory=replace(inventory, nodes=(*weighed, *guests)) if groups else inventory,
-        routes=tuple(_placed(route, each) for route, each in zip(routes, groups, strict=True) if each),
+        routes=tuple(_place_route(route, each) for route, each in zip(routes, groups, strict=True) if each),
     )
 
 
 def _groups(route: Route, nodes: Mapping[str, Node], out: Set[str]) -> list[_Group]:
-    # A node that only has a target's name is another one.
+    # A node with a target's id in another pool is a different node.
     targets = [
         target
         for target in route.targets
         if (node := nodes.get(target.node_id)) is not None and node.pool == target.pool
     ]
-    found: dict[tuple[str, str], list[tuple[Target, float, float]]] = {}
+    grouped: dict[tuple[str, str], list[tuple[Target, float, float]]] = {}
     for target, share, usual in zip(targets, shares(targets, out), shares(targets), strict=True):
-        found.setdefault((nodes[target.node_id].kind, target.treatment.id), []).append((target, share, usual))
+        grouped.setdefault((nodes[target.node_id].kind, target.treatment.id), []).append(
+            (target, share, usual)
+        )
     groups = []
-    for (kind, _), each in sorted(found.items()):
+    for (kind, _), each in sorted(grouped.items()):
         alike, shared, full = (tuple(part) for part in zip(*each, strict=True))
         groups.append(
             _Group(
@@ -108,7 +108,7 @@ def _groups(route: Route, nodes: Mapping[str, Node], out: Set[str]) -> list[_Gro
 
 
 def _pool_for(group: _Group, pools: _Pools) -> str:
-    """The pool that serves a group: its nodes' own when it is just these nodes with these weights."""
+    """The pool for a group: its nodes' own pool if that has exactly these nodes and weights, else a guest pool."""
     members = {target.node_id for target in group.targets}
     owners = {pools.nodes[name].pool for name in members}
     wanted = weights(group.shared)
@@ -117,9 +117,9 @@ def _pool_for(group: _Group, pools: _Pools) -> str:
         if pools.own[owner] == members and pools.usual.setdefault(owner, group.usual) == group.usual:
             pools.weights.setdefault(owner, wanted)
             return owner
-    # All that the shares are computed from: who has the same needs the same weights.
-    everyone = frozenset((item.node_id, item.weight, item.part) for item in group.route.targets)
-    signature = (frozenset(members), everyone, group.kind)
+    # All inputs of the shares: groups with the same signature need the same weights.
+    all_targets = frozenset((item.node_id, item.weight, item.part) for item in group.route.targets)
+    signature = (frozenset(members), all_targets, group.kind)
     name = pools.names.get(signature)
     if name is None:
         name = pools.names[signature] = _new_name(group, owners, pools)
@@ -128,31 +128,32 @@ def _pool_for(group: _Group, pools: _Pools) -> str:
 
 
 def _new_name(group: _Group, owners: Iterable[str], pools: _Pools) -> str:
-    """A name for a pool of guests. It depends on the services and the route only, not on who serves now: nodes
-    that come and go must not make HAProxy reload."""
+    """Name a guest pool. The name depends only on the services and the route, so that node churn causes no reload."""
     owners = sorted(owners)
     plain = ".".join(owners)
     taken = {*pools.own, *pools.weights}
-    if len(owners) > 1 and len(plain) <= LONGEST_NAME and plain not in taken:
+    if len(owners) > 1 and len(plain) <= MAX_NAME_CHARS and plain not in taken:
         return plain
     source = group.route.host + group.route.path
     digest = hashlib.sha256(f"{source} {group.treatment.id} {group.kind}".encode()).hexdigest()[:8]
-    return f"{plain[: LONGEST_NAME - 9]}.{digest}"
+    return f"{plain[: MAX_NAME_CHARS - 9]}.{digest}"
 
 
-def _placed(route: Route, groups: list[_Group]) -> PlacedRoute:
-    """The route by pool. A variant without a node that serves is left out as long as another one has some."""
+def _place_route(route: Route, groups: list[_Group]) -> PlacedRoute:
+    """Map a route to pools. A variant without a serving node is left out while another variant has one."""
     alive = [group for group in groups if not group.out] or groups
     totals = [sum(group.shared.values()) for group in alive]
-    whole = sum(totals)
+    grand_total = sum(totals)
     return PlacedRoute(
         host=route.host,
         path=route.path,
         variants=tuple(
             Variant(
-                pool=group.pool, treatment=group.treatment, share=total / whole if whole else 1 / len(alive)
+                pool=group.pool,
+                treatment=group.treatment,
+                share=total / grand_total if grand_total else 1 / len(alive),
             )
             for group, total in zip(alive, totals, strict=True)
-            if total or not whole
+            if total or not grand_total
         ),
     )

@@ -1,4 +1,4 @@
-"""The planner from top to bottom: which nodes are to serve, and what HAProxy has to do for that now."""
+"""The planner's steps in order: which nodes should serve, and the HAProxy changes that this requires."""
 
 from __future__ import annotations
 
@@ -6,30 +6,29 @@ from collections.abc import Mapping
 
 from nodegate.common.model import Plan
 from nodegate.common.model.lanes import Topology
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import diff
-from nodegate.core.planner.features import able_nodes, with_issuers
+from nodegate.core.planner.features import eligible_nodes, with_issuers
 from nodegate.core.planner.lanes import with_lanes
-from nodegate.core.planner.plan import desired
-from nodegate.core.planner.providers import rewritten_nodes, with_key_faults, with_upstreams
-from nodegate.core.planner.quotas import with_rests
+from nodegate.core.planner.plan import desired_routing
+from nodegate.core.planner.providers import rewritten_nodes, with_key_errors, with_upstreams
+from nodegate.core.planner.quotas import with_cooldowns
 from nodegate.core.planner.reserve import with_reserve
 from nodegate.core.planner.safety import withhold_unsafe
-from nodegate.core.planner.tiers import Crowding, with_standby, with_tiers
+from nodegate.core.planner.tiers import Overflow, with_standby, with_tiers
 
 
-def placed(facts: PassFacts, crowded: Mapping[str, Crowding]) -> PassFacts:
-    """`facts` with the part that each node has in its pool, whatever its health: it rests, is held in reserve, or on standby.
-    `crowded` are pools whose better tiers may need help."""
-    return with_tiers(with_reserve(with_key_faults(with_rests(facts))), crowded)
+def assign_roles(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> ReconcileFacts:
+    """Mark nodes as in cooldown, deprioritised or on standby. `crowded` is the overflow state by pool."""
+    return with_tiers(with_reserve(with_key_errors(with_cooldowns(facts))), crowded)
 
 
-def plan_changes(facts: PassFacts, topology: Topology) -> Plan:
-    """The changes that bring HAProxy to `topology` with the right servers. Health, intents and safety count each node once, in the
-    main lane; the other lanes follow."""
-    wanted = desired(facts, topology, rewritten_nodes(facts, topology))
+def plan_changes(facts: ReconcileFacts, topology: Topology) -> Plan:
+    """Plan the changes that bring HAProxy to `topology` with the right servers. Health, intents and safety checks count
+    each node once, in the main lane; the other lanes mirror it."""
+    wanted = desired_routing(facts, topology, rewritten_nodes(facts, topology))
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     plan = withhold_unsafe(diff(facts.main, wanted), facts)
     lanes = topology.lanes
-    plan = with_lanes(plan, facts, lanes, able_nodes(lanes, facts))
+    plan = with_lanes(plan, facts, lanes, eligible_nodes(lanes, facts))
     return with_upstreams(plan, facts, topology)

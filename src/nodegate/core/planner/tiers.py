@@ -1,15 +1,13 @@
-"""Which tiers of a pool serve: nodes of a worse one get requests only while better ones have too few healthy nodes, or
-while requests have to wait for these, or are refused by their providers.
+"""Failover tiers: a worse tier gets requests only while the better ones have too few healthy nodes, have a queue, or
+are throttled by their providers.
 
-A tier that does not serve is on standby: its nodes are HAProxy's backups, which get requests as soon as no other server
-can, also without nodegate. When better nodes recover, they have to be healthy for a while before they serve again, so that
-clients do not go to and fro.
+A tier that does not serve is on standby. Its nodes are HAProxy backups, which take over as soon as no other server
+can, even without nodegate. Recovered nodes must stay healthy for a while before they serve again, so that clients do
+not flap. Serving backups stay backups even if no better node is left in the pool: changing that would need a drain.
 
-Backups that serve stay backups, also when no better node is left in the pool: HAProxy would have to drain them first.
-
-HAProxy lets a request wait when all nodes that could take it have as many as they get at once. So a lane whose nodes are all
-full at each look has a queue. The next tier serves then, too, until the better nodes could carry the load alone for a
-while: with the first free place the queue would be back.
+Overflow: HAProxy queues a request when all eligible nodes are at their concurrency limit, so a lane whose nodes are
+full in every reconciliation has a queue. The next tier then serves too, until the better nodes could have carried the
+load alone for a while; stopping at the first free slot would bring the queue back.
 """
 
 from __future__ import annotations
@@ -21,42 +19,41 @@ from dataclasses import dataclass, replace
 from nodegate.common.model import (
     Instant,
     Intent,
+    NodeHealth,
     Routing,
     Server,
     ServerState,
     Standing,
     Status,
-    Verdict,
     by_pool,
 )
 from nodegate.common.model.lanes import backend_name, pool_and_lane
 from nodegate.common.model.runtime_maps import STANDBY
 from nodegate.common.settings import PoolSettings
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import pool_of
 
-SPARE = 0.7
-"""Share of the better nodes' places that all requests may take for a worse tier to be no longer needed."""
+MAX_UTILISATION = 0.7
+"""Overflow ends when all requests would use at most this share of the better nodes' capacity."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Crowding:
-    """How many tiers help out in a pool, since when requests have waited without a break, and since when the worst of
-    those tiers has not been needed."""
+class Overflow:
+    """A pool's overflow state: how many extra tiers serve, since when requests have queued continuously, and since
+    when the worst of those tiers has been unnecessary."""
 
     helping: int = 0
     waits_since: Instant | None = None
     calm_since: Instant | None = None
 
 
-def crowding(before: Mapping[str, Crowding], facts: PassFacts) -> dict[str, Crowding]:
-    """The pools that have a bound on the time for which requests may wait, as they are now, and all while providers of some
-    nodes refuse requests."""
+def update_overflow(before: Mapping[str, Overflow], facts: ReconcileFacts) -> dict[str, Overflow]:
+    """Update the overflow state of pools with `tier_max_wait`, and of all pools while any provider refuses requests."""
     settings, refusing = facts.settings, facts.granted.refusing
     tiers = {
         pool: {node.id: node.tier for node in nodes}
         for pool, nodes in by_pool(facts.inventory.nodes).items()
-        if settings.pool(pool).tier_max_wait is not None or refusing or before.get(pool, Crowding()).helping
+        if settings.pool(pool).tier_max_wait is not None or refusing or before.get(pool, Overflow()).helping
     }
     lanes: dict[str, dict[str, list[Server]]] = {pool: {} for pool in tiers}
     for server in facts.running.servers.values() if tiers else ():
@@ -64,24 +61,26 @@ def crowding(before: Mapping[str, Crowding], facts: PassFacts) -> dict[str, Crow
         if server.node_id in tiers.get(pool, {}) and server.is_up and not server.backup and server.weight > 0:
             lanes[pool].setdefault(lane, []).append(server)
     return {
-        pool: _next(before.get(pool, Crowding()), each.values(), tiers[pool], settings.pool(pool), facts)
+        pool: _next_overflow(
+            before.get(pool, Overflow()), each.values(), tiers[pool], settings.pool(pool), facts
+        )
         for pool, each in lanes.items()
     }
 
 
-def _next(
-    before: Crowding,
+def _next_overflow(
+    before: Overflow,
     lanes: Collection[Sequence[Server]],
     tiers: Mapping[str, int],
     settings: PoolSettings,
-    facts: PassFacts,
-) -> Crowding:
-    """The pool's next state. `lanes` are its servers by the backend that they share, `tiers` are by node id."""
+    facts: ReconcileFacts,
+) -> Overflow:
+    """The pool's next state. `lanes` are its servers grouped by backend, `tiers` are by node id."""
     now, refusing = facts.now, facts.granted.refusing
     others = len(set(tiers.values())) - 1
-    patience = 0.0 if refusing & tiers.keys() else settings.tier_max_wait
+    max_wait = 0.0 if refusing & tiers.keys() else settings.tier_max_wait
     waits = (
-        patience is not None
+        max_wait is not None
         and before.helping < others
         and any(
             all(_is_full(server) or server.node_id in refusing for server in servers) for servers in lanes
@@ -91,34 +90,34 @@ def _next(
     calm = (
         before.helping > 0
         and not refusing & tiers.keys()
-        and all(_has_room(servers, tiers) for servers in lanes)
+        and all(_has_capacity(servers, tiers) for servers in lanes)
     )
     calm_since = (now if before.calm_since is None else before.calm_since) if calm else None
-    if waits_since is not None and now - waits_since >= (patience or 0.0):
-        return Crowding(helping=before.helping + 1)
+    if waits_since is not None and now - waits_since >= (max_wait or 0.0):
+        return Overflow(helping=before.helping + 1)
     if calm_since is not None and now - calm_since >= settings.tier_recovery:
-        return Crowding(helping=before.helping - 1)
-    return Crowding(helping=before.helping, waits_since=waits_since, calm_since=calm_since)
+        return Overflow(helping=before.helping - 1)
+    return Overflow(helping=before.helping, waits_since=waits_since, calm_since=calm_since)
 
 
 def _is_full(server: Server) -> bool:
     return server.maxconn is not None and server.sessions >= server.maxconn
 
 
-def _has_room(servers: Sequence[Server], tiers: Mapping[str, int]) -> bool:
-    """Whether the nodes of one lane could do without those of the worst tier among them."""
+def _has_capacity(servers: Sequence[Server], tiers: Mapping[str, int]) -> bool:
+    """True if a lane could carry its load without its worst tier."""
     worst = max(tiers[server.node_id] for server in servers)
     better = [server for server in servers if tiers[server.node_id] < worst] or servers
-    places = sum(math.inf if server.maxconn is None else server.maxconn for server in better)
-    return sum(server.sessions for server in servers) <= SPARE * places
+    capacity = sum(math.inf if server.maxconn is None else server.maxconn for server in better)
+    return sum(server.sessions for server in servers) <= MAX_UTILISATION * capacity
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Member:
-    """A node that is meant to serve. `is_proven` when it has been healthy for long enough to take over."""
+    """A node that should serve. `is_proven`: it has been healthy long enough to take over."""
 
     tier: int
-    verdict: Verdict
+    verdict: NodeHealth
     server: Server | None
     is_proven: bool
 
@@ -128,7 +127,7 @@ class _Member:
 
     @property
     def is_down(self) -> bool:
-        """Or rests: it gets no requests either."""
+        """Includes nodes in a cooldown, which get no requests either."""
         return self.verdict.status is Status.DOWN or self.verdict.rests_until is not None
 
     @property
@@ -138,46 +137,45 @@ class _Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Tiers:
-    """The tiers of one pool: the best one, the worst one that is to serve, those with healthy nodes, and those whose nodes
-    HAProxy can send requests to, as usual servers that stay so or as backups. Those behind `needed` only help out with the load."""
+    """A pool's tiers: the best (`first`), the worst to serve (`serving`), those with `healthy` nodes, and those that
+    HAProxy can use as lasting `primaries` or as `backups`. Tiers beyond `needed` only take overflow."""
 
     first: int
     needed: int
     serving: int
     healthy: frozenset[int]
-    usual: frozenset[int]
+    primaries: frozenset[int]
     backups: frozenset[int]
 
     @property
-    def first_stands_in(self) -> bool:
-        """Whether the best tier serves as backups: a better one is gone from the pool."""
-        return self.first in self.backups and not self.usual
+    def first_is_backup(self) -> bool:
+        """True if the best tier serves as backups, because a better one has left the pool."""
+        return self.first in self.backups and not self.primaries
 
 
-def with_tiers(facts: PassFacts, crowded: Mapping[str, Crowding]) -> PassFacts:
-    """`facts` with the standing of the nodes in pools that have several tiers, or had, and the reason where it is not the
-    usual one. `crowded` are pools by name whose better nodes may need help."""
+def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> ReconcileFacts:
+    """Set standings (with a reason if unusual) in pools that have or had several tiers. `crowded`: overflow by pool."""
     inventory, running, settings = facts.inventory, facts.main, facts.settings
     pools: dict[str, list[_Member]] = {node.pool: [] for node in inventory.nodes if node.tier > 1}
     pools |= {pool_of(backend): [] for (backend, _), server in running.servers.items() if server.backup}
     for node in inventory.nodes if pools else ():
-        verdict = facts.judgement.verdicts.get(node.id)
-        if node.pool in pools and node.intent is Intent.SERVE and node.weight and verdict is not None:
-            proven = facts.now - verdict.since >= settings.pool(node.pool).tier_recovery
+        health = facts.judgement.verdicts.get(node.id)
+        if node.pool in pools and node.intent is Intent.SERVE and node.weight and health is not None:
+            proven = facts.now - health.since >= settings.pool(node.pool).tier_recovery
             server = running.servers.get((backend_name(node.pool), node.id))
-            pools[node.pool].append(_Member(tier=node.tier, verdict=verdict, server=server, is_proven=proven))
-    return facts.with_verdicts(
+            pools[node.pool].append(_Member(tier=node.tier, verdict=health, server=server, is_proven=proven))
+    return facts.with_health(
         {
-            verdict.node_id: verdict
+            health.node_id: health
             for pool, members in pools.items()
             if members
-            for verdict in _placed(members, settings.pool(pool), crowded.get(pool, Crowding()).helping)
+            for health in _with_standings(members, settings.pool(pool), crowded.get(pool, Overflow()).helping)
         }
     )
 
 
 def with_standby(wanted: Routing, running: Routing) -> Routing:
-    """`wanted` with the map of the pools that have backups, or still had some in `running`, if any pool needs it."""
+    """Fill the map of pools that have backups, or still have some in `running`, if that map is used."""
     if STANDBY not in wanted.maps:
         return wanted
     servers = (*wanted.servers.values(), *running.servers.values())
@@ -185,18 +183,18 @@ def with_standby(wanted: Routing, running: Routing) -> Routing:
     return replace(wanted, maps={**wanted.maps, STANDBY: dict.fromkeys(pools, "1")})
 
 
-def _placed(members: Sequence[_Member], settings: PoolSettings, helping: int) -> Iterator[Verdict]:
-    """The verdicts of one pool's nodes, with their standing. So many tiers are `helping` out with the load."""
-    answering = [
+def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping: int) -> Iterator[NodeHealth]:
+    """Yield the health of one pool's nodes with their standing. `helping` is the number of overflow tiers."""
+    responding = [
         (member.server, member.tier)
         for member in members
         if member.server is not None and member.server.is_up and not member.is_down
     ]
-    usual = frozenset(tier for server, tier in answering if not server.backup)
-    backups = frozenset(tier for server, tier in answering if server.backup)
+    primaries = frozenset(tier for server, tier in responding if not server.backup)
+    backups = frozenset(tier for server, tier in responding if server.backup)
     first = min(member.tier for member in members)
-    # HAProxy uses backups only where it has nothing else, and then the best ones.
-    present = max(usual) if usual else min(backups, default=first)
+    # HAProxy uses backups only if it has nothing else, and then the best ones.
+    present = max(primaries) if primaries else min(backups, default=first)
     needed = _worst_to_serve(members, present, settings.tier_min_healthy)
     each = sorted({member.tier for member in members})
     serving = max(needed, each[min(helping, len(each) - 1)])
@@ -205,7 +203,7 @@ def _placed(members: Sequence[_Member], settings: PoolSettings, helping: int) ->
         needed=needed,
         serving=serving,
         healthy=frozenset(member.tier for member in members if member.is_healthy),
-        usual=frozenset(tier for tier in usual if tier <= serving),
+        primaries=frozenset(tier for tier in primaries if tier <= serving),
         backups=backups,
     )
     for member in members:
@@ -216,15 +214,17 @@ def _placed(members: Sequence[_Member], settings: PoolSettings, helping: int) ->
 
 
 def _worst_to_serve(members: Sequence[_Member], present: int, needed: int) -> int:
-    """The first tier that has `needed` healthy nodes together with all better ones, else the last one. `present` is the worst
-    that serves now: to leave it out again, the better ones must have been healthy for a while."""
+    """The first tier that, with all better ones, has `needed` healthy nodes; else the last tier. `present` is the
+    worst tier serving now, which is dropped only after the better ones have been healthy for a while."""
     tiers = sorted({member.tier for member in members})
 
-    def enough(able: Iterable[_Member]) -> int:
-        found = [member.tier for member in able]
-        return next((tier for tier in tiers if sum(each <= tier for each in found) >= needed), tiers[-1])
+    def enough(candidates: Iterable[_Member]) -> int:
+        member_tiers = [member.tier for member in candidates]
+        return next(
+            (tier for tier in tiers if sum(each <= tier for each in member_tiers) >= needed), tiers[-1]
+        )
 
-    # A node that nothing is known of is no reason to use another tier.
+    # A node with unknown status is no reason to fail over.
     wanted = enough(member for member in members if not member.is_down)
     if wanted >= present:
         return wanted
@@ -237,26 +237,25 @@ def _standing(member: _Member, tiers: _Tiers) -> Standing:
     if not member.is_healthy:
         return Standing.SERVES
     if member.tier == tiers.first:
-        stands_in = tiers.first_stands_in or (member.is_backup and not tiers.usual)
+        stands_in = tiers.first_is_backup or (member.is_backup and not tiers.primaries)
         return Standing.REPLACES if stands_in else Standing.SERVES
     if member.tier <= tiers.serving:
-        return Standing.SERVES if tiers.usual else Standing.REPLACES
-    if any(tier < member.tier for tier in tiers.healthy if tier > tiers.first or tiers.first_stands_in):
+        return Standing.SERVES if tiers.primaries else Standing.REPLACES
+    if any(tier < member.tier for tier in tiers.healthy if tier > tiers.first or tiers.first_is_backup):
         return Standing.WAITS
-    return Standing.STANDBY if tiers.usual else Standing.REPLACES
+    return Standing.STANDBY if tiers.primaries else Standing.REPLACES
 
 
 def _is_replaced(member: _Member, tiers: _Tiers) -> bool:
-    """Whether others serve in the node's place, who would get no more requests if HAProxy had it back."""
-    if member.is_down and not member.is_backup and tiers.backups and not tiers.usual:
+    """True if other nodes have replaced this one, and would lose their traffic if HAProxy got it back."""
+    if member.is_down and not member.is_backup and tiers.backups and not tiers.primaries:
         return True
     out = member.server is not None and member.server.state is ServerState.MAINT
-    worse = min(tiers.usual | tiers.backups, default=member.tier) > member.tier
+    worse = min(tiers.primaries | tiers.backups, default=member.tier) > member.tier
     return worse and (member.is_down or (out and not member.is_proven))
 
 
 def _reason(member: _Member, standing: Standing, tiers: _Tiers, settings: PoolSettings) -> str | None:
-    """What an operator should know of a healthy node's standing."""
     if not member.is_healthy:
         return None
     if standing is Standing.REPLACED:
@@ -264,7 +263,7 @@ def _reason(member: _Member, standing: Standing, tiers: _Tiers, settings: PoolSe
     if standing in {Standing.STANDBY, Standing.WAITS}:
         return "on standby for better tiers"
     if tiers.needed < member.tier <= tiers.serving:
-        return "serves because requests had to wait for better tiers"
+        return "serving overflow from better tiers"
     if tiers.first < member.tier <= tiers.serving:
-        return "serves until better tiers have enough healthy nodes again"
+        return "serving until better tiers have enough healthy nodes"
     return None

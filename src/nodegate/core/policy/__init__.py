@@ -1,1 +1,1 @@
-"""Policies: what clients may ask, at what price; the guard that decides; and what HAProxy needs of it."""
+"""Firewall policies: which requests clients may send and what they cost, with validation and diffs. Pure."""

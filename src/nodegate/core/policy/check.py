@@ -1,6 +1,6 @@
-"""Findings on a policy: rules that cannot be met, contradict, hide each other, or leave a door open.
+"""Policy validation: finds rules that are unsatisfiable, contradictory, shadowed or insecure.
 
-Errors stop an apply, warnings do not. Each finding points at file, line and key.
+Errors block an apply, warnings do not. Each finding points to a file, line and key.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from nodegate.common.errors import BadDocument, Fault
 from nodegate.core.policy.controls import exposures, needs_named_key
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.patterns import PathRule, parse_path
-from nodegate.core.policy.values import LONGEST_READ, ArgRule, ItemRule, Method, Policy
+from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES, ArgRule, ItemRule, Method, Policy
 
-Where = tuple[str | int, ...]
-Found = tuple["Level", Where, str]
+KeyPath = tuple[str | int, ...]
+RawFinding = tuple["Level", KeyPath, str]
 
 _NUMBERS = frozenset({"integer", "quantity"})
 
@@ -28,52 +28,52 @@ class Level(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Finding(Fault):
+class PolicyFinding(Fault):
     level: Level
 
 
-def check(loaded: LoadedPolicy) -> tuple[Finding, ...]:
+def check(loaded: LoadedPolicy) -> tuple[PolicyFinding, ...]:
     """All findings, errors first."""
     found = [each for rule in _RULES for each in rule(loaded.policy)]
     findings = [
-        Finding(level=level, **asdict(loaded.document.fault(key, text))) for level, key, text in found
+        PolicyFinding(level=level, **asdict(loaded.document.fault(key, text))) for level, key, text in found
     ]
     return tuple(sorted(findings, key=lambda finding: (finding.level, finding.key)))
 
 
-def require_sound(loaded: LoadedPolicy) -> tuple[Finding, ...]:
-    """The warnings. Raises BadDocument with every error."""
+def require_valid(loaded: LoadedPolicy) -> tuple[PolicyFinding, ...]:
+    """Return the warnings. Raises BadDocument with all errors, if there are any."""
     findings = check(loaded)
     if errors := [finding for finding in findings if finding.level is Level.ERROR]:
         raise BadDocument(errors)
     return findings
 
 
-def _error(key: Where, text: str) -> Found:
+def _error(key: KeyPath, text: str) -> RawFinding:
     return Level.ERROR, key, text
 
 
-def _warning(key: Where, text: str) -> Found:
+def _warning(key: KeyPath, text: str) -> RawFinding:
     return Level.WARNING, key, text
 
 
-def _open(policy: Policy) -> Iterable[tuple[str, Method]]:
+def _open_methods(policy: Policy) -> Iterable[tuple[str, Method]]:
     return ((name, method) for name, method in policy.methods.items() if not method.deny)
 
 
-def _arguments(policy: Policy) -> Iterable[Found]:
-    for name, method in _open(policy):
+def _arguments(policy: Policy) -> Iterable[RawFinding]:
+    for name, method in _open_methods(policy):
         for path, rule in method.args.items():
-            key: Where = ("methods", name, "args", path)
+            key: KeyPath = ("methods", name, "args", path)
             yield from _argument(key, rule)
             for parent in method.args:
                 if path.startswith(f"{parent}.") and method.args[parent].forbidden:
-                    yield _error(key, f"never looked at, because {parent} is forbidden")
+                    yield _error(key, f"never checked, because {parent} is forbidden")
 
 
-def _argument(key: Where, rule: ArgRule) -> Iterable[Found]:
+def _argument(key: KeyPath, rule: ArgRule) -> Iterable[RawFinding]:
     if rule.required and rule.forbidden:
-        yield _error(key, "is both required and forbidden: nobody could call this method")
+        yield _error(key, "is both required and forbidden: the method could never be called")
     yield from _bounds(key, rule, "min", "max")
     if (rule.min is not None or rule.max is not None) and rule.type not in _NUMBERS | {
         "any",
@@ -91,63 +91,63 @@ def _argument(key: Where, rule: ArgRule) -> Iterable[Found]:
     if rule.fields is not None and rule.type not in {"any", "object"}:
         yield _error((*key, "type"), f"fields need type object or any, not {rule.type}")
     if rule.forbidden and rule != ArgRule(forbidden=True, required=rule.required):
-        yield _warning(key, "is forbidden, so its other rules never count; forbidden = false allows it")
+        yield _warning(key, "is forbidden, so its other rules have no effect; forbidden = false allows it")
     if (rule.type == "array" or lists) and rule.max_items is None and not rule.forbidden:
-        yield _warning(key, "the list has no max_items: only the body's size bounds it")
-    yield from _text(key, rule)
+        yield _warning(key, "the list has no max_items: only the body size limits it")
+    yield from _string_rules(key, rule)
     if rule.items is not None:
-        yield from _text((*key, "items"), rule.items)
+        yield from _string_rules((*key, "items"), rule.items)
 
 
-def _bounds(key: Where, rule: ItemRule, lower: str, upper: str) -> Iterable[Found]:
-    least, most = getattr(rule, lower), getattr(rule, upper)
-    if least is not None and most is not None and least > most:
-        yield _error((*key, lower), f"{lower} {least} is over {upper} {most}")
+def _bounds(key: KeyPath, rule: ItemRule, lower: str, upper: str) -> Iterable[RawFinding]:
+    low, high = getattr(rule, lower), getattr(rule, upper)
+    if low is not None and high is not None and low > high:
+        yield _error((*key, lower), f"{lower} {low} is greater than {upper} {high}")
 
 
-def _text(key: Where, rule: ItemRule) -> Iterable[Found]:
+def _string_rules(key: KeyPath, rule: ItemRule) -> Iterable[RawFinding]:
     yield from _bounds(key, rule, "min_length", "max_length")
-    texts = rule.pattern is not None or rule.min_length is not None or rule.max_length is not None
-    if texts and rule.type in {"integer", "boolean", "array", "object"}:
+    has_string_rules = rule.pattern is not None or rule.min_length is not None or rule.max_length is not None
+    if has_string_rules and rule.type in {"integer", "boolean", "array", "object"}:
         yield _error((*key, "type"), f"lengths and patterns need a string, not {rule.type}")
 
 
-def _limits(policy: Policy) -> Iterable[Found]:
-    for name, method in _open(policy):
-        key: Where = ("methods", name)
+def _limits(policy: Policy) -> Iterable[RawFinding]:
+    for name, method in _open_methods(policy):
+        key: KeyPath = ("methods", name)
         if method.class_ == "pow" and not method.rate_overall.bounded:
             yield _error((*key, "rate_overall"), "proof of work needs a limit for all clients together")
         if method.class_ == "pow" and policy.lane_concurrency(method) is None:
-            yield _error((*key, "concurrency"), "proof of work needs a concurrency: it takes whole cores")
-        if not _rated(method) and not method.cost.base:
-            yield _warning(
-                (*key, "cost"), "a call may cost nothing: its client counts as one that asked for nothing"
+            yield _error(
+                (*key, "concurrency"), "proof of work needs a concurrency limit: it uses whole cores"
             )
+        if not _is_rate_limited(method) and not method.cost.base:
+            yield _warning((*key, "cost"), "a call may cost nothing, so its client would count as idle")
         for path in method.cost.per_value:
             if not _is_number(method.args.get(path)):
-                text = f"{path} may be something else than a number, which costs nothing: give it a type, or a max"
+                text = f"{path} may be a non-numeric value, which costs nothing: give it a type or a max"
                 yield _warning((*key, "cost", "per_value", path), text)
-        if _rated(method) and method.batch:
-            yield _warning((*key, "batch"), "a batch counts once for a rate; forbid batches of rated methods")
+        if _is_rate_limited(method) and method.batch:
+            yield _warning((*key, "batch"), "a batch counts once towards a rate limit; set batch = false")
 
 
 def _is_number(rule: ArgRule | None) -> bool:
-    """Whether only numbers are let through: with a bound, nothing else is but the tags of a block."""
+    """True if only numbers pass. With a min or max, the only exceptions are block tags."""
     if rule is None:
         return False
     bounded = rule.min is not None or rule.max is not None
     return rule.type in _NUMBERS or (rule.type == "any" and bounded)
 
 
-def _rated(method: Method) -> bool:
+def _is_rate_limited(method: Method) -> bool:
     return method.rate.bounded or method.rate_overall.bounded
 
 
-def _unreachable(policy: Policy) -> Iterable[Found]:
-    """Limits that can never be reached, and prices that nobody can pay."""
-    budget = min((most for most in (policy.budget.per_10s, policy.budget.per_1m) if most), default=None)
-    for name, method in _open(policy):
-        key: Where = ("methods", name)
+def _unreachable(policy: Policy) -> Iterable[RawFinding]:
+    """Limits that can never be reached, and costs that no client can afford."""
+    budget = min((limit for limit in (policy.budget.per_10s, policy.budget.per_1m) if limit), default=None)
+    for name, method in _open_methods(policy):
+        key: KeyPath = ("methods", name)
         for window in ("per_10s", "per_1m"):
             client, overall = getattr(method.rate, window), getattr(method.rate_overall, window)
             if client is not None and overall is not None and client > overall:
@@ -162,24 +162,24 @@ def _unreachable(policy: Policy) -> Iterable[Found]:
             yield _error((*key, "cost"), f"costs more than the budget of {budget}: never allowed")
 
 
-def _doors(policy: Policy) -> Iterable[Found]:
+def _open_access(policy: Policy) -> Iterable[RawFinding]:
     forbidden = [
         ("methods", name)
-        for name, method in _open(policy)
+        for name, method in _open_methods(policy)
         if method.class_ == "admin" and not method.token and not needs_named_key(policy, name)
     ]
     for key in forbidden:
         yield _error(
             key,
-            "an admin method is open: deny it, ask for a token of the node, or require keys and name it in one of them",
+            "an admin method is open: deny it, require a node token, or require API keys and list it in one of them",
         )
     yield from (_warning(each.key, each.effect) for each in exposures(policy) if each.key not in forbidden)
     if policy.default == "allow":
-        yield _warning(("default",), "methods that are not listed are let through")
+        yield _warning(("default",), "unlisted methods are allowed")
         if policy.form == "rest":
-            yield _error(("default",), "REST paths that are not listed cannot be let through; list /**")
+            yield _error(("default",), "unlisted REST paths cannot be allowed; list /**")
     if policy.head.websocket and not policy.has_subscriptions:
-        yield _warning(("head", "websocket"), "calls inside a WebSocket pass the guard unseen")
+        yield _warning(("head", "websocket"), "calls inside a WebSocket bypass the guard")
     for field, effect in _FOR_EVERYBODY.items():
         for network in getattr(policy.client, field):
             if ipaddress.ip_network(network).prefixlen == 0:
@@ -187,25 +187,27 @@ def _doors(policy: Policy) -> Iterable[Found]:
 
 
 _FOR_EVERYBODY = {
-    "trusted_proxies": "believes every client's X-Forwarded-For",
+    "trusted_proxies": "trusts every client's X-Forwarded-For",
     "trusted": "exempts everybody from the limits",
     "local": "lets everybody call restricted methods",
 }
-"""Lists of networks, and what a /0 in them would do."""
+"""The effect of a /0 in each list of networks."""
 
 
-def _networks(policy: Policy) -> Iterable[Found]:
+def _networks(policy: Policy) -> Iterable[RawFinding]:
     seen: dict[str, str] = {}
-    for word in ("denied", "trusted", "allowed"):
-        for network in getattr(policy.client, word):
+    for field in ("denied", "trusted", "allowed"):
+        for network in getattr(policy.client, field):
             if network in seen:
-                yield _error(("client", word), f"{network} is in {seen[network]} already")
-            seen[network] = word
+                yield _error(("client", field), f"{network} is in {seen[network]} already")
+            seen[network] = field
 
 
-def _keys(policy: Policy) -> Iterable[Found]:
+def _keys(policy: Policy) -> Iterable[RawFinding]:
     if policy.client.key_required and not any(not key.disabled for key in policy.keys.values()):
-        yield _error(("client", "key_required"), "keys are required and there is none: nobody could come in")
+        yield _error(
+            ("client", "key_required"), "keys are required but there is none: no client could connect"
+        )
     hashes: dict[str, str] = {}
     for name, key in policy.keys.items():
         if key.hash in hashes:
@@ -217,8 +219,8 @@ def _keys(policy: Policy) -> Iterable[Found]:
                 yield _warning(("keys", name, "methods"), f"{method} is not served, with a key or without")
 
 
-def _cached(policy: Policy) -> Iterable[Found]:
-    for name, method in _open(policy):
+def _cached(policy: Policy) -> Iterable[RawFinding]:
+    for name, method in _open_methods(policy):
         if method.cache and not policy.is_read(method):
             yield _warning(("methods", name, "cache"), "has no effect: only reads are cached")
         for key in ("block", "state", "blocks", "receipts"):
@@ -227,10 +229,10 @@ def _cached(policy: Policy) -> Iterable[Found]:
                 yield _warning(("methods", name, key), f"there is no rule for an argument {path}")
 
 
-def _headers(policy: Policy) -> Iterable[Found]:
+def _headers(policy: Policy) -> Iterable[RawFinding]:
     for name, rule in policy.head.headers.items():
         if rule.required and rule.forbidden:
-            yield _error(("head", "headers", name), "is both required and forbidden: nobody could come in")
+            yield _error(("head", "headers", name), "is both required and forbidden: no request could pass")
     if "*" in policy.head.user_agents_denied:
         yield _error(("head", "user_agents_denied"), "* denies everybody")
     if any(not pattern.strip("*") for pattern in policy.body.denied):
@@ -240,45 +242,44 @@ def _headers(policy: Policy) -> Iterable[Found]:
         or policy.body.denied
         or any(each.without_pow for each in policy.methods.values())
     )
-    if read and policy.body.max_bytes > LONGEST_READ:
-        yield _error(("body", "max_bytes"), f"the guard reads bodies of up to {LONGEST_READ} bytes")
+    if read and policy.body.max_bytes > MAX_INSPECTED_BODY_BYTES:
+        yield _error(
+            ("body", "max_bytes"), f"the guard reads bodies of up to {MAX_INSPECTED_BODY_BYTES} bytes"
+        )
     for origin in policy.cors.origins if policy.cors is not None else ():
         if " " in origin:
-            yield _error(
-                ("cors", "origins"), f"{origin!r} has a space, which no origin has: name each on its own"
-            )
+            yield _error(("cors", "origins"), f"{origin!r} has a space: list each origin separately")
 
 
-def _shadows(policy: Policy) -> Iterable[Found]:
-    """REST paths that an earlier path takes all of, and JSON methods that only differ by case."""
+def _shadows(policy: Policy) -> Iterable[RawFinding]:
+    """REST paths shadowed by an earlier path, and methods whose names differ only by case."""
     folded: dict[str, str] = {}
     for name in policy.methods:
         if (other := folded.setdefault(name.lower(), name)) != name:
             yield _warning(
-                ("methods", name), f"differs from {other} only by case; some nodes read both alike"
+                ("methods", name), f"differs from {other} only by case; some nodes treat them as the same"
             )
     if policy.form != "rest":
         for name, method in policy.methods.items():
             if method.path is not None:
-                yield _warning(("methods", name, "path"), f"paths do not count in the form {policy.form}")
+                yield _warning(("methods", name, "path"), f"paths have no effect in the form {policy.form}")
         return
-    reached = {
-        method.without_pow for method in policy.methods.values()
-    }  # by what is posted, not by their paths
+    # These methods are selected by the request body, not by their paths.
+    by_body = {method.without_pow for method in policy.methods.values()}
     rules = [
         (name, method, parse_path(method.path or "/"))
         for name, method in policy.methods.items()
-        if name not in reached
+        if name not in by_body
     ]
     rules.sort(key=lambda each: not each[2].literal)
     for number, (name, method, rule) in enumerate(rules):
         for earlier, before, covering in rules[:number]:
             if set(method.http) <= set(before.http) and covers(covering, rule):
-                yield _error(("methods", name, "path"), f"never reached: {earlier} takes these paths first")
+                yield _error(("methods", name, "path"), f"never reached: {earlier} matches these paths first")
 
 
 def covers(wide: PathRule, narrow: PathRule) -> bool:
-    """Whether every path that fits `narrow` fits `wide`."""
+    """True if every path that matches `narrow` also matches `wide`."""
     if len(wide.segments) > len(narrow.segments):
         return False
     if not wide.rest and (narrow.rest or len(wide.segments) < len(narrow.segments)):
@@ -292,11 +293,11 @@ def covers(wide: PathRule, narrow: PathRule) -> bool:
     return True
 
 
-_RULES: tuple[Callable[[Policy], Iterable[Found]], ...] = (
+_RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _arguments,
     _limits,
     _unreachable,
-    _doors,
+    _open_access,
     _networks,
     _keys,
     _cached,

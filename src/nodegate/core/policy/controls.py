@@ -1,6 +1,6 @@
-"""Methods and routes that control a node, and which of them a policy opens. Pure.
+"""Node control methods and routes, and which of them a policy exposes. Pure.
 
-The tables follow the clients' own sources and references. They only warn: what is refused is up to the policy.
+The tables follow the node software's sources and references. They only cause warnings; the policy decides.
 """
 
 from __future__ import annotations
@@ -60,8 +60,8 @@ _METHODS = {"evm": _EVM, "iri": _IRI}
 
 
 class _Routes(NamedTuple):
-    """Path patterns, the HTTP methods with which they control a node, and how. `restricted = true` is protection enough for
-    those that are `routine`: ordinary clients of the node need them."""
+    """Path patterns, the HTTP methods with which they control a node, and the effect. Ordinary clients need the
+    `routine` ones, so `restricted = true` is enough protection for those."""
 
     paths: str
     http: frozenset[str]
@@ -108,7 +108,7 @@ _ROUTES: Mapping[str, Sequence[_Routes]] = {
         ),
     ),
 }  # fmt: skip
-"""By kind. Beacon: the keymanager API, and the own routes of Lighthouse, Teku, Nimbus, Prysm and Lodestar."""
+"""By kind. Beacon: the keymanager API, and routes specific to Lighthouse, Teku, Nimbus, Prysm and Lodestar."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ class Exposure:
 
 
 def exposures(policy: Policy) -> tuple[Exposure, ...]:
-    """Where the policy lets clients control a node. Methods that only chosen API keys may call are left out."""
+    """Where the policy lets clients control a node. Methods limited to specific API keys are left out."""
     found = [
         Exposure(("methods", name), f"controls the node: it {effect}")
         for name, method in policy.methods.items()
@@ -140,7 +140,7 @@ def exposures(policy: Policy) -> tuple[Exposure, ...]:
 
 
 def new_exposures(before: Policy, after: Policy) -> tuple[Exposure, ...]:
-    """The exposures that a change of the policy adds: those that an operator is asked about."""
+    """The exposures that a policy change adds, which an operator must confirm."""
     known = exposures(before)
     return tuple(each for each in exposures(after) if each not in known)
 
@@ -158,7 +158,6 @@ def control_of(policy: Policy, name: str) -> str | None:
 
 
 def needs_named_key(policy: Policy, name: str) -> bool:
-    """Whether the method is open only to API keys that name it."""
     return _keys_name_methods(policy) and any(name in (key.methods or ()) for key in policy.keys.values())
 
 
@@ -176,7 +175,7 @@ def _control_by_name(kind: str, name: str) -> str | None:
 
 
 def _controls_by_path(policy: Policy, name: str) -> Iterator[str]:
-    """The effects of the routes that the method's path matches, unless a method that is tried earlier takes them."""
+    """The effects of the routes that the method's path matches, unless an earlier method matches them first."""
     method = policy.methods[name]
     order = sorted(policy.methods, key=lambda each: not _path(policy.methods[each]).literal)
     earlier = [policy.methods[each] for each in order[: order.index(name)]]

@@ -1,4 +1,4 @@
-"""What changes from one policy to another, method by method and in words. Pure."""
+"""Policy diff: human-readable differences between two policies, method by method. Pure."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Any
 from pydantic import BaseModel
 
 from nodegate.core.policy.controls import control_of
-from nodegate.core.policy.reasons import about_arg
+from nodegate.core.policy.reasons import describe_arg
 from nodegate.core.policy.values import ApiKey, Method, Policy, Price, Rate
 
 
 class Effect(StrEnum):
-    """What a difference means for clients."""
+    """The effect of a difference on clients."""
 
     OPENS = "opens"
     CLOSES = "closes"
@@ -27,24 +27,24 @@ class Effect(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Difference:
-    """One thing that changes. `place` is the table of the document (`methods.getTips`), `text` says what."""
+    """One difference. `place` is the document's table (`methods.getTips`), `text` the description."""
 
     place: str
     effect: Effect
     text: str
 
 
-Found = tuple[Effect, str]
+Entry = tuple[Effect, str]
 
 
 def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
-    """All that changes: methods first, in order of name, then the rest in the document's order."""
+    """All differences: methods first, by name, then the rest in document order."""
     found: list[Difference] = []
     for name in sorted({*before.methods, *after.methods}):
         found += _at(f"methods.{name}", _method(before, after, name))
     if "allow" in {before.default, after.default}:
         found += _at("unlisted", _open_method(before, after, before.unlisted, after.unlisted))
-    found += _at("default", _compared("unlisted methods", before.default, after.default))
+    found += _at("default", _compare("unlisted methods", before.default, after.default))
     for name in sorted({*before.classes, *after.classes}):
         found += _at(f"classes.{name}", _fields(before.classes.get(name), after.classes.get(name)))
     for table in ("head", "body", "client", "cors", "cache"):
@@ -58,31 +58,31 @@ def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
 
 
 def is_open(policy: Policy, name: str) -> bool:
-    """Whether clients may call `name`, as far as its name decides."""
+    """True if the policy allows the method `name`, regardless of arguments."""
     method = policy.methods.get(name)
     if method is None:
         return policy.default == "allow" and not policy.unlisted.deny
     return not method.deny
 
 
-def rate_words(rate: Rate, unit: str = "") -> str:
+def format_rate(rate: Rate, unit: str = "") -> str:
     """`20 in 10 s, 60 in 1 min`, or `no limit`."""
     windows = ((rate.per_10s, "10 s"), (rate.per_1m, "1 min"))
     return ", ".join(f"{count}{unit} in {span}" for count, span in windows if count is not None) or "no limit"
 
 
-def client_words(policy: Policy) -> str:
-    """What one client may use: the policy's fixed numbers, and for the rest whatever nodes have room for."""
+def format_client_limits(policy: Policy) -> str:
+    """Describe the per-client limits: the fixed ones, and fair queuing for the remaining capacity."""
     numbers = (
-        (policy.client.max_concurrent, "requests at once"),
-        (policy.client.max_connections, "connections at once"),
+        (policy.client.max_concurrent, "concurrent requests"),
+        (policy.client.max_connections, "concurrent connections"),
     )
-    fixed = [rate_words(policy.budget, " units")] if policy.budget.bounded else []
+    fixed = [format_rate(policy.budget, " units")] if policy.budget.bounded else []
     fixed += [f"{count} {what}" for count, what in numbers if count is not None]
-    return "; ".join([*fixed, "who has used least goes first"])
+    return "; ".join([*fixed, "fair queuing (lowest usage first)"])
 
 
-def price_words(price: Price) -> str:
+def format_price(price: Price) -> str:
     """`5 + 2 per item of hashes units`."""
     parts = [str(price.base)]
     parts += [f"{units} per item of {path}" for path, units in price.per_item.items()]
@@ -92,92 +92,94 @@ def price_words(price: Price) -> str:
     return " + ".join(parts) + (" unit" if parts == ["1"] else " units")
 
 
-def _at(place: str, found: Iterable[Found]) -> Iterable[Difference]:
-    return (Difference(place=place, effect=effect, text=text) for effect, text in found)
+def _at(table: str, found: Iterable[Entry]) -> Iterable[Difference]:
+    return (Difference(place=table, effect=effect, text=text) for effect, text in found)
 
 
-def _method(before: Policy, after: Policy, name: str) -> Iterable[Found]:
+def _method(before: Policy, after: Policy, name: str) -> Iterable[Entry]:
     was_open, now_open = is_open(before, name), is_open(after, name)
     old, new = before.method(name), after.method(name)
     if was_open and not now_open:
         yield Effect.CLOSES, "closed, was open"
     elif now_open and not was_open:
-        words = f"class {new.class_}, {price_words(new.cost)}, {rate_words(new.rate)} for one client"
+        text = f"class {new.class_}, {format_price(new.cost)}, {format_rate(new.rate)} for one client"
         if effect := control_of(after, name):
-            words = f"controls the node: it {effect}; {words}"
-        yield Effect.OPENS, f"open, was closed ({words})"
-    # What a closed method would cost is nobody's matter.
+            text = f"controls the node: it {effect}; {text}"
+        yield Effect.OPENS, f"open, was closed ({text})"
+    # The settings of a closed method are irrelevant.
     if was_open and now_open:
         yield from _open_method(before, after, old, new)
 
 
-def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Iterable[Found]:
-    yield from _compared("cost", price_words(old.cost), price_words(new.cost), *_prices(old.cost, new.cost))
-    yield from _compared("class", old.class_, new.class_)
+def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Iterable[Entry]:
+    yield from _compare("cost", format_price(old.cost), format_price(new.cost), *_prices(old.cost, new.cost))
+    yield from _compare("class", old.class_, new.class_)
     yield from _rates("rate for one client", old.rate, new.rate)
-    yield from _rates("rate for all together", old.rate_overall, new.rate_overall)
+    yield from _rates("rate for all clients", old.rate_overall, new.rate_overall)
     for label, render, measure in _ASPECTS:
         measures = (measure(old), measure(new)) if measure is not None else ()
-        yield from _compared(label, render(old), render(new), *measures)
+        yield from _compare(label, render(old), render(new), *measures)
     if before.body.max_batch or after.body.max_batch:
-        yield from _compared("may stand in a batch", _shown(old.batchable), _shown(new.batchable))
-    yield from _compared("nodes that get a call at once", str(old.nodes), str(new.nodes))
-    yield from _compared("at once per node", _places(before, old), _places(after, new))
+        yield from _compare("allowed in a batch", _format_value(old.batchable), _format_value(new.batchable))
+    yield from _compare("nodes called in parallel", str(old.nodes), str(new.nodes))
+    yield from _compare(
+        "concurrency per node", _format_concurrency(before, old), _format_concurrency(after, new)
+    )
     yield from _arguments(old, new)
 
 
-def _places(policy: Policy, method: Method) -> str:
-    """Only a method's own places: those of a class are told once, at the class."""
+def _format_concurrency(policy: Policy, method: Method) -> str:
+    """Only a method's own concurrency; that of a class is reported once, for the class."""
     if method.concurrency is None:
         return f"as the class {method.class_}"
     return str(policy.lane_concurrency(method))
 
 
-def _arguments(old: Method, new: Method) -> Iterable[Found]:
+def _arguments(old: Method, new: Method) -> Iterable[Entry]:
     for path in sorted({*old.args, *new.args}):
         was, now = old.args.get(path), new.args.get(path)
         if was is None and now is not None:
-            yield Effect.CHANGES, f"new rule: {_about(path, now)}"
+            yield Effect.CHANGES, f"new rule: {_describe_argument(path, now)}"
         elif now is None:
             yield Effect.CHANGES, f"no rule for {path} any more"
         elif was is not None and was != now and not (was.forbidden and now.forbidden):
-            yield Effect.CHANGES, f"{_about(path, now)}; was: {_about(path, was)}"
+            yield Effect.CHANGES, f"{_describe_argument(path, now)}; was: {_describe_argument(path, was)}"
 
 
-def _about(path: str, rule: Any) -> str:
-    words = about_arg(f"argument {path}", rule)
-    return f"{words} (required)" if rule.required else words.replace(" must be given", " may be given")
+def _describe_argument(path: str, rule: Any) -> str:
+    text = describe_arg(f"argument {path}", rule)
+    return f"{text} (required)" if rule.required else text.replace(" must be given", " may be given")
 
 
-def _key(old: ApiKey | None, new: ApiKey | None) -> Iterable[Found]:
+def _key(old: ApiKey | None, new: ApiKey | None) -> Iterable[Entry]:
     was, now = old is not None and not old.disabled, new is not None and not new.disabled
     if was and not now:
-        yield Effect.CLOSES, "the key is not taken any more"
+        yield Effect.CLOSES, "the key is no longer accepted"
     elif now and not was:
         yield Effect.OPENS, "a new key"
     if old is None or new is None or not (was and now):
         return
     if old.hash != new.hash:
-        yield Effect.CHANGES, "another key; the old one is not taken any more"
+        yield Effect.CHANGES, "key replaced; the old one is no longer accepted"
     yield from _rates("units", old, new)
     yield from _fields(old, new, leave_out=("per_10s", "per_1m", "hash", "disabled"))
 
 
 def _fields(
     old: BaseModel | None, new: BaseModel | None, *, leave_out: tuple[str, ...] = ()
-) -> Iterable[Found]:
+) -> Iterable[Entry]:
     """Every value that differs, by its dotted name in the document."""
     was = _leaves(old.model_dump(mode="json", by_alias=True)) if old is not None else {}
     now = _leaves(new.model_dump(mode="json", by_alias=True)) if new is not None else {}
     for key in sorted({*was, *now}):
         if key.split(".")[0] not in leave_out:
-            yield from _compared(key, _shown(was.get(key)), _shown(now.get(key)))
+            yield from _compare(key, _format_value(was.get(key)), _format_value(now.get(key)))
 
 
-def _leaves(data: Mapping[str, Any], above: str = "") -> dict[str, Any]:
+def _leaves(data: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     leaves: dict[str, Any] = {}
     for key, value in data.items():
-        name = f"{above}.{key}" if above else key
+        name = f"{prefix}.{key}" if prefix else key
         if isinstance(value, Mapping):
             leaves |= _leaves(value, name)
         else:
@@ -185,7 +187,7 @@ def _leaves(data: Mapping[str, Any], above: str = "") -> dict[str, Any]:
     return leaves
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, list):
@@ -194,10 +196,10 @@ def _shown(value: Any) -> str:
 
 
 Measure = Sequence[float]
-"""How much an aspect gives to clients, bound by bound; what has no bound is infinite."""
+"""How permissive a setting is, as one number per limit; infinity means unlimited."""
 
 
-def _compared(label: str, old: str, new: str, was: Measure = (), now: Measure = ()) -> Iterable[Found]:
+def _compare(label: str, old: str, new: str, was: Measure = (), now: Measure = ()) -> Iterable[Entry]:
     if old == new:
         return
     loosens = all(after >= before for before, after in zip(was, now, strict=True))
@@ -206,13 +208,13 @@ def _compared(label: str, old: str, new: str, was: Measure = (), now: Measure = 
     yield effect, f"{label}: {new}, was {old}"
 
 
-def _rates(label: str, old: Rate, new: Rate) -> Iterable[Found]:
+def _rates(label: str, old: Rate, new: Rate) -> Iterable[Entry]:
     was, now = ([each.per_10s or math.inf, each.per_1m or math.inf] for each in (old, new))
-    return _compared(label, rate_words(old), rate_words(new), was, now)
+    return _compare(label, format_rate(old), format_rate(new), was, now)
 
 
 def _prices(old: Price, new: Price) -> tuple[Measure, Measure]:
-    """Two prices as measures; empty ones where they price different things."""
+    """Two prices as measures; empty if they are not comparable."""
     was, now = ({**price.per_item, **price.per_value} for price in (old, new))
     if was.keys() != now.keys() or (old.per_blocks is None) != (new.per_blocks is None):
         return (), ()
@@ -225,11 +227,11 @@ def _prices(old: Price, new: Price) -> tuple[Measure, Measure]:
 
 _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] | None], ...] = (
     ("timeout", lambda method: f"{method.timeout:g} s", lambda method: (method.timeout,)),
-    ("may be sent to a second node", lambda method: _shown(method.idempotent), None),
+    ("may be retried on another node", lambda method: _format_value(method.idempotent), None),
     ("cached", lambda method: f"{method.cache} s", None),
-    ("cached answers outlast the head", lambda method: _shown(method.final), None),
-    ("older answers while a node is asked", lambda method: f"{method.stale} s", None),
-    ("height in the answer", lambda method: method.height or "none", None),
+    ("cache entries outlive the head", lambda method: _format_value(method.final), None),
+    ("stale while revalidating", lambda method: f"{method.stale} s", None),
+    ("height in the response", lambda method: method.height or "none", None),
     ("cached only for the latest block, named by", lambda method: method.block or "nothing", None),
     ("reads the state of the block named by", lambda method: method.state or "nothing", None),
     ("reads the block named by", lambda method: method.blocks or "nothing", None),
@@ -238,17 +240,21 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("arguments without a rule", lambda method: method.unknown_args, None),
     (
         "block range",
-        lambda method: f"at most {method.range.max}" if method.range is not None else "no bound",
+        lambda method: f"at most {method.range.max}" if method.range is not None else "no limit",
         lambda method: (float(method.range.max) if method.range is not None else math.inf,),
     ),
     ("HTTP methods", lambda method: ", ".join(method.http), None),
     ("path", lambda method: method.path or "none", None),
-    ("WebSockets", lambda method: _shown(method.websocket), None),
+    ("WebSockets", lambda method: _format_value(method.websocket), None),
     ("content types", lambda method: ", ".join(method.types) or "any", None),
     ("without proof of work counts as", lambda method: method.without_pow or "itself", None),
-    ("needs a token of the node", lambda method: _shown(method.token), None),
-    ("looked for in the longest history", lambda method: _shown(method.history), None),
+    ("needs a node token", lambda method: _format_value(method.token), None),
+    ("retried on the least-pruned nodes", lambda method: _format_value(method.history), None),
     ("only to nodes that offer", lambda method: method.feature or "anything", None),
-    ("restricted", lambda method: _shown(method.restricted), lambda method: (float(not method.restricted),)),
-    ("query", lambda method: _shown(method.query), lambda method: (float(method.query),)),
+    (
+        "restricted",
+        lambda method: _format_value(method.restricted),
+        lambda method: (float(not method.restricted),),
+    ),
+    ("query", lambda method: _format_value(method.query), lambda method: (float(method.query),)),
 )

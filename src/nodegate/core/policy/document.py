@@ -1,7 +1,7 @@
-"""Policy documents: the shipped default of a kind, and the operator's document laid over it.
+"""Policy documents: the operator's document, merged over the kind's shipped default.
 
-Tables merge key by key, at any depth; lists and single values replace. `deny = true` for a method is all it
-takes to close it. Every fault points into the document that holds the key.
+Tables merge key by key at any depth; lists and scalars replace. So `deny = true` is enough to close a method.
+Every error points to the document that has the key.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from nodegate.core.policy.values import Policy
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layered(Document):
-    """The operator's document merged over a default; `data` is the merged whole, `lines` the operator's."""
+    """The operator's document merged over a default. `data` is the merged result, `lines` are the operator's."""
 
     base: Document
 
     def fault(self, key: Sequence[str | int], message: str) -> Fault:
-        """A fault at `key`, in whichever document says more of that key."""
-        if len(self.base.known_part(key)) > len(self.known_part(key)):
+        """An error at `key`, located in the document that has the longer prefix of it."""
+        if len(self.base.known_prefix(key)) > len(self.known_prefix(key)):
             return self.base.fault(key, message)
         return Fault(
             file=self.file, line=self.line_of(key), key=".".join(str(part) for part in key), message=message
@@ -33,22 +33,22 @@ class Layered(Document):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadedPolicy:
-    """A policy with the document that findings point into."""
+    """A policy with its source document, for locating findings."""
 
     policy: Policy
     document: Document
 
 
 def kind_of(document: Document) -> str:
-    """The kind a policy document is for. Raises BadDocument when it does not say."""
+    """The kind that a policy document is for. Raises BadDocument if it is missing."""
     kind = document.data.get("kind")
     if not isinstance(kind, str):
-        raise BadDocument([document.fault(("kind",), 'say which nodes this is for: kind = "iri"')])
+        raise BadDocument([document.fault(("kind",), 'set the kind of node, such as kind = "iri"')])
     return installed_name(kind)
 
 
 def merge(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
-    """`over` laid over `base`: tables key by key, everything else replaced."""
+    """Merge `over` into a copy of `base`: tables key by key; all other values are replaced."""
     merged = dict(base)
     for key, value in over.items():
         below = merged.get(key)

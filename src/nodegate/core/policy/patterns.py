@@ -1,9 +1,9 @@
-"""Three small pattern languages that mean the same in every engine and never backtrack.
+"""Three small pattern languages that behave the same in every engine and never backtrack.
 
-- **class patterns** for values: atoms such as `[A-Z9]{81}`, `0x`, `[0-9]+`; each atom takes all it can and
-  gives nothing back, so that time is linear and all engines agree by construction;
-- **globs** for user agents and bodies: literals with `*` between them, found from left to right;
-- **path patterns**: `/api/blocks/{id}`, `{id:[0-9a-f]{64}}`, and a last `/**` for any rest.
+- **class patterns** for values: atoms such as `[A-Z9]{81}`, `0x`, `[0-9]+`. Atoms match possessively, so matching
+  takes linear time and all engines agree by construction;
+- **globs** for user agents and bodies: literals separated by `*`, matched from left to right;
+- **path patterns**: `/api/blocks/{id}`, `{id:[0-9a-f]{64}}`, and a final `/**` for any remainder.
 """
 
 from __future__ import annotations
@@ -17,12 +17,11 @@ _QUANTIFIER = re.compile(r"\{([0-9]{1,5})(?:(,)([0-9]{1,5})?)?\}|([*+?])")
 _SEGMENT = re.compile(r"[A-Za-z0-9._~@:$&'()+,=!-]+")
 _VARIABLE = re.compile(r"\{([a-z][a-z0-9_]*)(?::(.+))?\}", re.DOTALL)
 UNBOUNDED = 0
-"""As an atom's most: no bound."""
 
 
 @dataclass(frozen=True, slots=True)
 class Atom:
-    """`least` to `most` bytes of the set `chars`; `most` 0 is no bound."""
+    """`least` to `most` bytes from `chars`; `most` may be `UNBOUNDED`."""
 
     chars: frozenset[int]
     least: int
@@ -31,7 +30,7 @@ class Atom:
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """One part of a path between slashes: a literal, or (literal None) any text that fits `atoms`."""
+    """A path segment: a `literal`, or else any string that matches `atoms`."""
 
     literal: str | None
     atoms: tuple[Atom, ...] | None = None
@@ -46,33 +45,33 @@ class PathRule:
 
     @property
     def literal(self) -> bool:
-        """Whether exactly one path fits."""
+        """True if exactly one path matches."""
         return not self.rest and all(segment.literal is not None for segment in self.segments)
 
 
 def parse_pattern(text: str) -> tuple[Atom, ...]:
-    """`text` as atoms. Raises ValueError with the reason and the position."""
+    """Parse a class pattern. Raises ValueError with the reason and the position."""
     atoms: list[Atom] = []
-    at = 0
-    while at < len(text):
-        chars, at = _read_class(text, at) if text[at] == "[" else _read_char(text, at)
-        least, most = 1, 1
-        if (found := _QUANTIFIER.match(text, at)) is not None:
-            least, most = _bounds(found)
-            at = found.end()
-        if most != UNBOUNDED and least > most:
-            raise ValueError(f"in {text!r} a repetition has its least over its most")
-        _refuse_starved(atoms, chars, least, text)
-        atoms.append(Atom(chars, least, most))
+    offset = 0
+    while offset < len(text):
+        chars, offset = _read_class(text, offset) if text[offset] == "[" else _read_char(text, offset)
+        minimum, maximum = 1, 1
+        if (match := _QUANTIFIER.match(text, offset)) is not None:
+            minimum, maximum = _bounds(match)
+            offset = match.end()
+        if maximum != UNBOUNDED and minimum > maximum:
+            raise ValueError(f"in {text!r} a repetition's minimum is greater than its maximum")
+        _refuse_starved(atoms, chars, minimum, text)
+        atoms.append(Atom(chars, minimum, maximum))
     return tuple(atoms)
 
 
-def _refuse_starved(atoms: list[Atom], chars: frozenset[int], least: int, text: str) -> None:
-    """An atom that must follow one of variable length with the same characters would never get any."""
+def _refuse_starved(atoms: list[Atom], chars: frozenset[int], minimum: int, text: str) -> None:
+    """Refuse a required atom that overlaps a variable-length atom before it, since it would never match."""
     for before in reversed(atoms):
         if before.most != UNBOUNDED and before.least == before.most:
             return
-        if least and chars & before.chars:
+        if minimum and chars & before.chars:
             raise ValueError(
                 f"in {text!r} a repetition would swallow what must follow it; give it a fixed length"
             )
@@ -80,40 +79,40 @@ def _refuse_starved(atoms: list[Atom], chars: frozenset[int], least: int, text: 
             return
 
 
-def _bounds(found: re.Match[str]) -> tuple[int, int]:
-    if (sign := found.group(4)) is not None:
+def _bounds(match: re.Match[str]) -> tuple[int, int]:
+    if (sign := match.group(4)) is not None:
         return {"*": (0, UNBOUNDED), "+": (1, UNBOUNDED), "?": (0, 1)}[sign]
-    least = int(found.group(1))
-    if found.group(2) is not None and not found.group(3):
-        return least, UNBOUNDED
-    if not (most := int(found.group(3) or least)):
+    minimum = int(match.group(1))
+    if match.group(2) is not None and not match.group(3):
+        return minimum, UNBOUNDED
+    if not (maximum := int(match.group(3) or minimum)):
         raise ValueError("a repetition of at most 0 never matches anything")
-    return least, most
+    return minimum, maximum
 
 
-def _read_char(text: str, at: int) -> tuple[frozenset[int], int]:
-    char = text[at]
-    if char == "\\" and at + 1 < len(text):
-        return frozenset({_code(text, at + 1)}), at + 2
+def _read_char(text: str, offset: int) -> tuple[frozenset[int], int]:
+    char = text[offset]
+    if char == "\\" and offset + 1 < len(text):
+        return frozenset({_code(text, offset + 1)}), offset + 2
     if char in "\\^$.|()*+?{}]":
         raise ValueError(
-            f"in {text!r}, position {at + 1}: {char!r} has no meaning here; write \\{char} for itself"
+            f"in {text!r}, position {offset + 1}: {char!r} has no meaning here; write \\{char} for itself"
         )
-    return frozenset({_code(text, at)}), at + 1
+    return frozenset({_code(text, offset)}), offset + 1
 
 
-def _read_class(text: str, at: int) -> tuple[frozenset[int], int]:
+def _read_class(text: str, offset: int) -> tuple[frozenset[int], int]:
     chars: set[int] = set()
-    start = at
-    at += 1
-    if text[at : at + 1] == "^":
+    start = offset
+    offset += 1
+    if text[offset : offset + 1] == "^":
         raise ValueError(f"in {text!r} a class is negated; name the allowed characters instead")
-    while text[at : at + 1] != "]":
-        if at >= len(text):
+    while text[offset : offset + 1] != "]":
+        if offset >= len(text):
             raise ValueError(f"in {text!r} the class at position {start + 1} has no end")
-        low, at = _class_char(text, at)
-        if text[at : at + 1] == "-" and text[at + 1 : at + 2] not in {"]", ""}:
-            high, at = _class_char(text, at + 1)
+        low, offset = _class_char(text, offset)
+        if text[offset : offset + 1] == "-" and text[offset + 1 : offset + 2] not in {"]", ""}:
+            high, offset = _class_char(text, offset + 1)
             if high < low:
                 raise ValueError(f"in {text!r} a range runs backwards")
             chars.update(range(low, high + 1))
@@ -121,24 +120,24 @@ def _read_class(text: str, at: int) -> tuple[frozenset[int], int]:
             chars.add(low)
     if not chars:
         raise ValueError(f"in {text!r} the class at position {start + 1} is empty")
-    return frozenset(chars), at + 1
+    return frozenset(chars), offset + 1
 
 
-def _class_char(text: str, at: int) -> tuple[int, int]:
-    if text[at] == "\\" and at + 1 < len(text):
-        return _code(text, at + 1), at + 2
-    return _code(text, at), at + 1
+def _class_char(text: str, offset: int) -> tuple[int, int]:
+    if text[offset] == "\\" and offset + 1 < len(text):
+        return _code(text, offset + 1), offset + 2
+    return _code(text, offset), offset + 1
 
 
-def _code(text: str, at: int) -> int:
-    if not " " <= text[at] <= "~":
-        raise ValueError(f"in {text!r}, position {at + 1}: only printable ASCII can be matched")
-    return ord(text[at])
+def _code(text: str, offset: int) -> int:
+    if not " " <= text[offset] <= "~":
+        raise ValueError(f"in {text!r}, position {offset + 1}: only printable ASCII can be matched")
+    return ord(text[offset])
 
 
 @lru_cache(maxsize=1024)
 def parse_path(text: str) -> PathRule:
-    """`text` as a path rule. Raises ValueError with the reason."""
+    """Parse a path pattern. Raises ValueError with the reason."""
     if text == "/":
         return PathRule(segments=(Segment(""),), rest=False)
     if not text.startswith("/"):
@@ -161,8 +160,8 @@ def _segment(part: str, text: str) -> Segment:
 
 
 def intersection(first: PathRule, second: PathRule) -> PathRule | None:
-    """The paths that match both rules, None if there are none. Two variables with patterns are compared only by their first
-    characters, and that of `first` is kept: the result may match more."""
+    """The paths that match both rules, or None. Two variables with patterns are compared only by their first
+    characters, and the one in `first` is kept, so the result may match too much."""
     shorter = min(first, second, key=lambda rule: len(rule.segments))
     if len(first.segments) != len(second.segments) and not shorter.rest:
         return None

@@ -1,8 +1,8 @@
-"""What a refused client is told, what a refusal costs, and which ones lead to a ban. Pure.
+"""Refusals: the message for the client, the cost, and which ones lead to a ban. Pure.
 
-`RULES` has the sentence, the HTTP status and JSON-RPC's code of each rule of the guard, for a request as for one call of a
-batch, and `rpc_error` in `nodegate.haproxy.config.backend.error_responses` makes the error of them, which each refused call gets. No sentence holds
-what a client sent but the plain name of a method: `{}` is filled with names and bounds from the policy.
+`RULES` has the message, HTTP status and JSON-RPC code of each guard rule, for whole requests and for calls in a batch.
+`rpc_error` in `haproxy.config.backend.error_responses` builds each refused call's error from them. Messages never echo
+client input except a plain method name: `{}` is filled with names and limits from the policy.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from nodegate.common.model.refusals import (
     NO_SUCH_METHOD,
     PARSE_ERROR,
     SERVER_ERROR,
-    GatewayAnswer,
+    GatewayResponse,
 )
-from nodegate.core.policy.values import LONGEST_READ, ArgRule, Form, ItemRule, Policy
+from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES, ArgRule, Form, ItemRule, Policy
 
 
 class Rule(NamedTuple):
-    """`status` is HTTP's, `text` the sentence for the client, `code` that of JSON-RPC. `of_call`: the request as such is
-    fine, and what is wrong is one call in it. JSON-RPC says so with status 200, as nodes do: clients' libraries take
-    any other status for a fault of the network, and never read the code. `key` is where the policy says so, empty for what
-    is no setting."""
+    """A guard rule's HTTP `status`, client message, JSON-RPC `code` and policy `key` (empty if not configurable).
+
+    `of_call`: the request is valid, but one call in it is not. JSON-RPC then uses status 200, as nodes do: client
+    libraries treat any other status as a network error and never read the code."""
 
     status: int
     text: str
@@ -67,31 +67,29 @@ RULES: Mapping[str, Rule] = {
     "key-method": _call(403, "the method {} does not exist for this API key", NO_SUCH_METHOD, "keys"),
     "body-size": Rule(413, "the body is longer than {} bytes", INVALID_REQUEST, key="body.max_bytes"),
     "length-required": Rule(
-        411, f"a body of more than {LONGEST_READ} bytes needs Content-Length", INVALID_REQUEST
+        411, f"a body of more than {MAX_INSPECTED_BODY_BYTES} bytes needs Content-Length", INVALID_REQUEST
     ),
     "body-empty": Rule(400, "the body is empty", INVALID_REQUEST),
     "body-utf8": Rule(400, "the body is not UTF-8", PARSE_ERROR),
-    "body-pattern": Rule(403, "the body holds what is not accepted here", key="body.denied"),
+    "body-pattern": Rule(403, "the body contains a forbidden pattern", key="body.denied"),
     "json-syntax": Rule(400, "the body is not JSON", PARSE_ERROR),
     "json-trailing": Rule(400, "something follows the JSON value", PARSE_ERROR),
     "json-depth": Rule(400, "the JSON is nested deeper than {}", INVALID_REQUEST, key="body.max_depth"),
     "json-values": Rule(413, "the JSON has more than {} values", INVALID_REQUEST, key="body.max_values"),
-    "json-duplicate": Rule(400, "a name stands twice in one JSON object", INVALID_REQUEST),
+    "json-duplicate": Rule(400, "a JSON object has a duplicate name", INVALID_REQUEST),
     "json-name": Rule(
-        400, "a JSON name holds an escape or a character that is not plain ASCII", INVALID_REQUEST
+        400, "a JSON name contains an escape or a character that is not plain ASCII", INVALID_REQUEST
     ),
-    "json-string": Rule(400, "a JSON string holds a control character or a bad escape", PARSE_ERROR),
+    "json-string": Rule(400, "a JSON string contains a control character or a bad escape", PARSE_ERROR),
     "json-number": Rule(400, "a JSON number is malformed or out of range", PARSE_ERROR),
     "json-escape": _call(400, "the method is written with escapes", INVALID_REQUEST),
     "json-shape": Rule(400, "the body is not one JSON object", INVALID_REQUEST),
-    "rpc-version": _call(400, "the member jsonrpc must be 2.0", INVALID_REQUEST),
-    "rpc-id": _call(400, "the member id must be a string, a number or null", INVALID_REQUEST),
+    "rpc-version": _call(400, "the field jsonrpc must be 2.0", INVALID_REQUEST),
+    "rpc-id": _call(400, "the field id must be a string, a number or null", INVALID_REQUEST),
     "rpc-member": _call(
-        400,
-        "a member differs from jsonrpc, id, method or params only in the case of its letters",
-        INVALID_REQUEST,
+        400, "a field differs from jsonrpc, id, method or params only by case", INVALID_REQUEST
     ),
-    "rpc-params": _call(400, "the member params has the wrong type", INVALID_PARAMS),
+    "rpc-params": _call(400, "the field params has the wrong type", INVALID_PARAMS),
     "batch-forbidden": _call(403, "batches are not accepted here", INVALID_REQUEST, "body.max_batch"),
     "batch-empty": _call(400, "the batch is empty", INVALID_REQUEST),
     "batch-size": _call(413, "the batch has more than {} calls", INVALID_REQUEST, "body.max_batch"),
@@ -129,51 +127,49 @@ RULES: Mapping[str, Rule] = {
 
 
 def status_of(rule: str, form: Form) -> int:
-    """HTTP status of a refusal by `rule`, towards clients of this form of API."""
     return 200 if form == "jsonrpc" and RULES[rule].of_call else RULES[rule].status
 
 
-def sentence(rule: str, about: str = "") -> str:
-    """The rule's sentence about `about`."""
+def refusal_message(rule: str, about: str = "") -> str:
     return RULES[rule].text.replace("{}", about)
 
 
 REFUSED_UNITS = 20
-"""What a request that the guard refused costs: reading it cost the gateway as much as a call that works."""
+"""The cost of a request that the guard refused: parsing it costs the gateway as much as a valid call."""
 
-SUSPECT = (
+BANNABLE_RULES = (
     "banned", "concurrent", "budget-10s", "budget-1m", "rate", "key-unknown", "body-utf8",
     "body-pattern", "json-syntax", "json-trailing", "json-depth", "json-values", "json-duplicate", "json-name",
     "json-string", "json-number", "json-escape", "json-shape", "arg-escape", "arg-case", "path-form",
     "path-encoding", "content-encoding", "user-agent",
 )  # fmt: skip
-"""Refusals that lead to a ban: limits that a policy sets, and what no client writes by mistake. A missing header, a closed
-method or an argument out of bounds do not: honest clients are careless."""
+"""Refusals that count towards a ban: policy limits, and input that no client sends by mistake. A missing header, a
+closed method or an argument out of range do not count, because honest clients make such mistakes."""
 
 
-def suspect(policy: Policy) -> tuple[str, ...]:
-    """The refusals that lead to a ban under this policy. Nobody is banned for filling what room there is."""
+def bannable_rules(policy: Policy) -> tuple[str, ...]:
+    """The refusals that count towards a ban under this policy. Hitting the default concurrency limit does not."""
     if policy.client.max_concurrent is not None:
-        return SUSPECT
-    return tuple(rule for rule in SUSPECT if rule != "concurrent")
+        return BANNABLE_RULES
+    return tuple(rule for rule in BANNABLE_RULES if rule != "concurrent")
 
 
-LIMITS: Mapping[str, GatewayAnswer] = {
-    "banned": GatewayAnswer(429, "this client is banned for a while", 60),
-    "concurrent": GatewayAnswer(429, "too many requests of this client at once", 1),
-    "budget-10s": GatewayAnswer(429, "the budget of this client for 10 seconds is spent", 10),
-    "budget-1m": GatewayAnswer(429, "the budget of this client for a minute is spent", 30),
-    "rate": GatewayAnswer(429, "this client calls this method too often", 10),
-    "rate-overall": GatewayAnswer(429, "all clients together call this method too often", 10),
+LIMITS: Mapping[str, GatewayResponse] = {
+    "banned": GatewayResponse(429, "this client is banned for a while", 60),
+    "concurrent": GatewayResponse(429, "too many requests of this client at once", 1),
+    "budget-10s": GatewayResponse(429, "the budget of this client for 10 seconds is spent", 10),
+    "budget-1m": GatewayResponse(429, "the budget of this client for a minute is spent", 30),
+    "rate": GatewayResponse(429, "this client calls this method too often", 10),
+    "rate-overall": GatewayResponse(429, "all clients together call this method too often", 10),
 }
-"""Rules that only HAProxy can decide, because it counts."""
+"""Rules that only HAProxy can enforce, because it has the counters."""
 
 
-GATEWAY_ANSWERS = {
+GATEWAY_RESPONSES = {
     **LIMITS,
-    **{rule: GatewayAnswer(RULES[rule].status, RULES[rule].text) for rule in ("token", "trailers")},
+    **{rule: GatewayResponse(RULES[rule].status, RULES[rule].text) for rule in ("token", "trailers")},
 }
-"""By rule what HAProxy answers where it refuses by itself. The guard's refusals bring status and sentence along."""
+"""HAProxy's responses for its own refusals, by rule. The guard's refusals carry their own status and message."""
 
 
 _TYPES = {
@@ -189,53 +185,51 @@ _TYPES = {
 }
 
 
-def place(path: str) -> str:
-    """An argument as clients know it: `params[0].topics[1]` for `0.topics.1`, which they would take for a value."""
+def format_arg_path(path: str) -> str:
+    """An argument path for clients: `params[0].topics[1]` instead of `0.topics.1`, which looks like a value."""
     return re.sub(r"\.(\d+)", r"[\1]", re.sub(r"^(\d+)", r"params[\1]", path))
 
 
-def about_arg(name: str, rule: ArgRule) -> str:
-    """What the argument of this name must be, in one sentence."""
+def describe_arg(name: str, rule: ArgRule) -> str:
     if rule.forbidden:
         return f"{name} is not accepted"
-    parts = [_about_value(rule)]
+    parts = [_describe_value(rule)]
     if rule.one_of is not None:
         parts = ["one of " + ", ".join(rule.one_of)]
     if rule.type == "duration":
-        parts += [f"of {words} seconds" for words in _bounds("", rule.min, rule.max)]
+        parts += [f"of {phrase} seconds" for phrase in _bounds("", rule.min, rule.max)]
     else:
         parts += _bounds("from", rule.min, rule.max)
     if rule.fields is not None:
         parts.append("with no other fields than " + ", ".join(rule.fields))
-    parts += [f"with {words} items" for words in _bounds("", rule.min_items, rule.max_items)]
+    parts += [f"with {phrase} items" for phrase in _bounds("", rule.min_items, rule.max_items)]
     if rule.items is not None:
-        parts.append(f"each {_about_value(rule.items)}")
+        parts.append(f"each {_describe_value(rule.items)}")
     return f"{name} must be {' '.join(parts)}"
 
 
-def _about_value(rule: ItemRule) -> str:
-    words = _TYPES[rule.type]
-    words += "".join(f" of {text} bytes" for text in _bounds("", rule.min_length, rule.max_length))
-    return words + (f" like {rule.pattern}" if rule.pattern is not None else "")
+def _describe_value(rule: ItemRule) -> str:
+    phrase = _TYPES[rule.type]
+    phrase += "".join(f" of {text} bytes" for text in _bounds("", rule.min_length, rule.max_length))
+    return phrase + (f" like {rule.pattern}" if rule.pattern is not None else "")
 
 
-def _bounds(word: str, least: int | None, most: int | None) -> list[str]:
-    if least is None and most is None:
+def _bounds(word: str, low: int | None, high: int | None) -> list[str]:
+    if low is None and high is None:
         return []
-    if least == most:
-        return [f"{least}"]
-    if least is None:
-        return [f"at most {most}"]
-    if most is None:
-        return [f"at least {least}"]
-    return [f"{word} {least} to {most}".strip()]
+    if low == high:
+        return [f"{low}"]
+    if low is None:
+        return [f"at most {high}"]
+    if high is None:
+        return [f"at least {low}"]
+    return [f"{word} {low} to {high}".strip()]
 
 
-def about_any(method: str, paths: tuple[str, ...]) -> str:
-    """Which of several arguments one must be given."""
-    return f"{method} needs one of {', '.join(map(place, paths))}"
+def describe_any_of(method: str, paths: tuple[str, ...]) -> str:
+    return f"{method} needs one of {', '.join(map(format_arg_path, paths))}"
 
 
-def about_range(method: str, most: int) -> str:
-    """The bound on a block range, in words by which indexers know that they have to ask for fewer blocks."""
-    return f"block range too large: {method} is limited to {most} blocks"
+def describe_range(method: str, limit: int) -> str:
+    """The message for a block range that is too large. Indexers match this wording to request fewer blocks."""
+    return f"block range too large: {method} is limited to {limit} blocks"

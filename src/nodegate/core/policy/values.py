@@ -1,7 +1,7 @@
-"""A policy as frozen values: what clients of one kind of node may ask, at what price.
+"""The policy schema: which requests clients may send to one kind of node, and what they cost.
 
-The fields are the keys of the policy document (see docs/policies.md); pydantic reports what is wrong with
-each. Rules that need more than one field are findings of `nodegate.core.policy.check`.
+Fields are the keys of the policy document (see docs/policies.md), and pydantic validates each. Checks that involve
+several fields are in `nodegate.core.policy.check`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CLASS_ORDER: tuple[Class, ...] = ("read", "heavy", "write", "pow", "admin")
 """From harmless to dangerous: a batch has the class of its worst element."""
 
 UNLISTED = "unlisted"
-"""What a method is called that the policy does not name: clients must not make up counters."""
+"""The name under which all unlisted methods are counted, so that clients cannot create counters."""
 
 MAX_INTEGER = 2**53
 """JSON integers beyond this lose digits in nodes that read numbers as doubles (gson, JavaScript)."""
@@ -34,7 +34,7 @@ MAX_INTEGER = 2**53
 _RATE = re.compile(r"([1-9][0-9]{0,8})/(10s|1m)")
 _METHOD = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}")
 _TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`~-]{1,64}")
-_MEMBER = re.compile(r"[A-Za-z0-9_]{1,64}")
+_FIELD = re.compile(r"[A-Za-z0-9_]{1,64}")
 _ARG = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 _FEATURE = re.compile(r"[A-Za-z0-9_-]{1,32}(/[A-Za-z0-9_-]{1,16})?")
 _TYPE = re.compile(r"[a-z]{1,32}/[a-z0-9.+-]{1,64}")
@@ -42,10 +42,9 @@ _PRINTABLE = re.compile(r"[\x20-\x7e]{1,200}")
 
 
 class Rate(Section):
-    """Requests in sliding windows; None: no limit in that window.
+    """A rate limit in two sliding windows, one against bursts and one against crawling; None: unlimited.
 
-    Two windows only, because HAProxy's counters have fixed windows: the short one stops bursts, the long
-    one crawling. Both exist from the start, so that any number can change without a reload.
+    HAProxy's counters have fixed window lengths. Both always exist, so that any limit can change without a reload.
     """
 
     per_10s: int | None = Field(None, ge=1)
@@ -56,8 +55,8 @@ class Rate(Section):
         return self.per_10s is not None or self.per_1m is not None
 
 
-def _read_rate(value: Any) -> Any:
-    """`"20/10s"` or `["20/10s", "60/1m"]` as the fields of a Rate; other shapes go through unchanged."""
+def _parse_rate(value: Any) -> Any:
+    """Parse `"20/10s"` or `["20/10s", "60/1m"]` into the fields of a Rate; a Rate or table passes unchanged."""
     if isinstance(value, Rate | Mapping):
         return value
     items = [value] if isinstance(value, str) else value
@@ -65,17 +64,17 @@ def _read_rate(value: Any) -> Any:
         raise ValueError('write a rate as "COUNT/10s" or "COUNT/1m", or as a list of both')
     fields: dict[str, int] = {}
     for item in items:
-        found = _RATE.fullmatch(item) if isinstance(item, str) else None
-        if found is None or f"per_{found.group(2)}" in fields:
+        match = _RATE.fullmatch(item) if isinstance(item, str) else None
+        if match is None or f"per_{match.group(2)}" in fields:
             raise ValueError(f'{item!r} is not a rate: write "COUNT/10s" or "COUNT/1m", each once')
-        fields[f"per_{found.group(2)}"] = int(found.group(1))
+        fields[f"per_{match.group(2)}"] = int(match.group(1))
     return fields
 
 
-def _matching(expression: re.Pattern[str], words: str) -> AfterValidator:
+def _matching(expression: re.Pattern[str], expected: str) -> AfterValidator:
     def check(text: str) -> str:
         if expression.fullmatch(text) is None:
-            raise ValueError(f"{text!r} is not {words}")
+            raise ValueError(f"{text!r} is not {expected}")
         return text
 
     return AfterValidator(check)
@@ -88,7 +87,7 @@ def _network(text: str) -> str:
         raise ValueError(f"{text!r} is not a network such as 192.0.2.0/24 or 2001:db8::/32") from error
 
 
-def _read_by(parse: Callable[[str], object]) -> AfterValidator:
+def _parsed_by(parse: Callable[[str], object]) -> AfterValidator:
     def check(text: str) -> str:
         parse(text)
         return text
@@ -96,24 +95,24 @@ def _read_by(parse: Callable[[str], object]) -> AfterValidator:
     return AfterValidator(check)
 
 
-Rates = Annotated[Rate, BeforeValidator(_read_rate)]
+Rates = Annotated[Rate, BeforeValidator(_parse_rate)]
 MethodName = Annotated[str, _matching(_METHOD, "a method's name (letters, digits and _ . : -)")]
-FieldName = Annotated[str, _matching(_MEMBER, "the name of a member")]
+FieldName = Annotated[str, _matching(_FIELD, "a field name")]
 Token = Annotated[str, _matching(_TOKEN, "a header's name"), AfterValidator(str.lower)]
 ArgPath = Annotated[str, _matching(_ARG, "an argument such as depth, 0 or 0.fromBlock")]
 Glob = Annotated[str, _matching(_PRINTABLE, "a pattern of printable ASCII, where * is anything")]
 ContentType = Annotated[str, _matching(_TYPE, "a content type such as application/json")]
 Feature = Annotated[str, _matching(_FEATURE, "a feature such as RemotePOW or indexer/v1")]
 Network = Annotated[str, AfterValidator(_network)]
-Pattern = Annotated[str, _read_by(parse_pattern)]
-PathPattern = Annotated[str, _read_by(parse_path)]
+Pattern = Annotated[str, _parsed_by(parse_pattern)]
+PathPattern = Annotated[str, _parsed_by(parse_path)]
 KeyHash = Annotated[
     str, _matching(re.compile(r"[0-9a-f]{64}"), "the SHA-256 of a key in 64 lower-case hex digits")
 ]
 
 
 class ItemRule(Section):
-    """What every item of a list argument must be."""
+    """Constraints on each item of a list argument."""
 
     type: ArgType = "any"
     min_length: int | None = Field(None, ge=0)
@@ -122,9 +121,8 @@ class ItemRule(Section):
 
 
 class ArgRule(ItemRule):
-    """What one argument must be. `min` and `max` bound an integer, a quantity or a duration (seconds), the lengths
-    (bytes) a string, the items a list; `single` lets one bare item stand for a list of one. `fields` are the only
-    names that an object may have."""
+    """Constraints on one argument. `min` and `max` limit an integer, quantity or duration (seconds); the lengths limit
+    a string (bytes). `single` accepts a bare item as a list of one. `fields` are the only keys allowed in an object."""
 
     required: bool = False
     forbidden: bool = False
@@ -139,19 +137,19 @@ class ArgRule(ItemRule):
 
 
 class BlockRange(Section):
-    """The distance between two block arguments. Tags count as the chain's head; without a known head an
-    open range is refused, because its size cannot be known."""
+    """A limit on the distance between two block arguments. Tags count as the chain's head; if the head is unknown,
+    an open range is refused because its size is unknown too."""
 
     start: ArgPath
     end: ArgPath
     max: int = Field(ge=0, le=MAX_INTEGER)
     unless: ArgPath | None = None  # argument that makes the range irrelevant (blockHash)
     split: int | None = Field(None, ge=0)
-    """A longer range is asked for in parts where a node refuses it as a whole."""
+    """A larger range is split into parts if a node refuses it whole."""
 
 
 class Price(Section):
-    """What a call costs, in units: base + per_item * items + per_value * value + blocks / per_blocks."""
+    """The cost of a call in units: base + per_item * items + per_value * value + blocks / per_blocks."""
 
     base: int = Field(1, ge=0, le=1_000_000)
     per_item: Mapping[ArgPath, Annotated[int, Field(ge=1, le=100_000)]] = Field(default_factory=dict)
@@ -159,7 +157,7 @@ class Price(Section):
     per_blocks: int | None = Field(None, ge=1)  # blocks of the range for one unit
 
 
-def _read_price(value: Any) -> Any:
+def _parse_price(value: Any) -> Any:
     return {"base": value} if isinstance(value, int) and not isinstance(value, bool) else value
 
 
@@ -168,31 +166,31 @@ class Method(Section):
 
     deny: bool = False
     restricted: bool = False
-    """Only for clients with an API key, and for trusted or local ones that are no browser (see `ClientRules.local`)."""
+    """Only for clients with an API key, and for trusted or local non-browser clients (see `ClientRules.local`)."""
     class_: Class = Field("read", alias="class")
-    cost: Annotated[Price, BeforeValidator(_read_price)] = Field(default_factory=Price)
+    cost: Annotated[Price, BeforeValidator(_parse_price)] = Field(default_factory=Price)
     rate: Rates = Field(default_factory=Rate)  # per client
     rate_overall: Rates = Field(default_factory=Rate)  # all clients together
     timeout: float = Field(10.0, gt=0, le=3600)  # seconds until 504
-    concurrency: int | None = Field(None, ge=1)  # at once per node; None: the class's
+    concurrency: int | None = Field(None, ge=1)  # per node; None: the class's
     idempotent: bool = False
     nodes: int = Field(1, ge=1, le=9)
-    """Nodes that get a call at once; the first good answer counts (JSON-RPC)."""
-    cache: int = Field(0, ge=0, le=86_400)  # seconds an answer may be served again
-    final: bool = False  # answers cannot change any more: they outlast the pool's head
+    """Nodes that get the call in parallel; the first good response wins (JSON-RPC)."""
+    cache: int = Field(0, ge=0, le=86_400)  # cache TTL in seconds
+    final: bool = False  # responses are immutable: cache entries survive a new head
     stale: int = Field(0, ge=0, le=86_400)
-    """Seconds an older answer may be served while a node is asked again."""
+    """Seconds for which a stale response may be served while it is revalidated."""
     height: FieldName | None = None
-    """Member of an answer that tells the node's height."""
+    """Response field that holds the node's height."""
     block: ArgPath | None = None
-    """Argument that names a block: only answers about the latest one are served again."""
+    """Argument that names a block: only responses for the latest block are cached."""
     state: ArgPath | None = None
-    """Argument that names the block whose state is read: calls for old ones go to nodes that have it (JSON-RPC)."""
+    """Argument that names the block whose state is read: old ones are routed to nodes that have it (JSON-RPC)."""
     blocks: ArgPath | None = None
-    """Argument that names the block, or the first of several, that is read: calls for those that some nodes lack go to others (JSON-RPC)."""
+    """Argument that names the (first) block that is read: old ones are routed to nodes that have them (JSON-RPC)."""
     receipts: ArgPath | None = None
-    """Argument that names the transaction, the block, or the first of several, whose receipts or logs are read: the same (JSON-RPC)."""
-    batch: bool | None = None  # may stand in a batch; None: yes, unless it has a rate
+    """The same for the transaction or (first) block whose receipts or logs are read (JSON-RPC)."""
+    batch: bool | None = None  # allowed in a batch; None: yes, unless it has a rate limit
     args: Mapping[ArgPath, ArgRule] = Field(default_factory=dict)
     any_of: tuple[ArgPath, ...] = ()  # at least one of these must be given
     unknown_args: Literal["deny", "allow"] = "deny"
@@ -202,15 +200,15 @@ class Method(Section):
     query: bool = False  # a query string may follow the path (REST)
     types: tuple[ContentType, ...] = ()  # types that the body may have (REST); empty: any
     without_pow: MethodName | None = None
-    """The method as which a posted block counts that the node has to do the work for (REST)."""
-    websocket: bool | None = None  # the path takes WebSockets (REST); None: as the head's key says
+    """The method whose cost and limits apply when a block is submitted without proof of work (REST)."""
+    websocket: bool | None = None  # the path accepts WebSockets (REST); None: as `head.websocket`
     token: bool = False  # needs a bearer token (JWT), and goes to the node that issued it (REST)
     history: bool = False
-    """That a node has nothing counts only if those with the longest history have nothing either."""
+    """On "not found", retry on the least-pruned nodes before returning the result."""
     feature: Feature | None = None  # what a node must offer to get these requests; None: any node does
 
     subscription: bool = False
-    """The gateway itself answers: it has subscriptions and filters of its own (JSON-RPC of EVM nodes)."""
+    """Handled by the gateway itself, which manages subscriptions and filters (EVM JSON-RPC)."""
 
     @property
     def batchable(self) -> bool:
@@ -220,14 +218,14 @@ class Method(Section):
 
 
 class ClassLimits(Section):
-    """A class's bulkhead: how many of its requests one node serves at once, and how long others wait."""
+    """A class's bulkhead: its concurrency limit per node, and how long further requests are queued."""
 
-    concurrency: int | None = Field(None, ge=1)  # at once per node; None: the node's maxconn
-    queue_timeout: float = Field(5.0, gt=0, le=600)  # seconds to wait for a free place
+    concurrency: int | None = Field(None, ge=1)  # per node; None: the node's maxconn
+    queue_timeout: float = Field(5.0, gt=0, le=600)  # seconds
 
 
 class HeaderRule(Section):
-    """What one header must be. `except_methods` are HTTP methods for which `required` does not count."""
+    """Constraints on one header. `required` does not apply to the HTTP methods in `except_methods`."""
 
     required: bool = False
     forbidden: bool = False
@@ -247,13 +245,13 @@ class HeadRules(Section):
     max_url_bytes: int | None = Field(None, ge=512, le=131_072)
     """Path and query together; HAProxy's buffers grow to hold it. None: whatever fits into them."""
     websocket: bool = False
-    """Take WebSockets; the gateway guards the calls in them where the policy has subscriptions."""
+    """Accept WebSockets. The calls in them are validated if the policy has subscriptions."""
     headers: Mapping[Token, HeaderRule] = Field(default_factory=dict)
     user_agents_denied: tuple[Glob, ...] = ()
 
 
-LONGEST_READ = 4_194_304
-"""Bytes of a body that the guard reads at most."""
+MAX_INSPECTED_BODY_BYTES = 4_194_304
+"""The largest body that the guard inspects."""
 
 
 class BodyRules(Section):
@@ -266,43 +264,43 @@ class BodyRules(Section):
     named_params: bool = False  # JSON-RPC params may be an object
     max_batch: int = Field(0, ge=0, le=1000)  # elements of a batch; 0: no batches
     split_batches: bool | Annotated[int, Field(ge=1, le=1000)] = False
-    """Calls of a batch that a node gets together; true: one by one, false: any number."""
+    """Maximum calls per batch sent to a node; true: one at a time, false: no splitting."""
     max_cost: int = Field(10_000, ge=1, le=1_000_000_000)  # units one request may cost
 
 
 class CacheRules(Section):
-    """How much of HAProxy's memory answers may take that are served again. 0: none are."""
+    """Size limits of the response cache in HAProxy's memory; 0 disables it."""
 
     max_answers: int = Field(500, ge=0, le=100_000)
-    max_bytes: int = Field(16_777_216, ge=0)  # questions and answers together
+    max_bytes: int = Field(16_777_216, ge=0)  # keys and responses together
 
 
 class Cors(Section):
-    """What browsers are told; the gateway answers OPTIONS itself, no node is asked."""
+    """CORS settings. The gateway answers OPTIONS requests itself."""
 
     origins: tuple[Glob, ...] = ("*",)
     headers: tuple[Token, ...] = ("content-type",)
-    max_age: int = Field(86_400, ge=0, le=604_800)  # seconds a browser remembers the answer
+    max_age: int = Field(86_400, ge=0, le=604_800)  # seconds for which a browser caches the preflight
 
 
 PRIVATE_NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1/128", "fc00::/7")
 
 
 class ClientRules(Section):
-    """Who may come. The most specific network decides; `trusted` clients are exempt from rates, budgets
-    and bans, never from the guard."""
+    """Client access. The most specific network wins. `trusted` clients are exempt from rate limits, budgets and bans,
+    but never from the guard."""
 
     allowed: tuple[Network, ...] = ()  # empty: everybody who is not denied
     denied: tuple[Network, ...] = ()
     trusted: tuple[Network, ...] = ()
-    trusted_proxies: tuple[Network, ...] = ()  # whose X-Forwarded-For is believed
+    trusted_proxies: tuple[Network, ...] = ()  # their X-Forwarded-For is trusted
     local: tuple[Network, ...] = PRIVATE_NETWORKS
     """Networks that may call restricted methods, unless the request comes from a browser or through a proxy."""
     key_required: bool = False
     max_connections: int | None = Field(None, ge=1)
-    """Connections per client at once; None: as many as there is room for."""
+    """Concurrent connections per client; None: limited only by capacity."""
     max_concurrent: int | None = Field(None, ge=1)
-    """Requests per client at once; None: as many as there is room for."""
+    """Concurrent requests per client; None: limited only by capacity."""
     max_subscriptions: int = Field(100, ge=0)  # subscriptions and filters per client at once
 
     @property
@@ -310,9 +308,8 @@ class ClientRules(Section):
         return {"denied": self.denied, "trusted": self.trusted, "allowed": self.allowed}
 
     @property
-    def most_at_once(self) -> int:
-        """Requests that one client may have under way. Where no number is set, memory bounds them: each that waits takes 9 KiB, and
-        up to 67 with its body."""
+    def max_in_flight(self) -> int:
+        """Requests in flight per client. The default bounds memory: a queued request uses 9 KiB, up to 67 with its body."""
         return self.max_concurrent or 2000
 
 
@@ -324,7 +321,7 @@ class Budget(Rate):
 
 
 class ApiKey(Rate):
-    """One API key, stored hashed; None: as everybody."""
+    """One API key, stored hashed. A None field means the same as for other clients."""
 
     hash: KeyHash
     methods: tuple[MethodName, ...] | None = None
@@ -335,7 +332,7 @@ KEY_HEADER = "x-api-key"
 
 
 def key_hash(secret: bytes) -> str:
-    """How an API key is stored: SHA-256 in hex. Keys are long random strings, so no salt is needed."""
+    """Hash an API key for storage: SHA-256 in hex. Keys are long random strings, so no salt is needed."""
     return hashlib.sha256(secret).hexdigest()
 
 
@@ -356,7 +353,7 @@ class Policy(Section):
     unlisted: Method = Field(default_factory=Method)  # what unlisted methods get when default is allow
     methods: Mapping[MethodName, Method] = Field(default_factory=dict)
 
-    # Two that are equal are rarely the same one, and to read all of it takes longer than a verdict.
+    # Hash by identity: equal policies are rarely different objects, and hashing all fields is slower than a guard decision.
     __hash__ = object.__hash__
 
     @model_validator(mode="after")
@@ -373,17 +370,17 @@ class Policy(Section):
         return self
 
     def method(self, name: str) -> Method:
-        """What holds for calls of a method, listed or not."""
+        """The settings for a method, listed or not."""
         return self.methods.get(name, self.unlisted)
 
     def budget_of(self, key: str | None) -> Rate:
-        """The units that a client may spend; the numbers of the API key of this name replace the shared ones."""
+        """A client's budget in units; the limits of the API key named `key` override the shared ones."""
         own = self.keys.get(key or "") or self.budget
         return Rate(per_10s=own.per_10s or self.budget.per_10s, per_1m=own.per_1m or self.budget.per_1m)
 
     def lane(self, name: str, method: Method) -> str:
-        """The bulkhead a method goes through: its own if it has a concurrency, else its class's. What only some nodes
-        offer has one for each class, and all that needs a token has one together."""
+        """A method's lane (bulkhead): its own if it has a concurrency, else its class's. Each feature has one lane per
+        class, and all methods that need a token share one."""
         if method.token:
             return ISSUER_LANE
         if method.subscription:
@@ -393,8 +390,7 @@ class Policy(Section):
         return ".".join([method.class_, *(method.feature or "").split("/")]).rstrip(".")
 
     def cached(self, name: str, method: Method) -> int:
-        """Seconds for which answers to a method are served again; 0 where the call does something, and where only some
-        clients may know the answer."""
+        """A method's cache TTL in seconds; 0 if the call has side effects, or only some clients may see the response."""
         limited = [key.methods for key in self.keys.values() if key.methods is not None]
         is_private = self.client.key_required and any(name not in methods for methods in limited)
         return method.cache if self.is_read(method) and not is_private else 0
@@ -407,7 +403,7 @@ class Policy(Section):
         return method.class_ in {"read", "heavy"} and (self.form != "rest" or method.http == ("get",))
 
     def lane_concurrency(self, method: Method) -> int | None:
-        """How many calls of the method's lane one node serves at once; None: the node's maxconn."""
+        """The concurrency limit per node of the method's lane; None: the node's maxconn."""
         shared = self.classes.get(method.class_)
         own = method.concurrency
         return own if own is not None else shared.concurrency if shared is not None else None

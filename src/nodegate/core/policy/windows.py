@@ -1,6 +1,6 @@
-"""The limits of a policy over a stretch of time: rates, budgets and bans, as HAProxy counts them. Pure.
+"""Simulates HAProxy's rate limits, budgets and bans, for replaying an access log. Pure.
 
-Concurrency and connections are not here: an access log does not hold enough to count them again.
+Concurrency and connection limits are not simulated: the log does not have enough data for them.
 """
 
 from __future__ import annotations
@@ -9,18 +9,17 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 
 from nodegate.common.model import Instant
-from nodegate.core.policy.reasons import REFUSED_UNITS, suspect
+from nodegate.core.policy.reasons import REFUSED_UNITS, bannable_rules
 from nodegate.core.policy.values import Policy, Rate
 
-SHORT, LONG = 10.0, 60.0
-"""Seconds of the two windows of every limit."""
-CLIENTS = 100_000
-"""Counters kept at most. HAProxy's tables have their own ceilings."""
+SHORT_WINDOW_SECONDS, LONG_WINDOW_SECONDS = 10.0, 60.0
+MAX_COUNTERS = 100_000
+"""Maximum number of counters. HAProxy's stick tables have their own limits."""
 
 
 @dataclass(slots=True)
 class Window:
-    """HAProxy's sliding counter: the present period, and the past one weighted by what is left of it."""
+    """HAProxy's sliding window: the current period, plus the previous one weighted by its remaining overlap."""
 
     period: float
     start: float = 0.0
@@ -28,16 +27,16 @@ class Window:
     past: float = 0.0
 
     def total(self, now: float) -> float:
-        """What was added within the period up to `now`."""
-        self._turn(now)
+        """The total within one period before `now`."""
+        self._rotate(now)
         return self.current + self.past * min(1.0, 1 - (now - self.start) / self.period)
 
     def add(self, now: float, amount: float) -> None:
-        self._turn(now)
+        self._rotate(now)
         self.current += amount
 
-    def _turn(self, now: float) -> None:
-        # A log's lines are written when requests end, so that times may step back a little.
+    def _rotate(self, now: float) -> None:
+        # Log lines are written when requests end, so times may step back a little.
         passed = now - self.start
         if passed >= 2 * self.period:
             self.start, self.current, self.past = now, 0.0, 0.0
@@ -47,8 +46,8 @@ class Window:
 
 @dataclass(slots=True)
 class _Counter:
-    short: Window = field(default_factory=lambda: Window(SHORT))
-    long: Window = field(default_factory=lambda: Window(LONG))
+    short: Window = field(default_factory=lambda: Window(SHORT_WINDOW_SECONDS))
+    long: Window = field(default_factory=lambda: Window(LONG_WINDOW_SECONDS))
     used: float = 0.0
 
     def add(self, now: float, amount: float) -> None:
@@ -56,8 +55,8 @@ class _Counter:
         self.short.add(now, amount)
         self.long.add(now, amount)
 
-    def beyond(self, now: float, amount: float, bounds: Rate, rules: tuple[str, str]) -> str | None:
-        """Which of the two rules `amount` more would break."""
+    def exceeded_rule(self, now: float, amount: float, bounds: Rate, rules: tuple[str, str]) -> str | None:
+        """The rule that adding `amount` would break, if any."""
         for window, bound, rule in (
             (self.short, bounds.per_10s, rules[0]),
             (self.long, bounds.per_1m, rules[1]),
@@ -67,8 +66,8 @@ class _Counter:
         return None
 
 
-class Limits:
-    """The counters of one policy. Feed calls in the order of time."""
+class LimitSimulator:
+    """The counters of one policy. Calls must be fed in chronological order."""
 
     def __init__(self, policy: Policy) -> None:
         self._policy = policy
@@ -83,36 +82,36 @@ class Limits:
         return until is not None
 
     def judge(self, at: Instant, client: str, key: str | None, name: str, cost: int) -> str | None:
-        """The limit that refuses a call of the method `name` which the guard lets through, by the name of its rule; None: none
-        does, and the call is counted. `client` is as it is counted, `cost` in units. What is refused spends nothing."""
-        who = f"key:{key}" if key is not None else client
+        """Apply the limits to a call that the guard allowed. Return the refusing rule, or count the call and return
+        None. `client` is normalised as HAProxy counts it, `cost` is in units. A refused call spends nothing."""
+        account = f"key:{key}" if key is not None else client
         method = self._policy.method(name)
         limits = [
             (self._counter(subject), amount, bounds, rules)
             for subject, amount, bounds, rules in (
-                (("budget", who), cost, self._policy.budget_of(key), ("budget-10s", "budget-1m")),
-                (("rate", who, name), 1, method.rate, ("rate", "rate")),
+                (("budget", account), cost, self._policy.budget_of(key), ("budget-10s", "budget-1m")),
+                (("rate", account, name), 1, method.rate, ("rate", "rate")),
                 (("overall", name), 1, method.rate_overall, ("rate-overall", "rate-overall")),
             )
             if bounds.bounded
         ]
         for counter, amount, bounds, rules in limits:
-            if (broken := counter.beyond(at, amount, bounds, rules)) is not None:
-                self._suspect(at, client, broken)
+            if (broken := counter.exceeded_rule(at, amount, bounds, rules)) is not None:
+                self._count_towards_ban(at, client, broken)
                 return broken
         for counter, amount, _, _ in limits:
             counter.add(at, amount)
         return None
 
     def refused(self, at: Instant, client: str, key: str | None, rule: str) -> None:
-        """Count a request that the guard refused: reading it has a price, and some rules lead to bans."""
-        who = f"key:{key}" if key is not None else client
-        self._counter(("budget", who)).add(at, REFUSED_UNITS)
-        self._suspect(at, client, rule)
+        """Count a request that the guard refused: it has a cost, and some rules lead to bans."""
+        account = f"key:{key}" if key is not None else client
+        self._counter(("budget", account)).add(at, REFUSED_UNITS)
+        self._count_towards_ban(at, client, rule)
 
-    def _suspect(self, at: Instant, client: str, rule: str) -> None:
+    def _count_towards_ban(self, at: Instant, client: str, rule: str) -> None:
         after = self._policy.budget.ban_after
-        if not after or rule not in suspect(self._policy):
+        if not after or rule not in bannable_rules(self._policy):
             return
         refusals = self._counter(("refusals", client))
         refusals.add(at, 1)
@@ -120,15 +119,14 @@ class Limits:
             self._banned[client] = at + self._policy.budget.ban_seconds
 
     def _counter(self, subject: Hashable) -> _Counter:
-        found = self._counters.get(subject)
-        if found is None:
-            if len(self._counters) >= CLIENTS:
-                self._forget()
-            found = self._counters[subject] = _Counter()
-        return found
+        counter = self._counters.get(subject)
+        if counter is None:
+            if len(self._counters) >= MAX_COUNTERS:
+                self._evict()
+            counter = self._counters[subject] = _Counter()
+        return counter
 
-    def _forget(self) -> None:
-        """The older half goes, as HAProxy's tables give up their oldest entries. Fewer would have to be looked for again at
-        once."""
+    def _evict(self) -> None:
+        """Evict the older half, like HAProxy evicts its oldest entries. Evicting fewer would mean sorting again soon."""
         order = sorted(self._counters.items(), key=lambda item: item[1].used)
         self._counters = dict(order[len(order) // 2 :])

@@ -1,8 +1,8 @@
-"""Decides how many nodes a pool should have and what to do for it. Pure; the daemon carries the decisions out.
+"""Autoscaling decisions: how many nodes a pool needs, and the next action. Pure; the daemon executes them.
 
-- **facts**: the pool as the latest pass saw it.
-- **ledger**: the nodes that nodegate itself started, and when it last acted; kept on disk.
-- **decision**: start one, drain one, stop one, or nothing, with the reason in words.
+- **facts**: the pool as of the latest reconciliation.
+- **ledger**: the managed nodes (those that nodegate started) and the last action; stored on disk.
+- **decision**: start, drain or stop one node, or do nothing, with a reason.
 """
 
 from nodegate.core.scaling.decide import *  # noqa: F403

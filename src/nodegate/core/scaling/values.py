@@ -1,4 +1,4 @@
-"""The values of scaling: what is seen, what is remembered, what is decided."""
+"""Scaling's data types: inputs, stored state and decisions."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ from nodegate.common.settings import ScalingSettings
 
 
 class Action(StrEnum):
-    """What a decision asks for."""
-
     START = "start"  # call the start command
     DRAIN = "drain"  # give the record the intent remove; the stop command comes when the record is gone
     STOP = "stop"  # call the stop command
@@ -20,19 +18,18 @@ class Action(StrEnum):
 
 
 class Phase(StrEnum):
-    """How far a node of nodegate's own is."""
+    """The lifecycle phase of a managed node."""
 
-    STARTING = "starting"  # the start command is to be called, or has not answered yet
-    RUNNING = "running"  # it has a record, or will have one of its own making
-    DRAINING = "draining"  # its record is asked to go
-    GONE = "gone"  # it has no record any more; the stop command is still owed
+    STARTING = "starting"  # the start command is due, or has not returned yet
+    RUNNING = "running"  # it has a record, or will register itself
+    DRAINING = "draining"  # its record has the intent remove
+    GONE = "gone"  # its record is gone; the stop command is due
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One node of the pool as the registry and the latest judgement have it. `since` is when it took on its
-    status, `sessions` how many requests it carries now, `routed` whether HAProxy has it at all. A node in `reserve` is of
-    a worse tier: it stands in for others, and is no part of the pool's size."""
+    """A node of the pool. `since` is when its status began, `sessions` its requests in flight, `routed` whether HAProxy
+    has a server for it. A `reserve` node is in a backup tier and does not count towards the pool's size."""
 
     id: str
     url: str
@@ -46,12 +43,11 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
-    """A pool as it is `now`, and the `rules` for its size.
+class ScalingFacts:
+    """A pool's state at `now`, and its scaling `rules`.
 
-    `rate` is in requests a second, None while it is not known. `blind` says in words why nothing can be
-    decided now, empty when all is known; `in_charge` names the gateway that decides for this pool if it is
-    another one, else it is empty.
+    `rate` is in requests per second (None: unknown). `blind` is the reason why no decision is possible, and `in_charge`
+    the other gateway that decides for this pool; both are normally empty.
     """
 
     pool: str
@@ -64,10 +60,9 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Own:
-    """A node that nodegate started. `at` is when it took on its phase, `started_at` when it was first asked
-    for. `joined` turns true when it is healthy for the first time. `missing_since` is when its record was
-    first seen to be missing without having been asked to go."""
+class ManagedNode:
+    """A node that nodegate started. `at` is when its phase began, `started_at` when it was first requested. `joined`
+    is set once it has been healthy. `missing_since` is when its record first went missing unexpectedly."""
 
     id: str
     kind: str
@@ -81,10 +76,10 @@ class Own:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ledger:
-    """What scaling remembers of one pool. `own` is by node id; `failures` counts consecutive failed actions,
-    `failure` is the latest one's reason. `surplus_since` is when the pool first had a node too many."""
+    """One pool's scaling state. `own` has the managed nodes by id, `failures` counts consecutive failed actions, and
+    `failure` is the latest error. `surplus_since` is when the pool first had a node too many."""
 
-    own: Mapping[str, Own] = field(default_factory=dict)
+    own: Mapping[str, ManagedNode] = field(default_factory=dict)
     acted_at: Instant | None = None
     acted: str = ""
     failures: int = 0
@@ -93,11 +88,9 @@ class Ledger:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Decision:
-    """What to do now, and why. `node` is empty for a start of a new node (it has no id yet) and for nothing.
-
-    `healthy`, `starting` and `broken` are counts of nodes, `wanted` how many should be healthy.
-    """
+class ScalingDecision:
+    """The next action and its reason. `node` is empty when starting a new node (it has no id yet) or doing nothing.
+    `healthy`, `starting` and `broken` count nodes; `wanted` is the target number of healthy ones."""
 
     action: Action
     why: str

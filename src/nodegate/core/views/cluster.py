@@ -10,35 +10,33 @@ from nodegate.core.views.models import View
 
 
 class GatewayRow(View):
-    """One gateway, as this one knows it."""
+    """One gateway, as seen by this one."""
 
     name: str
-    this: bool = Field(description="it is the gateway that answers")
-    alive: bool = Field(description="Consul's checks of it pass")
-    why: str = Field(description="why it does not live, in Consul's words; empty when it does")
-    since: str | None = Field(description="when it came alive or died, as this gateway saw it")
-    address: str = Field(description="where clients reach it; empty before it was registered")
+    this: bool = Field(description="it is the responding gateway")
+    alive: bool = Field(description="its Consul checks pass")
+    why: str = Field(description="why it is not alive, as reported by Consul; empty if it is")
+    since: str | None = Field(description="when this gateway saw it come up or go down")
+    address: str = Field(description="address for clients; empty until it is registered")
     port: int
     admin: str
-    peers: str | None = Field(description="where its HAProxy takes bans and counters; null: it shares none")
+    peers: str | None = Field(description="HAProxy peer address for bans and counters; null: not shared")
     version: str
     started_at: str | None
-    policies: Mapping[str, str] = Field(description="version in force by kind")
-    differs: tuple[str, ...] = Field(description="kinds whose policy is another one than here")
-    fault: str | None = Field(description="what it could not take over")
+    policies: Mapping[str, str] = Field(description="active policy version by kind")
+    differs: tuple[str, ...] = Field(description="kinds whose policy differs from this gateway's")
+    fault: str | None = Field(description="what it could not adopt from the cluster")
     disagrees: Mapping[str, str] | None = Field(
-        None,
-        description="nodes it judges otherwise, at most 100, by id; null: not known, it shares no probes",
+        None, description="nodes with a different status there, by id, at most 100; null: probes not shared"
     )
 
 
 class GatewaysDocument(View):
-    """All gateways that are known, by name. `me` is the one that answers; null without a cluster."""
+    """All known gateways, by name. `me` is the responding one; null without a cluster."""
 
     me: str | None
     gateways: tuple[GatewayRow, ...] = ()
-    faults: tuple[str, ...] = Field((), description="what is wrong with the cluster, seen from here")
+    faults: tuple[str, ...] = Field((), description="cluster problems seen by this gateway")
     probes_left_to_others: int | None = Field(
-        None,
-        description="own probes saved by other gateways' probes since the start; null: probes are not shared",
+        None, description="probes saved by sharing results, since startup; null: probes not shared"
     )

@@ -1,7 +1,4 @@
-"""What nodes behind providers were asked, what is left of their quotas, and what it costs. Pure.
-
-Money is decimal text everywhere: a float would show 0.30000000000000004.
-"""
+"""Provider usage, remaining quotas and costs. Amounts are decimal strings, to avoid float rounding errors. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from nodegate.core.views.formats import iso
 from nodegate.core.views.models import CallsView, UsageView, View
 
 OTHER = "other"
-"""Calls of which the method is not known, and probes."""
+"""Probes, and calls whose method is unknown."""
 
 
 class MethodCosts(CallsView):
@@ -31,7 +28,7 @@ class NodeCosts(UsageView):
 
     id: str
     pool: str
-    methods: tuple[MethodCosts, ...] = Field(description="those with the most calls this month first")
+    methods: tuple[MethodCosts, ...] = Field(description="sorted by calls this month, descending")
 
 
 class CostsDocument(View):
@@ -69,7 +66,7 @@ def usage_fields(node: Node, usage: Mapping[str, Usage], now: Instant) -> dict[s
         "quotas": [
             {
                 "period": quota.period,
-                "most": quota.most,
+                "most": quota.limit,
                 "left": quota.left,
                 "renews_at": iso(quota.renews_at),
             }
@@ -79,21 +76,21 @@ def usage_fields(node: Node, usage: Mapping[str, Usage], now: Instant) -> dict[s
 
 
 def cost(calls: int, price: Decimal | None) -> str | None:
-    """The exact money for so many calls at a `price` for 1,000,000; None without a price."""
+    """The exact cost of `calls` at a `price` per 1,000,000; None without a price."""
     return None if price is None else f"{(price * calls / 1_000_000).normalize():f}"
 
 
-def _methods(node: Node, snapshot: Snapshot, found: Mapping[str, Usage]) -> tuple[MethodCosts, ...]:
+def _methods(node: Node, snapshot: Snapshot, by_method: Mapping[str, Usage]) -> tuple[MethodCosts, ...]:
     assert node.provider is not None
-    whole = snapshot.usage.get(node.id, Usage()).at(snapshot.at)
+    total = snapshot.usage.get(node.id, Usage()).at(snapshot.at)
     rest = Usage(
-        day=whole.day,
-        today=max(0, whole.today - sum(usage.today for usage in found.values())),
-        this_month=max(0, whole.this_month - sum(usage.this_month for usage in found.values())),
+        day=total.day,
+        today=max(0, total.today - sum(usage.today for usage in by_method.values())),
+        this_month=max(0, total.this_month - sum(usage.this_month for usage in by_method.values())),
     )
     return tuple(
         MethodCosts(method=method, **_calls(usage, node.provider))
-        for method, usage in sorted({**found, OTHER: rest}.items(), key=lambda item: -item[1].this_month)
+        for method, usage in sorted({**by_method, OTHER: rest}.items(), key=lambda item: -item[1].this_month)
         if usage.this_month
     )
 

@@ -13,13 +13,13 @@ SeverityWord = Literal["info", "warning", "critical"]
 
 
 class EventRow(View):
-    """One thing that happened."""
+    """One event."""
 
-    id: int = Field(description="counts up; ask for `after` this one to get what came later")
+    id: int = Field(description="increasing; pass it as `after` to get later events")
     at: str
     kind: str
     severity: SeverityWord
-    subject: str = Field(description="whom it is about, such as node/ID, pool/NAME, client/ADDRESS")
+    subject: str = Field(description="such as node/ID, pool/NAME, client/ADDRESS")
     text: str
     data: Mapping[str, Any]
 
@@ -28,9 +28,7 @@ class EventsDocument(View):
     """Events, oldest first."""
 
     events: tuple[EventRow, ...]
-    last: int = Field(
-        description="up to which id this answer tells all that was asked for: ask for what comes `after` it"
-    )
+    last: int = Field(description="the response is complete up to this id: pass it as `after` next time")
 
 
 class AlertRow(View):
@@ -40,22 +38,22 @@ class AlertRow(View):
     subject: str
     severity: SeverityWord
     state: Literal["pending", "firing", "ended"] = Field(
-        description="pending: its condition has not held long enough yet; ended: over, to be told in a moment"
+        description="pending: its condition has not held long enough yet; ended: resolved, about to be sent"
     )
     text: str
     value: float
     since: str = Field(description="when its condition began to hold")
     fired_at: str | None
-    told_at: str | None = Field(description="when it was last sent to the channels; null: not at all")
+    told_at: str | None = Field(description="when it was last sent to the channels; null: never")
     told_by: str = Field("", description="the other gateway of the cluster that sent it; empty: this one")
     silenced_until: str | None
-    muted: bool = Field(description="another alert has the same cause and speaks for it")
+    muted: bool = Field(description="suppressed by another alert with the same cause")
     advice: str = Field("", description="what to do about it")
     next: str = Field("", description="the command that shows more")
 
 
 class RuleRow(View):
-    """A rule in force."""
+    """An active alert rule."""
 
     name: str
     on: tuple[str, ...]
@@ -74,26 +72,23 @@ class RuleRow(View):
 
 
 class SilenceRow(View):
-    """Alerts whose rule and subject match these patterns are not sent until then."""
+    """Suppresses alerts whose rule and subject match these patterns, until it expires."""
 
     id: int
     rule: str
     subject: str
     until: str
     reason: str
-    gateway: str = Field(
-        "",
-        description="the other gateway of the cluster on which it was made, and can be ended; empty: this one",
-    )
+    gateway: str = Field("", description="the gateway that created it and can end it; empty: this one")
 
 
 class ChannelRow(View):
-    """One way by which alerts leave. Addresses and secrets are not shown."""
+    """A notification channel. Addresses and secrets are not shown."""
 
     name: str
     kind: str
     severity: SeverityWord
-    waiting: int = Field(description="alerts that wait to be sent")
+    waiting: int = Field(description="alerts queued for sending")
     failing_since: str | None
     error: str
     delivered: int = Field(description="since the daemon started")
@@ -111,7 +106,7 @@ class AlertsDocument(View):
 
 
 class TestRow(View):
-    """What became of a test alert."""
+    """The result of a test alert."""
 
     __test__ = False
 
@@ -121,7 +116,7 @@ class TestRow(View):
 
 
 class TestsDocument(View):
-    """A test alert through each channel, now and without the outbox."""
+    """The results of sending a test alert directly through each channel, bypassing the outbox."""
 
     __test__ = False
 

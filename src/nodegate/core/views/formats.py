@@ -1,4 +1,4 @@
-"""Times, spans, amounts and numbers in words. Every command needs them, so this module loads no values."""
+"""Formatting of times, durations, amounts and counts. Every command imports this, so it does not load the model."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ if TYPE_CHECKING:
 
 
 def iso(instant: Instant | None) -> str | None:
-    """`Instant` as ISO 8601 in UTC with milliseconds. None for None, and for a time that no calendar
-    has: a node may claim any time stamp."""
+    """ISO 8601 in UTC with milliseconds. None for None or an out-of-range time: a node may report any timestamp."""
     if instant is None:
         return None
     try:
@@ -28,7 +27,7 @@ def plural(count: int, noun: str) -> str:
 
 
 def span(seconds: float) -> str:
-    """A time span for people: `0.4 s`, `12 s`, `5 min`, `3 h`, `2 d`; below zero is zero."""
+    """Format a duration: `0.4 s`, `12 s`, `5 min`, `3 h`, `2 d`. Negative values count as zero."""
     seconds = max(0.0, seconds)
     if seconds < 9.95:
         return f"{seconds:.1f} s"
@@ -41,7 +40,7 @@ def span(seconds: float) -> str:
 
 
 def money(amount: str | None, currency: str) -> str:
-    """`1.24 EUR`: an amount for people, of which small ones keep two digits. None: nothing."""
+    """Format an amount, such as `1.24 EUR`; small ones keep two significant digits. Empty for None."""
     if amount is None:
         return ""
     exact = Decimal(amount)
@@ -51,7 +50,7 @@ def money(amount: str | None, currency: str) -> str:
 
 
 def milliseconds(seconds: Seconds) -> float:
-    """A span in milliseconds, to the microsecond."""
+    """Convert to milliseconds, rounded to the microsecond."""
     return round(seconds * 1000, 3)
 
 
@@ -65,7 +64,7 @@ def readable(text: str) -> str: ...
 @overload
 def readable(text: None) -> None: ...
 def readable(text: str | None) -> str | None:
-    """`text` as something that can be written as UTF-8: a node may send half a surrogate pair in its JSON."""
+    """Make `text` encodable as UTF-8: a node may send a lone surrogate in its JSON."""
     if text is None or text.isascii():
         return text
     return text.encode("utf-8", "replace").decode("utf-8")

@@ -1,8 +1,6 @@
-"""The documents as frozen pydantic models, so that OpenAPI describes exactly what is sent and the command
-line reads back exactly what was written.
+"""The API's documents as frozen pydantic models, so that OpenAPI and the command line match exactly what is sent.
 
-Units stand in the names: `_ms`, `_seconds`; times are ISO 8601 in UTC. None always means "not known
-(yet)", never zero.
+Names include their unit (`_ms`, `_seconds`), and times are ISO 8601 in UTC. None always means unknown, never zero.
 """
 
 from __future__ import annotations
@@ -19,19 +17,19 @@ from nodegate.core.views.formats import money
 
 
 class View(BaseModel):
-    """Base of all documents. Unknown fields are ignored: an older command line reads a newer daemon."""
+    """Base of all documents. Unknown fields are ignored, so that an older command line can read a newer daemon."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
 
 class ProviderView(ProviderSettings):
-    """What the provider of a node grants."""
+    """The limits and price of a node's provider."""
 
     model_config = ConfigDict(extra="ignore")
 
 
 class CallsView(View):
-    """Calls that a provider counts, and what they cost. Days and months are those of UTC."""
+    """Calls that a provider counts, and their cost. Days and months are in UTC."""
 
     today: int
     this_month: int
@@ -41,13 +39,13 @@ class CallsView(View):
 
     @property
     def texts(self) -> tuple[str, str, str, str]:
-        """Calls and money for people; empty without a price."""
+        """Formatted calls and costs; the costs are empty without a price."""
         today, this_month = money(self.cost_today, self.currency), money(self.cost_this_month, self.currency)
         return f"{self.today:,}", f"{self.this_month:,}", today, this_month
 
 
 class QuotaView(View):
-    """What a provider grants in a period, and what is left of it."""
+    """A provider's quota for a period, and the remainder."""
 
     period: str = Field(description="day or month, in UTC")
     most: int
@@ -60,61 +58,56 @@ class QuotaView(View):
 
 
 class UsageView(CallsView):
-    """What the whole fleet asked of a node behind a provider. Each call of a batch counts, and each probe."""
+    """All gateways' usage of a node behind a provider. Probes and each call of a batch count."""
 
     quotas: tuple[QuotaView, ...]
 
 
 class NodeRow(View):
-    """One node: what was declared, how it is, what it serves."""
+    """One node: its record, health and traffic."""
 
     id: str
     url: str
     kind: str
     pool: str
-    intent: Intent = Field(description="what the operator wants: serve, drain or remove")
+    intent: Intent = Field(description="desired state: serve, drain or remove")
     status: Status
-    reasons: tuple[str, ...] = Field(description="why the status is not plainly up, in words")
-    height: int | None = Field(description="what the node has fully processed and serves")
-    lag: int | None = Field(description="heights behind what a quorum of the pool supports")
-    latency_ms: float | None = Field(description="first answer's round trip of the last probe")
-    since: str | None = Field(description="when the node took on its status")
+    reasons: tuple[str, ...] = Field(description="why the node is not simply up")
+    height: int | None = Field(description="the height that the node has fully processed and serves")
+    lag: int | None = Field(description="distance behind the pool's quorum height")
+    latency_ms: float | None = Field(description="round-trip time of the last probe's first request")
+    since: str | None = Field(description="when the current status began")
     source: Source = Field(
-        description="who declared the node: registry, file, or service for one that others registered in Consul"
+        description="where the node is declared: registry, file, or service (registered in Consul by others)"
     )
-    by_owner: bool = Field(
-        False, description="the intent is that of the owner who registered it; an operator's ends that"
-    )
+    by_owner: bool = Field(False, description="the intent was set by the node's owner, not by an operator")
     weight: int = Field(description="share of the pool's requests, 0 to 256")
-    maxconn: int | None = Field(description="requests the node gets at once; null: the pool's setting")
+    maxconn: int | None = Field(description="concurrent request limit; null: the pool's setting")
     tls_verify: bool
-    options: Mapping[str, Scalar] = Field(description="the kind's own options")
-    version: int = Field(description="compare-and-set token: send it as If-Match to change this very record")
-    software_version: str | None = Field(description="version that the node reports of itself")
+    options: Mapping[str, Scalar] = Field(description="kind-specific options")
+    version: int = Field(description="compare-and-set token: send it as If-Match to change only this version")
+    software_version: str | None = Field(description="version reported by the node")
     peers: int | None
     pruned: int | None = Field(
-        None, description="heights up to this one are gone from the node, of EVM nodes their state; 0: none"
+        None, description="heights up to this one are pruned (EVM: their state); 0: none"
     )
-    first_block: int | None = Field(
-        None, description="the first block that the node has after its chain's very first"
-    )
+    first_block: int | None = Field(None, description="the node's earliest block after genesis")
     first_receipt: int | None = Field(
-        None, description="the first block whose receipts and logs the node has, if it tells"
+        None, description="the node's earliest block with receipts and logs, if reported"
     )
-    features: tuple[str, ...] | None = Field(None, description="what the node offers beside what all do")
-    address: str | None = Field(description="IP address that was proven, and that serves")
+    features: tuple[str, ...] | None = Field(None, description="optional features that the node offers")
+    address: str | None = Field(description="the IP address that was verified by probes and serves")
     pinned_address: str | None = Field(
         None, description="the only IP address that may serve; null: whatever the name in the URL resolves to"
     )
     alias: str | None = Field(
-        None,
-        description="what clients are told the node is called, where its id tells an address; null: its id",
+        None, description="the name shown to clients if the id reveals an address; null: the id"
     )
     tier: int = Field(
         1, description="nodes of a higher tier serve when lower ones have too few healthy nodes"
     )
     provider: ProviderView | None = Field(
-        None, description="what the provider of the node grants; null for a node of one's own"
+        None, description="the provider's limits and price; null for a self-hosted node"
     )
     headers: Mapping[str, str] = Field(
         default_factory=dict, description="added to each request to the node; {key} stands for its key"
@@ -123,23 +116,23 @@ class NodeRow(View):
         None, description="where the node's key is: file:PATH or env:NAME; the key itself is never shown"
     )
     usage: UsageView | None = Field(
-        None, description="calls, what is left of quotas, and money; null for a node of one's own"
+        None, description="calls, remaining quotas and cost; null for a self-hosted node"
     )
     standby: bool = Field(False, description="healthy, and gets requests only when better tiers have too few")
     serving: bool | None = Field(
         description="HAProxy sends new requests to the node now, or does when it is no longer on standby"
     )
-    sessions: int | None = Field(description="requests under way")
+    sessions: int | None = Field(description="requests in flight")
     websockets: int = Field(
         0,
-        description="WebSockets and streams by gRPC among them, which are counted while the node is drained, removed or down",
+        description="WebSockets and gRPC streams among them; counted while the node is drained, removed or down",
     )
     requests: int | None = Field(description="requests since HAProxy started")
     errors: int | None = Field(description="failed requests since HAProxy started")
 
 
 class ServerRow(View):
-    """A node's place in one HAProxy backend, as it runs."""
+    """A node's running server in one HAProxy backend."""
 
     backend: str
     address: str
@@ -147,18 +140,18 @@ class ServerRow(View):
     weight: int
     state: ServerState
     backup: bool = Field(False, description="it gets requests only when no other server of the backend can")
-    marked_down: bool = Field(description="HAProxy itself took it out after a refused connection")
+    marked_down: bool = Field(description="HAProxy marked it down after a refused connection")
     sessions: int
 
 
 class ObservationView(View):
-    """The last probe of a node. `failure` is its kind, None when the node could be read."""
+    """A node's last probe. `failure` is the type of failure, null if the probe succeeded."""
 
     at: str | None
     duration_ms: float
     address: str | None
     failure: str | None
-    text: str = Field(description="the failure, or the kind's own note on the answer")
+    text: str = Field(description="the failure, or the kind's note on the response")
     claimed_tip: int | None = None
     syncing: bool | None = None
     chain: str | None = None
@@ -166,12 +159,12 @@ class ObservationView(View):
     head_time: str | None = None
     features: tuple[str, ...] | None = None
     exposed: tuple[str, ...] = ()
-    pruned: int | None = Field(None, description="heights up to this one are gone from the node")
+    pruned: int | None = Field(None, description="heights up to this one are pruned")
     epoch: int | None = None
 
 
 class NodeDetail(NodeRow):
-    """One node with its last probe and its places in HAProxy."""
+    """One node with its last probe and its HAProxy servers."""
 
     observed: ObservationView | None
     servers: tuple[ServerRow, ...]
@@ -184,7 +177,7 @@ class NodesDocument(View):
 
 
 class ChangeRow(View):
-    """One change of the running routing, in words and in parts."""
+    """One routing change, as a description and as fields."""
 
     kind: ChangeKind
     what: str
@@ -194,7 +187,7 @@ class ChangeRow(View):
 
 
 class WithheldRow(View):
-    """A change that safety does not allow now, by which rule, and why in numbers."""
+    """A change blocked by a safety check, with the rule and the reason."""
 
     change: ChangeRow
     rule: str
@@ -202,7 +195,7 @@ class WithheldRow(View):
 
 
 class PlanDocument(View):
-    """The latest pass's plan. `refused` are changes that HAProxy did not take."""
+    """The latest reconciliation's plan. `refused` are the changes that HAProxy did not accept."""
 
     at: str | None
     changes: tuple[ChangeRow, ...]
@@ -211,7 +204,7 @@ class PlanDocument(View):
 
 
 class RegistryView(View):
-    """The registry. With `ok` false the last good inventory stays in force, and its age grows."""
+    """The registry. If `ok` is false, the last good inventory stays in use and its age grows."""
 
     ok: bool
     text: str
@@ -219,13 +212,12 @@ class RegistryView(View):
     nodes: int | None
     age_seconds: float | None = Field(description="time since the inventory was last read")
     lost: tuple[str, ...] = Field(
-        (),
-        description="nodes that it has lost although nobody removed them; they stay as they were until somebody restores them or confirms",
+        (), description="nodes that vanished without being removed; kept until restored or confirmed as lost"
     )
 
 
 class SourceView(View):
-    """One of `[[sources]]`. With `ok` false its last good list stays in force, and its age grows."""
+    """One of `[[sources]]`. If `ok` is false, its last good list stays in use and its age grows."""
 
     url: str
     ok: bool
@@ -235,16 +227,16 @@ class SourceView(View):
 
 
 class LossSettled(View):
-    """What became of the nodes that the registry had lost."""
+    """The result of restoring or confirming the nodes that the registry had lost."""
 
-    nodes: tuple[str, ...] = Field(description="those that were written back, or let go")
+    nodes: tuple[str, ...] = Field(description="those that were restored or dropped")
     left: tuple[str, ...] = Field(
         description="those that are still kept: services that others registered, and nodes of sources"
     )
 
 
 class HaproxyView(View):
-    """The link to HAProxy. With `ok` false HAProxy may well be serving on with its last state."""
+    """The connection to HAProxy. If `ok` is false, HAProxy may still be serving with its last state."""
 
     ok: bool
     text: str
@@ -253,7 +245,7 @@ class HaproxyView(View):
 
 
 class PoolRow(View):
-    """One pool: its nodes by status, and what they together support."""
+    """One pool: its node counts by status, and its quorum."""
 
     name: str
     kinds: tuple[str, ...]
@@ -265,35 +257,35 @@ class PoolRow(View):
     serving: int | None = Field(description="nodes that get new requests now")
     height: int | None
     height_age_seconds: float | None = Field(description="time since the height was first reached")
-    step_seconds: float | None = Field(description="usual time between two heights, once learned")
+    step_seconds: float | None = Field(description="block time (seconds per height), once learned")
     voters: int
     chain: str | None
 
 
 class ClusterView(View):
-    """The cluster in short; `/api/v1/gateways` has its gateways one by one."""
+    """A summary of the cluster; `/api/v1/gateways` lists its gateways."""
 
     me: str = Field(description="this gateway's name")
-    gateways: int = Field(description="gateways that are known, this one too")
+    gateways: int = Field(description="known gateways, including this one")
     alive: int
     text: str
 
 
 class OpenCounts(View):
-    """What a client, a pool or all of them have open."""
+    """Open WebSockets, subscriptions and filters of a client, a pool or the gateway."""
 
-    websockets: int = Field(0, description="WebSockets that end at the gateway")
+    websockets: int = Field(0, description="WebSockets terminated at the gateway")
     subscriptions: Mapping[str, int] = Field({}, description="subscriptions by topic, such as newHeads")
     filters: int = 0
 
     @property
     def total(self) -> int:
-        """All of it, to compare clients by."""
+        """The sum, for ranking clients."""
         return self.websockets + sum(self.subscriptions.values()) + self.filters
 
     @property
     def text(self) -> str:
-        """In words; empty when nothing is open."""
+        """A summary; empty if nothing is open."""
         numbers = {"WebSockets": self.websockets, **self.subscriptions, "filters": self.filters}
         return ", ".join(f"{name} {number:,}" for name, number in numbers.items() if number)
 
@@ -308,14 +300,14 @@ class OpenCounts(View):
 
 
 class PoolSubscriptions(OpenCounts):
-    """What is open in a pool, and how far its subscribers are."""
+    """A pool's open counts, and its subscribers' position."""
 
-    head: int | None = Field(None, description="the newest block that subscribers were told")
-    node: str | None = Field(None, description="the node that told of it")
+    head: int | None = Field(None, description="the latest block published to subscribers")
+    node: str | None = Field(None, description="the node that reported it")
 
 
 class SubscriptionsView(View):
-    """The service for WebSockets, subscriptions and filters. With `ok` false it hangs, and `open` is null."""
+    """The relay's WebSockets, subscriptions and filters. If `ok` is false, it is unresponsive and `open` is null."""
 
     ok: bool
     text: str
@@ -324,26 +316,24 @@ class SubscriptionsView(View):
 
 
 class StatusDocument(View):
-    """The state of the daemon. `state` is starting, ok, or impaired; `faults` say what is wrong."""
+    """The daemon's state: starting, ok or impaired. `faults` lists the problems."""
 
     version: str
     state: str
     started_at: str | None
     uptime_seconds: float
     passes: int
-    pass_ms: float = Field(description="duration of the latest pass")
-    pass_age_seconds: float = Field(description="time since the latest pass; grows if the loop hangs")
+    pass_ms: float = Field(description="duration of the latest reconciliation")
+    pass_age_seconds: float = Field(description="time since the latest reconciliation; grows if it hangs")
     registry: RegistryView
-    sources: tuple[SourceView, ...] = Field((), description="what lists nodes beside the registry")
+    sources: tuple[SourceView, ...] = Field((), description="service discovery sources besides the registry")
     haproxy: HaproxyView
     pools: tuple[PoolRow, ...]
     changes: int = Field(description="changes in the latest plan")
-    withheld: int = Field(description="changes that safety withheld in the latest plan")
+    withheld: int = Field(description="changes in the latest plan blocked by safety checks")
     faults: tuple[str, ...]
     cluster: ClusterView | None = Field(None, description="null without a cluster")
-    subscriptions: SubscriptionsView | None = Field(
-        None, description="null where no pool takes subscriptions"
-    )
+    subscriptions: SubscriptionsView | None = Field(None, description="null if no pool has subscriptions")
     panic_threshold: float | None = Field(
         None, description="share of a pool that may be out of service on health grounds, 0 to 1"
     )

@@ -1,4 +1,4 @@
-"""Nodes, the plan, and what an import comes to, as documents."""
+"""Nodes, the plan and import results as documents."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from nodegate.common.model import (
     Failure,
     Instant,
     Node,
+    NodeHealth,
     Observation,
     Reading,
     Server,
@@ -22,7 +23,6 @@ from nodegate.common.model import (
     Snapshot,
     Standing,
     Status,
-    Verdict,
     provider_of,
 )
 from nodegate.common.node_alias import alias
@@ -40,11 +40,11 @@ from nodegate.core.views.models import (
     WithheldRow,
 )
 
-NOT_JUDGED = "not probed yet"
+NOT_PROBED = "not probed yet"
 
 
 @dataclass(slots=True)
-class Place:
+class NodeServers:
     """A node's servers and traffic, summed over backends."""
 
     servers: list[Server] = field(default_factory=list)
@@ -53,21 +53,21 @@ class Place:
 
 
 def status_of(snapshot: Snapshot, node_id: str) -> Status:
-    """A node's status; unknown as long as nothing has judged it."""
-    verdict = snapshot.judgement.verdicts.get(node_id)
-    return Status.UNKNOWN if verdict is None else verdict.status
+    """A node's status; unknown until it has been evaluated."""
+    health = snapshot.judgement.verdicts.get(node_id)
+    return Status.UNKNOWN if health is None else health.status
 
 
 def node_rows(
     snapshot: Snapshot, *, pool: str | None = None, kind: str | None = None, status: Status | None = None
 ) -> list[dict[str, Any]]:
-    """All nodes of the inventory that pass the filters (None: any), each with the fields of NodeRow.
+    """The inventory's nodes that match the filters (None: any), with the fields of NodeRow.
 
-    Plain dictionaries: 10,000 of them are made in a tenth of a second, models take three times as long.
+    They are plain dictionaries because 10,000 of those take 0.1 s to build, and models take three times as long.
     """
-    places = places_of(snapshot)
+    by_node = servers_by_node(snapshot)
     return [
-        _fields(node, snapshot, places)
+        _fields(node, snapshot, by_node)
         for node in snapshot.nodes
         if pool in (None, node.pool)
         and kind in (None, node.kind)
@@ -82,7 +82,7 @@ def record_of(row: NodeRow) -> Node:
 
 
 def node_detail(snapshot: Snapshot, name: str) -> NodeDetail | None:
-    """One node of the inventory in full, by its id or its alias; None if the inventory does not have it."""
+    """Look up a node's details by id or alias; None if it is not in the inventory."""
     nodes = snapshot.nodes
     node = next((node for node in nodes if node.id == name), None) or next(
         (node for node in nodes if alias_of(snapshot, node.id) == name), None
@@ -91,39 +91,39 @@ def node_detail(snapshot: Snapshot, name: str) -> NodeDetail | None:
 
 
 def alias_of(snapshot: Snapshot, node_id: str) -> str | None:
-    """What clients are told the node is called, None where that is its id."""
+    """The node's name as shown to clients; None if that is its id."""
     key = None if snapshot.running is None else snapshot.running.alias_key
-    told = node_id if key is None else alias(node_id, key)
-    return None if told == node_id else told
+    name = node_id if key is None else alias(node_id, key)
+    return None if name == node_id else name
 
 
 def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
-    """`node` in full, also one that the snapshot's inventory does not have yet."""
-    places = places_of(snapshot, only=node.id)
+    """The details of `node`, even if the snapshot's inventory does not have it yet."""
+    by_node = servers_by_node(snapshot, only=node.id)
     observation = snapshot.observations.get(node.id)
     return NodeDetail(
-        **_fields(node, snapshot, places),
+        **_fields(node, snapshot, by_node),
         observed=None if observation is None else _observation_view(observation),
-        servers=tuple(ServerRow(**asdict(server)) for server in places[node.id].servers),
+        servers=tuple(ServerRow(**asdict(server)) for server in by_node[node.id].servers),
     )
 
 
-def what(change: Change) -> str:
-    """What a change does, in one line."""
+def describe_change(change: Change) -> str:
+    """Describe a change in one line."""
     server, kind = change.server, change.kind
     if server is None:
         name = "" if change.map_name is None else f" {change.map_name} ({len(change.entries or {})} entries)"
         return f"{kind.value}{name}"
-    place = f"{server.backend}/{server.name}"
+    target = f"{server.backend}/{server.name}"
     value = {
         ChangeKind.ADD: f" at {server.address}:{server.port}, weight {server.weight}, {server.state.value}",
-        ChangeKind.SET_HOST: f" to {server.host or 'that of clients'}",
+        ChangeKind.SET_HOST: f" to {server.host or 'pass-through'}",
         ChangeKind.SET_ADDRESS: f" to {server.address}:{server.port}",
         ChangeKind.SET_WEIGHT: f" to {server.weight}",
-        ChangeKind.SET_MAXCONN: f" to {server.maxconn if server.maxconn is not None else 'no bound'}",
+        ChangeKind.SET_MAXCONN: f" to {server.maxconn if server.maxconn is not None else 'unlimited'}",
         ChangeKind.SET_STATE: f" to {server.state.value}",
     }.get(kind, "")
-    return f"{kind.value} {place}{value}"
+    return f"{kind.value} {target}{value}"
 
 
 def plan_document(snapshot: Snapshot) -> PlanDocument:
@@ -144,76 +144,76 @@ def change_row(change: Change) -> ChangeRow:
     server = change.server
     return ChangeRow(
         kind=change.kind,
-        what=what(change),
+        what=describe_change(change),
         why=readable(change.why),
         node=None if server is None else server.name,
         backend=None if server is None else server.backend,
     )
 
 
-def places_of(snapshot: Snapshot, only: str | None = None) -> defaultdict[str, Place]:
-    """Each node's servers, in whichever backend."""
-    places: defaultdict[str, Place] = defaultdict(Place)
+def servers_by_node(snapshot: Snapshot, only: str | None = None) -> defaultdict[str, NodeServers]:
+    """Each node's servers in all backends, by node id."""
+    by_node: defaultdict[str, NodeServers] = defaultdict(NodeServers)
     if snapshot.running is None:
-        return places
+        return by_node
     for key, server in snapshot.running.routing.servers.items():
         if only is not None and server.node_id != only:
             continue
         traffic = snapshot.running.traffic.get(key, ServerTraffic())
-        place = places[server.node_id]
-        place.servers.append(server)
-        place.requests += traffic.requests
-        place.errors += traffic.errors
-    return places
+        entry = by_node[server.node_id]
+        entry.servers.append(server)
+        entry.requests += traffic.requests
+        entry.errors += traffic.errors
+    return by_node
 
 
-def _fields(node: Node, snapshot: Snapshot, places: Mapping[str, Place]) -> dict[str, Any]:
-    verdict = snapshot.judgement.verdicts.get(node.id) or Verdict(
-        node_id=node.id, status=Status.UNKNOWN, since=Instant(0.0), reasons=(NOT_JUDGED,)
+def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) -> dict[str, Any]:
+    health = snapshot.judgement.verdicts.get(node.id) or NodeHealth(
+        node_id=node.id, status=Status.UNKNOWN, since=Instant(0.0), reasons=(NOT_PROBED,)
     )
     known = snapshot.running is not None
-    place = places[node.id]
-    standby = verdict.standing in {Standing.STANDBY, Standing.WAITS}
-    is_gone = verdict.latency is None and not verdict.status.is_healthy  # its last lag says nothing of now
+    entry = by_node[node.id]
+    standby = health.standing in {Standing.STANDBY, Standing.WAITS}
+    is_gone = health.latency is None and not health.status.is_healthy  # its last lag is outdated
     reading = _reading(snapshot.observations.get(node.id))
     return {
         **_IN_ORDER,
         **{name: getattr(node, name) for name in _DECLARED},
-        "status": verdict.status,
-        "reasons": tuple(readable(reason) for reason in verdict.reasons),
-        "height": verdict.height,
-        "lag": None if is_gone else verdict.lag,
-        "latency_ms": None if verdict.latency is None else milliseconds(verdict.latency),
-        "since": iso(verdict.since) if node.id in snapshot.judgement.verdicts else None,
-        "software_version": readable(verdict.version),
-        "peers": verdict.peers,
+        "status": health.status,
+        "reasons": tuple(readable(reason) for reason in health.reasons),
+        "height": health.height,
+        "lag": None if is_gone else health.lag,
+        "latency_ms": None if health.latency is None else milliseconds(health.latency),
+        "since": iso(health.since) if node.id in snapshot.judgement.verdicts else None,
+        "software_version": readable(health.version),
+        "peers": health.peers,
         "pruned": reading.pruned,
         "first_block": reading.first_block,
         "first_receipt": reading.first_receipt,
         "features": _features(reading),
-        "address": verdict.address,
+        "address": health.address,
         "pinned_address": node.address,
         "alias": alias_of(snapshot, node.id),
         "provider": node.provider and ProviderSettings(**asdict(node.provider)).model_dump(mode="json"),
         "usage": usage_fields(node, snapshot.usage, snapshot.at),
         "standby": standby,
-        "serving": standby or gets_requests(place.servers, verdict.status) if known else None,
-        "sessions": sum(server.sessions for server in place.servers) if known else None,
+        "serving": standby or gets_requests(entry.servers, health.status) if known else None,
+        "sessions": sum(server.sessions for server in entry.servers) if known else None,
         "websockets": snapshot.websockets.get(node.id, 0),
-        "requests": place.requests if known else None,
-        "errors": place.errors if known else None,
+        "requests": entry.requests if known else None,
+        "errors": entry.errors if known else None,
     }
 
 
 _IN_ORDER = dict.fromkeys(NodeRow.model_fields)
 _DECLARED = _IN_ORDER.keys() & {each.name for each in fields(Node)} - {"address", "provider"}
-"""The fields of a row that are those of the node's record."""
+"""The row's fields that come from the node's record."""
 
 
 def gets_requests(servers: Collection[Server], status: Status) -> bool:
-    """Whether HAProxy sends new requests to at least one of a node's servers.
+    """True if HAProxy sends new requests to at least one of a node's servers.
 
-    A node has one in each lane of its pool. Where few requests go, HAProxy notices only minutes later that it refuses them.
+    A node has one server per lane. In a lane with little traffic, HAProxy may take minutes to notice refused connections.
     """
     if status is Status.DOWN and any(server.marked_down for server in servers):
         return False
@@ -240,13 +240,13 @@ def _observation_view(observation: Observation) -> ObservationView:
     )
 
 
-_NOTHING_READ = Reading()
+_EMPTY_READING = Reading()
 
 
 def _reading(observation: Observation | None) -> Reading:
-    """What the node said last, nothing where it did not answer."""
+    """The node's last reading; empty if the probe failed."""
     outcome = None if observation is None else observation.outcome
-    return outcome if isinstance(outcome, Reading) else _NOTHING_READ
+    return outcome if isinstance(outcome, Reading) else _EMPTY_READING
 
 
 def _features(reading: Reading) -> tuple[str, ...] | None:
@@ -254,19 +254,17 @@ def _features(reading: Reading) -> tuple[str, ...] | None:
 
 
 class ImportRow(View):
-    """One node of the list that was sent."""
+    """One node of the submitted list."""
 
     id: str
     url: str
     kind: str
     pool: str
-    outcome: str = Field(
-        description="added, updated, unchanged, or differs: known, not the same, and left alone"
-    )
-    changes: tuple[str, ...] = Field(description="the fields that differ from the node as it was")
+    outcome: str = Field(description="added, updated, unchanged, or differs (exists and was not overwritten)")
+    changes: tuple[str, ...] = Field(description="the fields that differ from the existing node")
 
 
 class ImportDocument(View):
-    """The nodes in the order in which they were sent."""
+    """The nodes in the order in which they were submitted."""
 
     nodes: tuple[ImportRow, ...]

@@ -7,41 +7,39 @@ from typing import Any
 
 from pydantic import Field
 
-from nodegate.core.policy.check import Finding
+from nodegate.core.policy.check import PolicyFinding
 from nodegate.core.policy.difference import Difference
 from nodegate.core.views.models import OpenCounts, View
 from nodegate.core.views.requests import RecentUse
 
 
 class PolicyRow(View):
-    """One policy, in one look."""
+    """A summary of one policy."""
 
     kind: str
-    version: str = Field(description="digest of what is in force")
-    source: str = Field(description="shipped, or the operator's document laid over it by name")
-    default: str = Field(description="what happens to methods that the policy does not name: deny or allow")
+    version: str = Field(description="digest of the active policy")
+    source: str = Field(description="shipped, or the name of the operator's document merged over it")
+    default: str = Field(description="the action for unlisted methods: deny or allow")
     open: int = Field(description="methods that clients may call")
-    closed: int = Field(description="methods that are named and closed")
-    pools: tuple[str, ...] = Field((), description="pools that are under it")
+    closed: int = Field(description="methods that are listed and denied")
+    pools: tuple[str, ...] = Field((), description="pools that use it")
 
 
 class PoliciesDocument(View):
-    """All policies in force, and what is wrong with documents that are not."""
+    """All active policies, and the errors in documents that could not be activated."""
 
     policies: tuple[PolicyRow, ...] = Field(description="one for each kind")
-    own: tuple[PolicyRow, ...] = Field(
-        (), description="those of pools for which nodegate.toml names a document of their own"
-    )
-    faults: tuple[str, ...] = Field(description="documents that could not be taken; the last good ones stay")
+    own: tuple[PolicyRow, ...] = Field((), description="policies that nodegate.toml names for specific pools")
+    faults: tuple[str, ...] = Field(description="errors in documents; the last good versions stay active")
 
 
 class PolicyDetail(PolicyRow):
-    """One policy, whole."""
+    """One policy in full."""
 
     document: Mapping[str, Any] | None = Field(
-        description="the operator's document, null while the shipped one is in force as it is"
+        description="the operator's document; null while the shipped policy is active unchanged"
     )
-    effective: Mapping[str, Any] = Field(description="all values in force, by the keys of the document")
+    effective: Mapping[str, Any] = Field(description="all effective values, by the document's keys")
 
 
 class DifferentClient(View):
@@ -55,26 +53,27 @@ class DifferentClient(View):
 
 
 class PolicyPreview(View):
-    """What a policy would change. The newest requests of the access log are judged by it and by the one in force."""
+    """The effect of a new policy: the latest logged requests are replayed against it and the active one."""
 
     kind: str
     differences: tuple[Difference, ...]
-    warnings: tuple[Finding, ...]
+    warnings: tuple[PolicyFinding, ...]
     exposures: tuple[str, ...] = Field(
-        (), description="methods that control a node and that it opens: ask the operator before applying it"
+        (),
+        description="node control methods that it opens: get the operator's confirmation before applying it",
     )
     since: str | None = Field(description="time of the oldest of these requests; null: there are none")
     requests: int
-    now_refused: int = Field(description="let through until now, and refused then")
-    now_allowed: int = Field(description="refused until now, and let through then")
-    clients: tuple[DifferentClient, ...] = Field(description="those that differ most, ten at most")
+    now_refused: int = Field(description="allowed by the active policy, refused by the new one")
+    now_allowed: int = Field(description="refused by the active policy, allowed by the new one")
+    clients: tuple[DifferentClient, ...] = Field(description="the most affected clients, up to ten")
     locks_out: bool = Field(
-        description="it refuses what every client may ask now, or more than half of what is let through now"
+        description="it refuses what all clients may call now, or over half of the requests that are allowed now"
     )
 
 
 def refused(counted: int, recent: RecentUse | None) -> int:
-    """A client's refusals in the last minute, by whatever rule: HAProxy has counted those that lead to a ban."""
+    """A client's refusals by any rule in the last minute. `counted` is HAProxy's count of those that lead to a ban."""
     return max(counted, 0 if recent is None else recent.refused)
 
 
@@ -82,20 +81,20 @@ class ClientRow(View):
     """One client as HAProxy counts it: an address, an IPv6 /64, or an API key."""
 
     client: str
-    kind: str = Field(description="kind of node it asks for")
+    kind: str = Field(description="kind of node that it calls")
     key: str | None = Field(description="name of its API key, null: none")
-    requests: int = Field(description="as long as HAProxy has remembered the client")
+    requests: int = Field(description="since HAProxy began tracking the client")
     rate_10s: int = Field(description="requests in the last 10 seconds")
-    concurrent: int = Field(description="requests under way")
+    concurrent: int = Field(description="requests in flight")
     cost_10s: int = Field(description="units in the last 10 seconds")
     cost_1m: int = Field(description="units in the last minute")
     refusals_1m: int = Field(description="refusals in the last minute that count towards a ban")
     banned_until: str | None
     open: OpenCounts | None = Field(
-        None, description="WebSockets, subscriptions and filters; null: not known, their service hangs"
+        None, description="WebSockets, subscriptions and filters; null: the relay is unresponsive"
     )
     recent: RecentUse | None = Field(
-        None, description="its latest requests by the access log; null: none, or there is no log"
+        None, description="its latest requests in the access log; null: none, or there is no log"
     )
 
     @property
@@ -107,9 +106,9 @@ class BanRow(View):
     """One ban."""
 
     client: str
-    until: str = Field(description="when it ends by itself")
+    until: str = Field(description="when it expires")
     automatic: bool = Field(description="by the policy, not by an operator or a node")
-    node: str | None = Field(None, description="the node that asked for it")
+    node: str | None = Field(None, description="the node that requested it")
 
     @property
     def by(self) -> str:
@@ -119,28 +118,26 @@ class BanRow(View):
 
 
 class CacheRow(View):
-    """The cached answers to one method."""
+    """Response cache statistics for one method."""
 
     kind: str
     method: str
-    requests: int = Field(description="calls since HAProxy began to count, also those that a node answered")
-    hits: int = Field(description="of these, calls that were answered from the cache")
-    answers: int = Field(description="answers that are stored now")
-    bytes: int = Field(description="what these take, with the questions")
+    requests: int = Field(description="calls since HAProxy began counting, including cache misses")
+    hits: int = Field(description="cache hits among them")
+    answers: int = Field(description="current cache entries")
+    bytes: int = Field(description="their size, including keys")
 
 
 class CacheDocument(View):
-    """What the gateway answers without a node."""
+    """The response cache."""
 
     answers: int
     bytes: int
-    methods: tuple[CacheRow, ...] = Field(
-        description="methods with hits or answers, those with the most hits first"
-    )
+    methods: tuple[CacheRow, ...] = Field(description="methods with hits or entries, most hits first")
 
 
 class CachePurged(View):
-    """Answers that were deleted."""
+    """The number of purged cache entries."""
 
     purged: int
 
@@ -148,19 +145,19 @@ class CachePurged(View):
 class ClientsDocument(View):
     """The clients that cost most, and all bans."""
 
-    seen: int = Field(description="clients that HAProxy remembers now, or that have something open")
+    seen: int = Field(description="clients that HAProxy is tracking, or that have something open")
     clients: tuple[ClientRow, ...]
     bans: tuple[BanRow, ...]
     open: OpenCounts | None = Field(None, description="what all clients have open; null as above")
 
 
 class BansDocument(View):
-    """All bans now."""
+    """All active bans."""
 
     bans: tuple[BanRow, ...]
 
 
 class BansLifted(View):
-    """Who was set free."""
+    """The clients whose bans were lifted."""
 
     lifted: tuple[str, ...]

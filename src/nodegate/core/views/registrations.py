@@ -16,7 +16,7 @@ class RegistrationRow(View):
     )
     email: str
     url: str
-    address: str = Field(description="IP address that was checked, and the only one that is asked")
+    address: str = Field(description="the verified IP address; no other one is contacted")
     kind: str
     pool: str
     node: str | None = Field(description="id of the node, once it is in the registry")
@@ -24,29 +24,29 @@ class RegistrationRow(View):
     created_at: str | None
     confirmed_at: str | None
     ended_at: str | None
-    proven_seconds: float = Field(description="how long it has served, all together, for its probation")
-    weight: int | None = Field(description="the weight that the portal last gave it")
+    proven_seconds: float = Field(description="total time served, which counts towards its probation")
+    weight: int | None = Field(description="the weight that the portal last assigned")
     paused: bool = Field(description="its owner has paused it")
 
 
 class MailsView(View):
-    """How the portal's mails go."""
+    """The portal's mail delivery status."""
 
-    waiting: int = Field(description="mails that the server has not taken yet")
+    waiting: int = Field(description="mails that the server has not accepted yet")
     oldest_seconds: float | None = Field(description="how long the oldest has waited")
-    error: str = Field(description="the last failure in words, empty when all is well")
-    given_up: tuple[str, ...] = Field(description="mails that the server will never take, one sentence each")
+    error: str = Field(description="the last error; empty if there is none")
+    given_up: tuple[str, ...] = Field(description="permanently rejected mails, one sentence each")
 
 
 class RegistrationsDocument(View):
-    """All registrations in order of their making."""
+    """All registrations, oldest first."""
 
     registrations: tuple[RegistrationRow, ...]
     mails: MailsView
 
 
 def without_owners(document: RegistrationsDocument) -> RegistrationsDocument:
-    """The document for those who may not see who the owners are."""
+    """Remove the owners' identities, for users who may not see them."""
     count = len(document.mails.given_up)
     mails = document.mails.model_copy(update={"given_up": (f"mails given up: {count}",) if count else ()})
     rows = tuple(row.model_copy(update={"email": ""}) for row in document.registrations)
@@ -54,7 +54,7 @@ def without_owners(document: RegistrationsDocument) -> RegistrationsDocument:
 
 
 class RegistrationBanRow(View):
-    """Somebody who may not register."""
+    """A ban on registering."""
 
     subject: str = Field(description="e-mail address, @domain, or network")
     reason: str

@@ -1,4 +1,4 @@
-"""The newest requests of the access log as documents: one by one, and summed up for each client. Pure."""
+"""Recent requests from the access log as documents: individually, and summarised per client. Pure."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from itertools import takewhile
 
 from pydantic import Field
 
-from nodegate.common.addresses import counted_as, is_address
+from nodegate.common.addresses import is_address, limit_key_of
 from nodegate.common.model import Instant, Seconds
 from nodegate.core.access_line import AccessLine
 from nodegate.core.views.models import View
 
-KEY = "key:"
-"""What the account of an API key begins with; all other accounts are addresses."""
+KEY_PREFIX = "key:"
+"""The prefix of an API key's account; all other accounts are addresses."""
 
 
 class RequestRow(View):
-    """One request in short; `GET /api/v1/requests/ID` explains it."""
+    """A summary of one request; `GET /api/v1/requests/ID` explains it."""
 
     time: str
     id: str
@@ -31,7 +31,7 @@ class RequestRow(View):
     asked: str = Field(description="the method, or HTTP method and path")
     verdict: str = Field(description="served, refused or failed")
     rule: str | None = Field(description="rule or limit that refused it")
-    reason: str | None = Field(description="what the client was told")
+    reason: str | None = Field(description="the message sent to the client")
     status: int | None
     node: str | None
     total_ms: int | None
@@ -44,15 +44,15 @@ class RequestsDocument(View):
 
 
 class RecentUse(View):
-    """What the newest part of the access log tells of one client: a minute, or less where there are many requests."""
+    """One client's activity in the end of the access log: the last minute, or less under heavy traffic."""
 
     requests: int
     refused: int = Field(description="refused by any rule")
-    failed: int = Field(description="that got no proper answer")
-    node_ms: int = Field(description="milliseconds for which nodes worked for it")
-    rule: str | None = Field(None, description="the rule that refused most")
-    reason: str | None = Field(None, description="what the client was told by it")
-    asked: str | None = Field(None, description="what the newest request that it refused asked for")
+    failed: int = Field(description="requests without a valid response")
+    node_ms: int = Field(description="total node response time for it, in milliseconds")
+    rule: str | None = Field(None, description="the rule that refused the most requests")
+    reason: str | None = Field(None, description="that rule's message to the client")
+    asked: str | None = Field(None, description="the method of the latest request that the rule refused")
     request: str | None = Field(None, description="the id of that request")
 
 
@@ -61,43 +61,45 @@ Account = tuple[str, str]
 
 
 def account_of(line: AccessLine) -> str:
-    """Whom the request counts for."""
-    return f"{KEY}{line.key}" if line.key is not None else counted(line.client)
+    """The account that a request is charged to."""
+    return f"{KEY_PREFIX}{line.key}" if line.key is not None else normalise_client(line.client)
 
 
-def counted(client: str) -> str:
-    """An address as HAProxy counts it; any other text as it is."""
+def normalise_client(client: str) -> str:
+    """Normalise an address as HAProxy counts it; any other string is returned unchanged."""
     try:
-        return counted_as(str(ipaddress.ip_address(client))).removesuffix("/64")
+        return limit_key_of(str(ipaddress.ip_address(client))).removesuffix("/64")
     except ValueError:
         return client
 
 
 def request_row(line: AccessLine) -> RequestRow:
-    return RequestRow(**asdict(line), asked=asked_for(line))
+    return RequestRow(**asdict(line), asked=method_or_path(line))
 
 
-def asked_for(line: AccessLine) -> str:
-    """The method, or what is known in its place."""
+def method_or_path(line: AccessLine) -> str:
+    """The API method, else the HTTP method and path."""
     return line.method or " ".join(filter(None, (line.http, line.path))) or "something unreadable"
 
 
-def about(what: str) -> tuple[str, Callable[[AccessLine], bool]]:
-    """How to find the requests of a client, a node or a method: a text that their lines have, and the test."""
-    if what.startswith(KEY):
-        return json.dumps(what.removeprefix(KEY)), lambda line: account_of(line) == what
-    account = counted(what)
-    if account != what or is_address(what):
-        start = what.partition(":")[0].lower()
-        return f'"{start}', lambda line: counted(line.client) == account
-    return json.dumps(what, ensure_ascii=False), lambda line: what in {line.node, line.method, line.rule}
+def request_filter(subject: str) -> tuple[str, Callable[[AccessLine], bool]]:
+    """A log filter for a client, node, method or rule: a substring to preselect lines, and the exact predicate."""
+    if subject.startswith(KEY_PREFIX):
+        return json.dumps(subject.removeprefix(KEY_PREFIX)), lambda line: account_of(line) == subject
+    account = normalise_client(subject)
+    if account != subject or is_address(subject):
+        start = subject.partition(":")[0].lower()
+        return f'"{start}', lambda line: normalise_client(line.client) == account
+    return json.dumps(
+        subject, ensure_ascii=False
+    ), lambda line: subject in {line.node, line.method, line.rule}
 
 
 MINUTE = Seconds(60.0)
 
 
 def recent_use(lines: Iterable[AccessLine], now: Instant) -> Mapping[Account, RecentUse]:
-    """What each client did within the last minute; `lines` are the newest first."""
+    """Summarise each client's last minute; `lines` are newest first."""
     uses: defaultdict[Account, list[AccessLine]] = defaultdict(list)
     for line in takewhile(lambda line: line.at >= now - MINUTE, lines):
         uses[line.kind or "", account_of(line)].append(line)
@@ -106,13 +108,13 @@ def recent_use(lines: Iterable[AccessLine], now: Instant) -> Mapping[Account, Re
 
 def _recent(lines: Sequence[AccessLine]) -> RecentUse:
     refused = [line for line in lines if line.verdict == "refused"]
-    found = RecentUse(
+    summary = RecentUse(
         requests=len(lines), refused=len(refused), failed=sum(line.verdict == "failed" for line in lines),
         node_ms=sum(line.response_ms or 0 for line in lines),
     )  # fmt: skip
     if not refused:
-        return found
+        return summary
     [(rule, _)] = Counter(line.rule for line in refused).most_common(1)
     line = next(line for line in refused if line.rule == rule)
-    told = {"rule": rule, "reason": line.reason, "asked": asked_for(line), "request": line.id}
-    return found.model_copy(update=told)
+    top_refusal = {"rule": rule, "reason": line.reason, "asked": method_or_path(line), "request": line.id}
+    return summary.model_copy(update=top_refusal)

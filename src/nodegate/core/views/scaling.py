@@ -1,4 +1,4 @@
-"""Scaling as documents: what each pool has, wants, did last and does next."""
+"""Autoscaling as documents: each pool's current and target size, and its last and next action."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ class OwnNode(View):
 
     id: str
     url: str | None
-    phase: str = Field(description="starting, running, draining, or gone: only the stop command is owed")
-    since: str = Field(description="when it took on its phase")
+    phase: str = Field(description="starting, running, draining, or gone (only the stop command is pending)")
+    since: str = Field(description="when the phase began")
     joined: bool = Field(description="it has been healthy at least once")
 
 
 class NextRequest(View):
-    """The command that would be called now if nothing had to be waited for."""
+    """The command that would be called now if there were nothing to wait for."""
 
-    after: str | None = Field(description="what comes before the call; null: nothing")
+    after: str | None = Field(description="what must happen before the call; null: nothing")
     command: tuple[str, ...]
     environment: Mapping[str, str] = Field(description="variables that are added for it")
     stdin: Mapping[str, Scalar | list[Mapping[str, str]] | None]
@@ -34,20 +34,20 @@ class ScalingRow(View):
 
     pool: str
     size: int
-    wanted: int = Field(description="healthy nodes that size and load ask for")
+    wanted: int = Field(description="healthy nodes needed for the configured size and the load")
     healthy: int
-    starting: int = Field(description="nodes on the way, or not judged yet")
-    broken: int = Field(description="nodes of nodegate's own that are given up")
+    starting: int = Field(description="nodes that are starting or not evaluated yet")
+    broken: int = Field(description="nodes started by nodegate that are due to be replaced")
     max_started: int
     own: tuple[OwnNode, ...] = Field(description="the nodes that nodegate started")
-    rate: float | None = Field(description="requests a second; null: not known, or not asked for")
+    rate: float | None = Field(description="requests per second; null: unknown or not needed")
     action: str = Field(description="what is due now: start, drain, stop or nothing")
-    node: str | None = Field(description="whom it is about; null: a new node, or nobody")
+    node: str | None = Field(description="the action's target; null: a new node, or none")
     why: str
-    busy: str | None = Field(description="the command that runs now; null: none")
+    busy: str | None = Field(description="the running command; null: none")
     last: str | None = Field(description="the last action; null: none yet")
     last_at: str | None
-    failures: int = Field(description="actions that failed in a row")
+    failures: int = Field(description="consecutive failed actions")
     failure: str | None
     dry_run: bool
     next: NextRequest | None

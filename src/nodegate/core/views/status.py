@@ -1,4 +1,4 @@
-"""The whole daemon as one document: registry, HAProxy, pools, faults; and its last hour."""
+"""The daemon's status (registry, HAProxy, pools, problems) and its last hour of history as documents."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from nodegate.core.views.models import (
     SubscriptionsView,
     View,
 )
-from nodegate.core.views.nodes import Place, gets_requests, places_of, status_of
+from nodegate.core.views.nodes import NodeServers, gets_requests, servers_by_node, status_of
 
 
 def status_document(
@@ -34,8 +34,8 @@ def status_document(
     subscriptions: SubscriptionsView | None = None,
     panic_threshold: float | None = None,
 ) -> StatusDocument:
-    """The daemon at `now`, with its condition (`nodegate.monitoring.alerting.condition`) as it is given. Ages are counted up to
-    `now`, not to the latest pass: they grow while it hangs."""
+    """The status at `now`; `state` and `faults` come from `monitoring.alerting.condition`. Ages are counted up to `now`,
+    not to the latest reconciliation, so that they grow if it hangs."""
     return StatusDocument(
         version=version,
         state=state,
@@ -58,7 +58,7 @@ def status_document(
 
 
 def cluster_view(document: GatewaysDocument | None) -> ClusterView | None:
-    """The cluster in one sentence; None without one."""
+    """Summarise the cluster; None without one."""
     if document is None or document.me is None:
         return None
     rows = document.gateways
@@ -70,17 +70,17 @@ def cluster_view(document: GatewaysDocument | None) -> ClusterView | None:
 
 def pool_rows(snapshot: Snapshot, *, now: Instant) -> tuple[PoolRow, ...]:
     """All pools that have nodes or a view, by name."""
-    places = places_of(snapshot)
+    by_node = servers_by_node(snapshot)
     members = {**dict.fromkeys(snapshot.judgement.pools, ()), **by_pool(snapshot.nodes)}
-    return tuple(_pool_row(name, members[name], snapshot, places, now) for name in sorted(members))
+    return tuple(_pool_row(name, members[name], snapshot, by_node, now) for name in sorted(members))
 
 
 def _pool_row(
-    name: str, nodes: Sequence[Node], snapshot: Snapshot, places: Mapping[str, Place], now: Instant
+    name: str, nodes: Sequence[Node], snapshot: Snapshot, by_node: Mapping[str, NodeServers], now: Instant
 ) -> PoolRow:
     counts = Counter(status_of(snapshot, node.id) for node in nodes)
     view = snapshot.judgement.pools.get(name) or PoolView(pool=name)
-    serving = sum(gets_requests(places[node.id].servers, status_of(snapshot, node.id)) for node in nodes)
+    serving = sum(gets_requests(by_node[node.id].servers, status_of(snapshot, node.id)) for node in nodes)
     return PoolRow(
         name=name,
         kinds=tuple(sorted({node.kind for node in nodes})),
@@ -102,27 +102,29 @@ def _registry_view(snapshot: Snapshot, now: Instant) -> RegistryView:
     inventory, error = snapshot.inventory, snapshot.registry_error
     if inventory is None:
         return RegistryView(ok=False, text=error or "not read yet", index=None, nodes=None, age_seconds=None)
-    old = age(inventory.read_at, now)
-    stays = f"{error}; the inventory of {span(old)} ago stays in force"
+    read_age = age(inventory.read_at, now)
+    stale = f"{error}; still using the inventory from {span(read_age)} ago"
     return RegistryView(
         ok=error is None,
-        text=f"read {span(old)} ago" if error is None else stays,
+        text=f"read {span(read_age)} ago" if error is None else stale,
         index=inventory.index,
         nodes=len(inventory.nodes),
-        age_seconds=old,
+        age_seconds=read_age,
         lost=inventory.loss.nodes if inventory.loss is not None else (),
     )
 
 
 def _source_views(snapshot: Snapshot, now: Instant) -> Iterator[SourceView]:
     for source in () if snapshot.inventory is None else snapshot.inventory.sources:
-        old = None if source.read_at is None else age(source.read_at, now)
-        read = "not read yet" if old is None else f"read {span(old)} ago"
+        read_age = None if source.read_at is None else age(source.read_at, now)
+        read = "not read yet" if read_age is None else f"read {span(read_age)} ago"
         if source.error:
-            last = "there was no list yet" if old is None else f"the list of {span(old)} ago stays in force"
+            last = "no list yet" if read_age is None else f"still using the list from {span(read_age)} ago"
             read = f"{source.error}; {last}"
         text = f"{plural(source.nodes, 'node')}, {read}"
-        yield SourceView(url=source.url, ok=not source.error, text=text, nodes=source.nodes, age_seconds=old)
+        yield SourceView(
+            url=source.url, ok=not source.error, text=text, nodes=source.nodes, age_seconds=read_age
+        )
 
 
 def _haproxy_view(snapshot: Snapshot) -> HaproxyView:
@@ -141,16 +143,16 @@ class PointRow(View):
 
 
 class SeriesRow(View):
-    """One series, oldest point first. Steps of which nothing is known are left out, never zero."""
+    """One series, oldest point first. Steps without data are left out, not reported as zero."""
 
     name: str
-    node: str | None = Field(description="the node that it is of, null: it is of the gateway")
+    node: str | None = Field(description="its node; null for a gateway-wide series")
     points: tuple[PointRow, ...]
 
 
 class HistoryDocument(View):
-    """What is kept in memory: the last hour, since the daemon was started."""
+    """The in-memory history: up to the last hour since the daemon started."""
 
-    since: str = Field(description="from when on the points are")
-    names: tuple[str, ...] = Field(description="all series of the gateway that there are now")
+    since: str = Field(description="start of the covered period")
+    names: tuple[str, ...] = Field(description="all available gateway-wide series")
     series: tuple[SeriesRow, ...]

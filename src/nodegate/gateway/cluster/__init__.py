@@ -1,13 +1,12 @@
 """Several gateways on one inventory: membership, shared probes, shared policies and bans.
 
-- **member**: a gateway as the others know it, also over a restart, with the metadata that it publishes.
-- **membership**: registering this gateway in Consul, and watching the others there.
-- **replication**: the same without Consul. Gateways find each other by DNS, and bring each other's keys up to date.
-- **shared_probes**: which gateway probes which node, and whose results the others use.
-- **policies**, **bans**: what an operator applies on one gateway reaches all others through the keys that they have in common.
-- **exchange**: gateways send each other the results of their probes.
-- **link**: requests between gateways, signed with the cluster's secret.
+- **members**: a gateway's published metadata, which its peers remember across restarts.
+- **membership**: registers this gateway in Consul, and watches the others there.
+- **replication**: the same without Consul. Gateways discover each other by DNS and replicate their keys.
+- **shared_probes**, **exchange**: assign each node to one gateway, which shares its probe results.
+- **policies**, **bans**: an operator's change on one gateway reaches the others through the shared keys.
+- **link**: requests between gateways, signed with the cluster secret.
 
-Every gateway judges by itself, from the same inventory. Nothing here may take a node or a gateway out because
-Consul cannot be read.
+Every gateway evaluates health independently, from the same inventory. Nothing here may remove a node or a gateway
+because Consul is unreadable.
 """

@@ -1,7 +1,7 @@
-"""Bans that reach every gateway.
+"""Cluster-wide bans.
 
-HAProxies tell each other of every ban where `cluster.peers` is set. Those that operators and nodes ask for are kept
-in Consul besides, for gateways without peers, for one that was cut off, and for a restart of all HAProxies."""
+With `cluster.peers`, HAProxy replicates every ban to its peers. Bans by operators and nodes are also stored in Consul,
+to cover gateways without peers, network partitions, and a restart of all HAProxy processes."""
 
 from __future__ import annotations
 
@@ -21,20 +21,19 @@ from nodegate.haproxy.runtime.tables import Ban, Tables
 
 log = logging.getLogger("nodegate.cluster")
 
-RETRY = Seconds(2.0)
-WAIT = Seconds(30.0)
-KEPT = 3600.0
-"""Seconds that an ended ban stays in Consul: longer than a gateway can be disconnected without being noticed."""
-LIFTED_FOR = 600.0
-"""Seconds in which a gateway that missed a ban still applies its lifting; later that could lift a newer ban."""
+RETRY_INTERVAL = Seconds(2.0)
+WATCH_TIMEOUT = Seconds(30.0)
+EXPIRED_BAN_TTL = 3600.0
+"""Seconds that an expired ban stays in Consul: longer than a gateway can be disconnected unnoticed."""
+UNBAN_TTL = 600.0
+"""Seconds during which a gateway still applies an unban that it missed; later it could lift a newer ban."""
 
 
 @dataclass(eq=False)
 class SharedBans:
-    """Counters and bans as the admin API uses them, with bans that reach all gateways.
+    """The admin API's firewall, with cluster-wide bans.
 
-    `living` names the gateways that are alive. `incarnation` changes when HAProxy may have lost its tables.
-    """
+    `living` returns the live gateways. `incarnation` changes when HAProxy may have lost its tables."""
 
     local: Firewall
     keys: KeyValues
@@ -49,7 +48,6 @@ class SharedBans:
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """What is wrong now, one sentence each."""
         unwritten = f"{len(self._pending)} bans are not in Consul yet; they are written when it is back"
         return tuple(filter(None, (self._read_error, unwritten if self._pending else None)))
 
@@ -60,14 +58,13 @@ class SharedBans:
         return await self.local.refusals()
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Refuse a client on all gateways, here at once whether Consul can be reached or not; raises as the local
-        one."""
-        found = await self.local.ban(client, seconds, node=node)
-        await self._publish(found.client, found.until, found.node)
-        return found
+        """Ban a client on all gateways; locally at once, even without Consul. Raises like the local firewall."""
+        ban = await self.local.ban(client, seconds, node=node)
+        await self._publish(ban.client, ban.until, ban.node)
+        return ban
 
     async def unban(self, client: str) -> bool:
-        """Lift a ban on all gateways; False when there was none anywhere. Raises as the local one."""
+        """Lift a ban on all gateways; False if none had it. Raises like the local firewall."""
         lifted = await self.local.unban(client)
         try:
             entry = await self.keys.get(_key(client))
@@ -80,24 +77,25 @@ class SharedBans:
         return False
 
     async def follow(self) -> None:
-        """Apply the shared bans, for ever."""
         index = 0
         while True:
             try:
                 await self._write_pending()
-                listing = await self.keys.below(BANS, index=index, wait=RETRY if self._applied else WAIT)
+                listing = await self.keys.below(
+                    BANS, index=index, wait=RETRY_INTERVAL if self._applied else WATCH_TIMEOUT
+                )
                 await self._apply(listing.entries)
-                await self._clean(listing.entries)
+                await self._delete_expired(listing.entries)
             except NodegateError as error:
                 self._read_error = f"bans of other gateways cannot be read: {error}"
                 index = 0
-                await asyncio.sleep(RETRY)
+                await asyncio.sleep(RETRY_INTERVAL)
                 continue
             self._read_error = None
             index = listing.index if listing.index >= index else 0
 
     async def _publish(self, client: str, until: Instant, node: str | None = None) -> None:
-        """Write the ban, or its end, to Consul; what cannot be written now is written later."""
+        """Write the ban or unban to Consul; a failed write is retried later."""
         self._pending[client] = BanRecord(until=until, by=self.me, at=self.clock.now(), node=node)
         try:
             await self._write_pending()
@@ -112,33 +110,33 @@ class SharedBans:
                 del self._pending[client]
 
     async def _apply(self, entries: Mapping[str, Entry]) -> None:
-        anew = self._applied_to != (incarnation := self.incarnation())
+        reapply = self._applied_to != (incarnation := self.incarnation())
         now = self.clock.now()
         for key, entry in entries.items():
             known, client = self._applied.get(key) == entry.version, unquote(key.removeprefix(BANS))
-            if client in self._pending or (known and not anew):
+            if client in self._pending or (known and not reapply):
                 continue
             try:
                 record = read_record(BanRecord, key, entry.value)
                 if record.until > now:
                     await self.local.ban(client, record.until - now, node=record.node)
-                elif not known and record.until <= 0 and now - record.at < LIFTED_FOR:
+                elif not known and record.until <= 0 and now - record.at < UNBAN_TTL:
                     await self.local.unban(client)
             except (Malformed, Refused) as error:
-                log.warning("the ban in the shared key %s is not in force here: %s", key, error)
+                log.warning("cannot apply the ban in shared key %s: %s", key, error)
             self._applied[key] = entry.version
         self._applied = {key: version for key, version in self._applied.items() if key in entries}
         self._applied_to = incarnation
 
-    async def _clean(self, entries: Mapping[str, Entry]) -> None:
-        """Remove bans that ended long ago; one gateway does it for all."""
-        old = self.clock.now() - KEPT
+    async def _delete_expired(self, entries: Mapping[str, Entry]) -> None:
+        """Delete long-expired bans; each key is deleted by one gateway only."""
+        cutoff = self.clock.now() - EXPIRED_BAN_TTL
         for key, entry in entries.items():
             if owner(key, {*self.living(), self.me}) != self.me:
                 continue
             try:
                 record = read_record(BanRecord, key, entry.value)
-                if max(record.until, record.at) < old:
+                if max(record.until, record.at) < cutoff:
                     await self.keys.delete(key, version=entry.version)
             except (Malformed, NotFound, Conflict):
                 continue

@@ -1,4 +1,4 @@
-"""The cluster as the daemon uses it: one object, created for a registry that several gateways have in common."""
+"""The daemon's interface to the cluster, created when several gateways share a registry."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from nodegate.gateway.cluster.exchange import Exchange, shared_secret
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.link import Link
 from nodegate.gateway.cluster.members import (
-    Assessments,
     Member,
+    NodeStatuses,
     admin_url,
     advertised,
-    checked_by,
+    check_targets,
     default_name,
     is_ip_and_port,
 )
@@ -30,23 +30,23 @@ from nodegate.gateway.cluster.membership import KnownGateways, Membership
 from nodegate.gateway.cluster.policies import SharedPolicies
 from nodegate.gateway.cluster.records import ALERTS, CHAINS, USAGE, GatewayRecords, shared_usage, usage_json
 from nodegate.gateway.cluster.replication import Replication
-from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, owner, turn
+from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, owner, rendezvous_rank
 from nodegate.gateway.daemon.chains import ChainMemory
-from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
+from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
-UNHEARD = 15
-"""The turn of a gateway that cannot hear the one that holds the lease: it leaves a task to that one for long, not for ever."""
+PARTITIONED_RANK = 15
+"""Rank of a gateway that cannot reach the lease holder: it defers to the holder for a long but finite time."""
 
 
 @dataclass(eq=False, kw_only=True)
 class Cluster:
-    """This gateway and the others. In the context, it puts policies and bans of all gateways in the place of this one's.
+    """This gateway and its peers. Replaces the context's policies and firewall with cluster-wide ones.
 
-    `store` is what the gateways have in common. `add_observation` and `probe_soon` are the prober's; `own_usage` is what this
-    gateway has asked of nodes with quotas, `own_alerts` its record of alerts for the others, `chains` are those of its pools."""
+    `store` is the shared store. `add_observation` and `probe_soon` belong to the prober. `own_usage` returns this
+    gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of its pools."""
 
     context: GatewayContext
     store: ConsulClient | ReplicatedKeys
@@ -69,7 +69,7 @@ class Cluster:
             changed=context.wake,
         )
         self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
-        self._keys, self.membership = self._joined(self.store)
+        self._keys, self.membership = self._join(self.store)
         keys = self._keys
         self.policies = SharedPolicies(
             context.policies, keys, me=self.me, clock=context.clock, changed=context.wake
@@ -78,23 +78,23 @@ class Cluster:
             context.firewall,
             keys,
             me=self.me,
-            living=self.living,
+            living=self.live_gateways,
             incarnation=lambda: (running := context.snapshot().running) and running.pid,
             clock=context.clock,
         )
         self._usage = GatewayRecords(
             keys, USAGE, me=self.me, own=lambda: usage_json(self.own_usage()),
-            what="what other gateways ask of providers",
+            what="other gateways' provider usage",
         )  # fmt: skip
         self.alerts = GatewayRecords(
-            keys, ALERTS, me=self.me, own=self.own_alerts, what="what other gateways told of alerts"
+            keys, ALERTS, me=self.me, own=self.own_alerts, what="other gateways' alert records"
         )
         self._chains = GatewayRecords(
             keys, CHAINS, me=self.me, own=self.chains.document, what="the chains of other gateways' pools"
         )
         self.chains.peers = lambda: self._chains.others if self._chains.tried else None
         self._lease = None if self._settings.lease is None else Lease(self._settings.lease, self.me)
-        self._assessments = Assessments(context.snapshot)
+        self._assessments = NodeStatuses(context.snapshot)
         self.shared_probes: SharedProbes | None = None
         self._exchange: Exchange | None = None
         if self._link is not None:
@@ -110,7 +110,6 @@ class Cluster:
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """What is wrong with the cluster now, as this gateway sees it."""
         unreachable = self._exchange.errors.items() if self._exchange is not None else ()
         return (
             *self.membership.faults,
@@ -127,7 +126,6 @@ class Cluster:
         )
 
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
-        """The tasks to run for ever, by name."""
         return {
             **self.membership.jobs(),
             **({} if self._lease is None else {"lease": self._lease.follow}),
@@ -143,79 +141,74 @@ class Cluster:
         )
 
     async def secret(self) -> bytes:
-        """What only the gateways know. Raises as `shared_secret`."""
+        """The cluster secret. Raises like `shared_secret`."""
         cache = self.context.directory / "cluster.secret"
         return await shared_secret(self._settings.secret_file, self._keys, cache)
 
-    def living(self) -> frozenset[str]:
-        """The names of the gateways that are alive; this one always is."""
+    def live_gateways(self) -> frozenset[str]:
+        """The names of the live gateways, always including this one."""
         return frozenset({name for name, known in self._gateways.members.items() if known.alive} | {self.me})
 
     def shared_usage(self) -> SharedUsage:
-        """What the gateways know of each other's usage."""
-        return shared_usage(self._usage, len(self.living()))
+        return shared_usage(self._usage, len(self.live_gateways()))
 
     def leads(self, task: str) -> bool:
-        """Whether this gateway is the one that does a task which only one should do. For a moment two gateways may
-        both lead, while one of them does not know the other yet."""
-        return (self._holder or owner(task, self.living())) == self.me
+        """True if this gateway leads `task`. Two may both lead briefly, until they discover each other."""
+        return (self._holder or owner(task, self.live_gateways())) == self.me
 
-    def turn(self, task: str) -> int:
-        """How many living gateways come before this one with a task that one after the other may do."""
-        holder, living = self._holder, self.living()
+    def rank(self, task: str) -> int:
+        """This gateway's rank for a task with failover: the number of live gateways ahead of it."""
+        holder, living = self._holder, self.live_gateways()
         if not holder:
-            return turn(task, living, self.me)
+            return rendezvous_rank(task, living, self.me)
         if holder == self.me:
             return 0
-        return 1 + turn(task, living - {holder}, self.me) if holder in living else UNHEARD
+        return 1 + rendezvous_rank(task, living - {holder}, self.me) if holder in living else PARTITIONED_RANK
 
     @property
     def _holder(self) -> str:
-        """Who holds the lease, as far as there is one."""
+        """The lease holder, or "" if there is none."""
         return "" if self._lease is None else self._lease.holder
 
     def sharing(self) -> Sharing:
-        """The HAProxies that this one shares counters with, dead ones too: to remove one would need a reload."""
+        """HAProxy's peers for shared counters. Dead ones are included, because removing one needs a reload."""
         if self._settings.peers is None:
             return Sharing()
-        certificate, authority = self._settings.peers_certificate, self._settings.peers_ca
+        certificate, ca = self._settings.peers_certificate, self._settings.peers_ca
         return Sharing(
             me=self.me,
             listen=self._settings.peers,
             others=tuple(
-                OtherGateway(name=name, place=known.peers)
+                PeerGateway(name=name, address=known.peers)
                 for name, known in self._gateways.members.items()
                 if name != self.me and is_ip_and_port(known.peers)
             ),
             limits=self._settings.share_limits,
             certificate=str(certificate) if certificate else "",
-            authority=str(authority) if authority else "",
+            ca_file=str(ca) if ca else "",
         )
 
     def document(self) -> GatewaysDocument:
-        """All gateways as a document for the API."""
         me = replace(self._describe(), alive=False, why="not registered yet", since=self._started_at)
         rows = tuple(self._row(each) for _, each in sorted({self.me: me, **self._gateways.members}.items()))
         skipped = None if self.shared_probes is None else self.shared_probes.skipped
         return GatewaysDocument(me=self.me, gateways=rows, faults=self.faults, probes_left_to_others=skipped)
 
-    def _joined(self, store: ConsulClient | ReplicatedKeys) -> tuple[KeyValues, Membership | Replication]:
-        """The keys that the gateways have in common, and how they find each other."""
+    def _join(self, store: ConsulClient | ReplicatedKeys) -> tuple[KeyValues, Membership | Replication]:
         settings = self.context.settings
         if isinstance(store, ConsulClient):
             return ConsulKeys(store), Membership(
-                store, self._settings, checked_by(store.addresses[0], settings), describe=self._describe,
+                store, self._settings, check_targets(store.addresses[0], settings), describe=self._describe,
                 health=self._health, gateways=self._gateways,
             )  # fmt: skip
         if self._link is None:
             raise ValueError("gateways:// needs cluster.exchange")
         return store, Replication(
-            store, self._link, places=settings.registry.gateways, exchange=self._settings.exchange or "",
+            store, self._link, seeds=settings.registry.gateways, exchange=self._settings.exchange or "",
             describe=self._describe, health=self._health, gateways=self._gateways, clock=self.context.clock,
         )  # fmt: skip
 
     def _exchange_addresses(self) -> dict[str, str]:
-        """The exchange addresses of the other living gateways, by name."""
         return {
             name: known.exchange
             for name, known in self._gateways.members.items()
@@ -233,7 +226,7 @@ class Cluster:
             self.probe_soon(node_id)
         if report.not_up is not None:
             self.shared_probes.not_up[name] = report.not_up
-        self.shared_probes.keep(nodes.keys())
+        self.shared_probes.retain(nodes.keys())
 
     def _row(self, member: Member) -> GatewayRow:
         name, own = member.id, self._policy_versions()
@@ -279,4 +272,4 @@ class Cluster:
 
     def _health(self) -> str:
         snapshot = self.context.snapshot()
-        return snapshot.haproxy_error or "" if snapshot.ready else "the first pass is not applied yet"
+        return snapshot.haproxy_error or "" if snapshot.ready else "the first reconciliation has not finished"

@@ -1,7 +1,7 @@
-"""Gateways exchange the results of their probes.
+"""Exchange of probe results between gateways.
 
-Each polls each other living one, which answers as soon as there is something new: a few thousand results a second
-need a handful of requests. The nodes of a gateway that cannot be reached are probed by the others."""
+Each gateway long-polls every live peer, which responds as soon as it has new results: a few thousand results per second
+need only a handful of requests. The nodes of an unreachable gateway are probed by the others."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ import aiohttp
 from nodegate.common.errors import Conflict, NodegateError, Unavailable
 from nodegate.common.ports import Clock, KeyValues
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.common.systemfile.text import Unusable, read_text
-from nodegate.gateway.cluster.link import Link, follow
+from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.gateway.cluster.link import Link, sync_peer_tasks
 from nodegate.gateway.cluster.records import SECRET
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, read_report, report_json
 
 log = logging.getLogger("nodegate.cluster")
 
 PATH = "/v1/words"
-LONGEST_WAIT = 5.0
-"""Seconds that a request stays open while there is nothing new."""
-GATHER = 0.1
-"""Seconds between two answers, in which results are collected: a twentieth of the usual probe interval."""
-TIMEOUT = aiohttp.ClientTimeout(total=LONGEST_WAIT + 5.0, connect=2.0)
-RETRY = 1.0
+LONG_POLL_TIMEOUT = 5.0
+"""Seconds that a long poll stays open without new results."""
+BATCH_INTERVAL = 0.1
+"""Seconds between two responses, to batch results: a twentieth of the default probe interval."""
+TIMEOUT = aiohttp.ClientTimeout(total=LONG_POLL_TIMEOUT + 5.0, connect=2.0)
+RETRY_INTERVAL = 1.0
 
 
 @dataclass(eq=False)
 class Exchange:
-    """What this gateway answers by `link`, and its questions. `addresses` are the other gateways' by name.
-    `on_report` gets each answer; `statuses` are the nodes that are not up here, by id, and their digest."""
+    """Server and client of the exchange, over `link`. `addresses` returns the peers' addresses by name, `on_report`
+    receives each response, and `statuses` returns the nodes that are not up here, by id, with their digest."""
 
     shared_probes: SharedProbes
     link: Link
@@ -49,17 +49,18 @@ class Exchange:
     errors: dict[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.link.answers[PATH] = self._answer
+        self.link.handlers[PATH] = self._respond
 
     async def poll_others(self) -> None:
-        """Poll the other gateways for ever."""
         others: dict[tuple[str, str], asyncio.Task[None]] = {}
         async with aiohttp.ClientSession(timeout=TIMEOUT) as session, asyncio.TaskGroup() as tasks:
             while True:
-                for name, _ in follow(self.addresses().items(), others, tasks, partial(self._poll, session)):
+                for name, _ in sync_peer_tasks(
+                    self.addresses().items(), others, tasks, partial(self._poll, session)
+                ):
                     self.errors.pop(name, None)
                     self.shared_probes.not_up.pop(name, None)
-                await asyncio.sleep(RETRY)
+                await asyncio.sleep(RETRY_INTERVAL)
 
     async def _poll(self, session: aiohttp.ClientSession, gateway: tuple[str, str]) -> None:
         name, address = gateway
@@ -67,7 +68,7 @@ class Exchange:
         while True:
             try:
                 path = f"{PATH}?after={cursor}&known={known}"
-                raw, known_now = await self.link.ask(session, address, path)
+                raw, known_now = await self.link.request(session, address, path)
                 report = read_report(raw)
             except NodegateError as error:
                 if self.errors.get(name) != str(error):
@@ -79,32 +80,32 @@ class Exchange:
                 self.errors[name] = str(error)
                 self.shared_probes.not_up.pop(name, None)
                 cursor, known = "", ""
-                await asyncio.sleep(RETRY)
+                await asyncio.sleep(RETRY_INTERVAL)
                 continue
             self.errors.pop(name, None)
             cursor, known = report.cursor, known_now
             self.on_report(name, report)
 
-    async def _answer(self, query: Mapping[str, str]) -> tuple[bytes, str]:
-        """The new probe results and statuses, as soon as there are some, with the digest of the statuses."""
+    async def _respond(self, query: Mapping[str, str]) -> tuple[bytes, str]:
+        """Wait for new probe results or statuses; return them with the digest of the statuses."""
         cursor, known = query.get("after", ""), query.get("known", "")
         loop = asyncio.get_running_loop()
-        deadline, after = loop.time() + LONGEST_WAIT, self.shared_probes.number_in(cursor)
+        deadline, after = loop.time() + LONG_POLL_TIMEOUT, self.shared_probes.parse_cursor(cursor)
         while True:
-            await asyncio.sleep(GATHER)
-            others, state = self.statuses()
-            if self.shared_probes.newest > after or state != known or loop.time() > deadline:
-                not_up = others if state != known else None
-                return report_json(self.shared_probes.report(cursor, self.clock.now(), not_up)), state
+            await asyncio.sleep(BATCH_INTERVAL)
+            statuses, digest = self.statuses()
+            if self.shared_probes.newest > after or digest != known or loop.time() > deadline:
+                not_up = statuses if digest != known else None
+                return report_json(self.shared_probes.report(cursor, self.clock.now(), not_up)), digest
 
 
 async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> bytes:
-    """The cluster's secret: from the operator's file, else from Consul, where the first gateway stores one, else from
-    `cache`, where Consul's is kept. Raises Unavailable when none has one."""
+    """Read the cluster secret from the operator's file; else from Consul, where the first gateway stores one; else from
+    `cache`, a local copy of Consul's. Raises Unavailable if none has it."""
     if file is not None:
         try:
             text = (await asyncio.to_thread(read_text, file)).strip()
-        except Unusable as error:
+        except UnusableFile as error:
             raise Unavailable(f"cluster.secret_file: {file}: {error}") from error
         if not text:
             raise Unavailable(f"cluster.secret_file: {file} is empty")
@@ -114,10 +115,10 @@ async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> byte
             with suppress(Conflict):  # another gateway was quicker
                 await keys.put(SECRET, secrets.token_urlsafe(32).encode(), version=0)
     except NodegateError:
-        known = await asyncio.to_thread(read_private, cache)
-        if known is None:
+        cached = await asyncio.to_thread(read_private, cache)
+        if cached is None:
             raise
-        return known.strip().encode()
+        return cached.strip().encode()
     secret = entry.value.strip()
     await asyncio.to_thread(write_private, cache, secret + b"\n")
     return secret

@@ -1,7 +1,7 @@
-"""Gateways as Consul lists them, and what is remembered of them. Pure.
+"""Cluster members: their form in Consul and on disk. Pure.
 
-A gateway is a service instance, whose Meta tells the other gateways more. One that Consul no longer lists is
-remembered for a while: it may only be restarting, and forgetting it changes HAProxy's configuration on all others."""
+A gateway is a Consul service instance with details in its Meta. One that Consul no longer lists is remembered for a
+while: it may only be restarting, and forgetting it changes HAProxy's configuration on all its peers."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from nodegate.common.addresses import (
     split_host_port,
 )
 from nodegate.common.errors import Malformed, NodegateError
-from nodegate.common.model import Instant, Judgement, Node, Seconds, Snapshot, Status
+from nodegate.common.model import FleetHealth, Instant, Node, Seconds, Snapshot, Status
 from nodegate.common.settings import ClusterSettings, Settings
 
 PASSING = "passing"
-META_LIMIT = 512
-"""Bytes of one value of a service's Meta (Consul's `structs.MetaValueMaxLength`)."""
+MAX_META_BYTES = 512
+"""Maximum size of a service Meta value (Consul's `structs.MetaValueMaxLength`)."""
 
 _POLICY = "policy-"
 _FAULT = "fault"
@@ -38,10 +38,10 @@ _EPOCH = Instant(0.0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One gateway. `id` is its name, the same on all gateways; `address` and `port` are where clients reach it,
-    `admin` the URL of its admin API. `peers` and `exchange` are `HOST:PORT`, empty when it does not share
-    that. `policies` are the versions in force by kind, `fault` says what it could not apply. `alive` is Consul's
-    verdict, `why` its reason when not, `since` when it became so, as this gateway saw it."""
+    """One gateway. `id` is its cluster-wide name, `address` and `port` its client endpoint, `admin` its admin API's
+    URL. `peers` and `exchange` are `HOST:PORT`, or empty if disabled. `policies` has the active version by kind, and
+    `fault` describes what it could not apply. `alive` is Consul's health result, `why` the reason if it is dead, and `since`
+    when this gateway saw that change."""
 
     id: str
     address: str
@@ -64,21 +64,20 @@ GONE = "not registered any more"
 def merge_members(
     known: Mapping[str, Member], listed: Iterable[Member], now: Instant, *, me: str, forget_after: Seconds
 ) -> dict[str, Member]:
-    """The known members after Consul was read, in order of id: the listed ones, and as not alive those that
-    disappeared less than `forget_after` ago.
+    """Merge Consul's list into the known members, sorted by id. Members that disappeared less than `forget_after` ago
+    are kept as dead.
 
-    A list without `me` proves nothing about missing members: Consul may have lost its data, or the token its right to
-    read."""
+    A list without `me` proves nothing about missing members: Consul may have lost its data, or the token its access."""
     after: dict[str, Member] = {}
     for member in listed:
         before = known.get(member.id)
         since = before.since if before is not None and before.alive == member.alive else now
         after[member.id] = replace(member, since=since)
-    believed = me in after
+    trusted = me in after
     for name, before in known.items():
         if name in after:
             continue
-        if not believed:
+        if not trusted:
             after[name] = before
         elif before.why != GONE:
             after[name] = replace(before, alive=False, why=GONE, since=now if before.alive else before.since)
@@ -91,7 +90,6 @@ def merge_members(
 
 
 def meta_of(member: Member) -> dict[str, str]:
-    """The gateway's metadata as a service's Meta."""
     meta = {
         "name": member.id,
         "version": member.version,
@@ -99,17 +97,16 @@ def meta_of(member: Member) -> dict[str, str]:
         "peers": member.peers,
         "exchange": member.exchange,
         "started": "" if member.started_at is None else f"{member.started_at:.3f}",
-        _FAULT: member.fault.encode()[:META_LIMIT].decode(errors="ignore"),
+        _FAULT: member.fault.encode()[:MAX_META_BYTES].decode(errors="ignore"),
         **{f"{_POLICY}{kind}": version for kind, version in member.policies.items()},
     }
     return {key: value for key, value in meta.items() if value}
 
 
-def members_in(document: object) -> tuple[Member, ...]:
-    """The members in an answer of `/v1/health/service/NAME`, in order of id. An instance without a name in its Meta
-    is no gateway of nodegate's. Raises Malformed for what is not such an answer."""
+def parse_members(document: object) -> tuple[Member, ...]:
+    """Parse `/v1/health/service/NAME`, sorted by id. Instances without a Meta name are no gateways. Raises Malformed."""
     if not isinstance(document, list):
-        raise Malformed(f"Consul's list of gateways is no list but {type(document).__name__}")
+        raise Malformed(f"Consul's list of gateways is not a list but a {type(document).__name__}")
     found = []
     try:
         for entry in document:
@@ -124,20 +121,20 @@ def members_in(document: object) -> tuple[Member, ...]:
             address = service.get("Address") or entry["Node"]["Address"]
             found.append(member_of(service["Meta"], address=address, port=int(service["Port"]), why=why))
     except (KeyError, TypeError, ValueError, AttributeError) as error:
-        raise Malformed(f"Consul's list of gateways cannot be understood: {error!r}") from error
+        raise Malformed(f"Consul's list of gateways is malformed: {error!r}") from error
     return tuple(sorted(found, key=lambda member: member.id))
 
 
 def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> Member:
-    """The inverse of `meta_of`. Raises KeyError and ValueError. With a `why` it is not alive."""
+    """The inverse of `meta_of`. A non-empty `why` marks the member as dead. Raises KeyError and ValueError."""
     return Member(
         id=meta["name"],
         address=address,
         port=port,
         version=meta.get("version", ""),
         admin=meta.get("admin", ""),
-        peers=reachable(meta.get("peers", ""), address),
-        exchange=reachable(meta.get("exchange", ""), address),
+        peers=expand_endpoint(meta.get("peers", ""), address),
+        exchange=expand_endpoint(meta.get("exchange", ""), address),
         started_at=Instant(float(meta["started"])) if meta.get("started") else None,
         policies={key[len(_POLICY) :]: value for key, value in meta.items() if key.startswith(_POLICY)},
         fault=meta.get(_FAULT, ""),
@@ -146,11 +143,11 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
     )
 
 
-def reachable(place: str, address: str) -> str:
-    """`:PORT` stands for that port at the gateway's own address."""
-    if not place.startswith(":"):
-        return place
-    return f"{bracketed(address)}{place}"
+def expand_endpoint(endpoint: str, address: str) -> str:
+    """Expand `:PORT` to that port at the gateway's own address."""
+    if not endpoint.startswith(":"):
+        return endpoint
+    return f"{bracketed(address)}{endpoint}"
 
 
 # ---- on disk -------------------------------------------------------------------------------------------
@@ -178,20 +175,21 @@ def from_json(text: str) -> dict[str, Member]:
 # ---- registering ---------------------------------------------------------------------------------------
 
 
-Checked = tuple[str, str]
-"""Where the Consul agent checks a gateway: the URL that tells whether it is ready, and `HOST:PORT` of its HAProxy."""
+CheckTargets = tuple[str, str]
+"""Targets of the Consul agent's checks: the gateway's readiness URL, and its HAProxy's `HOST:PORT`."""
 
 
 def instance_id(service: str, name: str) -> str:
-    """The instance's id at its Consul agent."""
     return f"{service}-{name}"
 
 
-def definition(cluster: ClusterSettings, checked: Checked | None, member: Member) -> dict[str, Any]:
+def service_definition(
+    cluster: ClusterSettings, checked: CheckTargets | None, member: Member
+) -> dict[str, Any]:
     """The service definition that is written to the Consul agent.
 
-    Where the agent runs the checks there are two: the control plane is ready, and HAProxy accepts connections. A
-    gateway needs both: without the control plane, dead nodes would stay in HAProxy. Elsewhere the gateway has to
+    If the agent runs the checks, there are two: the control plane is ready, and HAProxy accepts connections. Both are
+    needed: without the control plane, dead nodes would stay in HAProxy. Otherwise a TTL check expects the gateway to
     report its health within three intervals."""
     key, interval = instance_id(cluster.service, member.id), cluster.check_interval
     after = {"DeregisterCriticalServiceAfter": f"{round(cluster.forget_after)}s"}
@@ -215,20 +213,19 @@ def definition(cluster: ClusterSettings, checked: Checked | None, member: Member
     }
 
 
-SHOWN = 100
-"""Differences listed at most: more of them mean a general problem, not one of single nodes."""
+MAX_DIFFERENCES = 100
+"""Maximum number of listed differences: more indicate a general problem, not one with single nodes."""
 
 
-class Assessments:
-    """Statuses of the latest snapshot, computed once for each."""
+class NodeStatuses:
+    """Node statuses of the latest snapshot, computed once per snapshot."""
 
     def __init__(self, snapshot: Callable[[], Snapshot]) -> None:
         self._snapshot = snapshot
-        self._judgement: Judgement | None = None
+        self._judgement: FleetHealth | None = None
         self._not_up: tuple[Mapping[str, str], str] = ({}, "")
 
     def nodes(self) -> Mapping[str, Node]:
-        """All nodes by id."""
         return {node.id: node for node in self._snapshot().nodes}
 
     def not_up(self) -> tuple[Mapping[str, str], str]:
@@ -236,40 +233,41 @@ class Assessments:
         judgement = self._snapshot().judgement
         if judgement is not self._judgement:
             self._judgement = judgement
-            verdicts = sorted(judgement.verdicts.items())
-            others = {name: item.status.value for name, item in verdicts if item.status is not Status.UP}
+            healths = sorted(judgement.verdicts.items())
+            others = {name: item.status.value for name, item in healths if item.status is not Status.UP}
             text = json.dumps(others).encode()
             self._not_up = (others, hashlib.blake2b(text, digest_size=8).hexdigest())
         return self._not_up
 
     def differences(self, theirs: Mapping[str, str]) -> dict[str, str]:
-        """The nodes that another gateway judges differently, as `up here, down there`. `theirs` are the nodes that
-        are not up there; nodes that this gateway does not have are left out."""
+        """The nodes whose status differs on a peer, as `up here, down there`. `theirs` has the nodes that are not up
+        there; nodes unknown to this gateway are omitted."""
         here, _ = self.not_up()
         found: dict[str, str] = {}
         for name in sorted((here.keys() | theirs.keys()) & self.nodes().keys()):
             mine, other = here.get(name, Status.UP.value), theirs.get(name, Status.UP.value)
-            if mine != other and len(found) < SHOWN:
+            if mine != other and len(found) < MAX_DIFFERENCES:
                 found[name] = f"{mine} here, {other} there"
         return found
 
 
 def default_name(host: str, directory: Path) -> str:
-    """Host name and a digest of the state directory: two gateways of one host differ, and a restart does not."""
+    """The host name plus a digest of the state directory: unique on a host, and stable across restarts."""
     short = re.sub(r"[^a-zA-Z0-9_-]", "", host.partition(".")[0])
     return f"{short[:40].lstrip('-_') or 'gateway'}-{sha256(str(directory).encode(errors='surrogatepass')).hexdigest()[:6]}"
 
 
-def checked_by(agent: str, settings: Settings) -> Checked | None:
-    """Where the Consul agent with that URL checks this gateway; None where it has to be told, because it cannot reach
-    the admin address: that is open to this machine alone, and the agent on another one."""
+def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
+    """Targets for the Consul agent at that URL. None (a TTL check) if it is remote and the admin address is loopback."""
     cluster, gateway = settings.cluster, settings.gateway
     admin_host, admin_port = split_host_port(gateway.admin)
     listen_host, listen_port = split_host_port(gateway.listen[0])
     local = is_loopback(urlsplit(agent).hostname or "")
-    asks = cluster.check == "http" or (cluster.check is None and (local or not is_loopback(admin_host)))
+    agent_checks = cluster.check == "http" or (
+        cluster.check is None and (local or not is_loopback(admin_host))
+    )
     here = "127.0.0.1" if local else cluster.address or ""
-    if not asks or not (here or WILDCARDS.keys().isdisjoint({admin_host, listen_host})):
+    if not agent_checks or not (here or WILDCARDS.keys().isdisjoint({admin_host, listen_host})):
         return None
     admin, serves = (
         host_port(here if host in WILDCARDS else host, port)
@@ -278,12 +276,12 @@ def checked_by(agent: str, settings: Settings) -> Checked | None:
     return f"http://{admin}/readyz", serves
 
 
-def advertised(place: str | None) -> str:
-    """A listen address as it is published to other gateways: `:PORT` where it listens on all addresses."""
-    if place is None:
+def advertised(listen: str | None) -> str:
+    """A listen address as published to peers: `:PORT` for a wildcard address."""
+    if listen is None:
         return ""
-    host, port = split_host_port(place)
-    return f":{port}" if host in WILDCARDS else place
+    host, port = split_host_port(listen)
+    return f":{port}" if host in WILDCARDS else listen
 
 
 def admin_url(admin: str, address: str | None) -> str:
@@ -293,8 +291,7 @@ def admin_url(admin: str, address: str | None) -> str:
 
 
 def is_ip_and_port(text: str) -> bool:
-    """Whether this is `ADDRESS:PORT` with an IP address. Other gateways' addresses end up in HAProxy's configuration,
-    and a name that does not resolve would keep HAProxy from starting."""
+    """True for `IP:PORT`. An unresolvable peer name in its configuration would keep HAProxy from starting."""
     try:
         host, port = split_host_port(text)
     except NodegateError:

@@ -1,8 +1,7 @@
 """Registers this gateway in Consul, and watches the other gateways there.
 
-Level-triggered: what Consul lists is compared with what should be registered, and written again when it differs. So an
-agent that lost its data, or a registration that somebody removed, is repaired automatically.
-"""
+Level-triggered: the registration is rewritten whenever Consul's listing differs from it. This repairs an agent that lost
+its data, or a registration that somebody removed."""
 
 from __future__ import annotations
 
@@ -18,36 +17,36 @@ from nodegate.common.ports import Clock
 from nodegate.common.settings import ClusterSettings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.gateway.cluster.members import (
-    Checked,
+    CheckTargets,
     Member,
-    definition,
     from_json,
     instance_id,
     member_of,
-    members_in,
     merge_members,
     meta_of,
+    parse_members,
+    service_definition,
     to_json,
 )
-from nodegate.nodes.consul.client import ConsulClient, segment
+from nodegate.nodes.consul.client import ConsulClient, quote_segment
 
 log = logging.getLogger("nodegate.cluster")
 
-CHECK_EVERY = 1.0
-"""Seconds between two checks of the registration; a missing one is written again. The agent needs a moment to pass a
-registration on, so checking more often would write it twice."""
-RETRY = 1.0
-LONGEST_RETRY = 10.0
-COALESCE = 0.05
-"""Seconds between two reads of a changing list, so that checks that change together count as one change."""
-WAIT = Seconds(30.0)
-"""Seconds that a read of an unchanged list blocks."""
+CHECK_INTERVAL = 1.0
+"""Seconds between checks of the registration; a missing one is rewritten. The agent needs a moment to propagate a
+registration, so more frequent checks would write it twice."""
+MIN_RETRY_DELAY = 1.0
+MAX_RETRY_DELAY = 10.0
+COALESCE_INTERVAL = 0.05
+"""Seconds between reads of a changing list, to coalesce checks that change together."""
+WATCH_TIMEOUT = Seconds(30.0)
+"""Seconds that a blocking query waits for a change."""
 LEAVE_TIMEOUT = 3.0
-"""Seconds that deregistering may take at a stop."""
+"""Seconds allowed for deregistering at shutdown."""
 
 
 class KnownGateways:
-    """All gateways by name in `members`, this one (`me`) too once it was listed. `changed` is called after each change."""
+    """All gateways by name in `members`, including this one (`me`) once listed. Calls `changed` after each change."""
 
     def __init__(
         self, file: Path, *, me: str, forget_after: Seconds, clock: Clock, changed: Callable[[], None]
@@ -65,7 +64,6 @@ class KnownGateways:
             log.error("%s; the other gateways are not known yet", error)
 
     async def update(self, listed: Iterable[Member]) -> None:
-        """Take the gateways as they are listed now."""
         before, now = self.members, self._clock.now()
         self.members = merge_members(before, listed, now, me=self._me, forget_after=self._forget_after)
         if self.members == before:
@@ -79,7 +77,6 @@ class KnownGateways:
 
 
 def _log_changes(before: Mapping[str, Member], after: Mapping[str, Member], me: str) -> None:
-    """Log gateways that appeared, disappeared, or changed between alive and dead."""
     for name, known in after.items():
         if name == me:
             continue
@@ -94,12 +91,12 @@ def _log_changes(before: Mapping[str, Member], after: Mapping[str, Member], me: 
 
 @dataclass(eq=False)
 class Membership:
-    """One gateway's membership. `describe` gives its current metadata, `health` why it does not work, "" while it
-    does (reported to Consul where that has nothing that can be `checked`)."""
+    """This gateway's membership in Consul. `describe` returns its metadata; `health` returns why it is unhealthy, or ""
+    (reported to the TTL check when there are no check targets)."""
 
     client: ConsulClient
     settings: ClusterSettings
-    checked: Checked | None
+    checked: CheckTargets | None
     describe: Callable[[], Member]
     health: Callable[[], str]
     gateways: KnownGateways
@@ -111,7 +108,6 @@ class Membership:
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """What is wrong now, one sentence each."""
         same = f"{self._same_name} gateways are named {self.describe().id}: give each its own cluster.name"
         return tuple(
             filter(None, (self._watch_error, self._write_error, same if self._same_name > 1 else None))
@@ -121,52 +117,51 @@ class Membership:
         return {"gateways": self.watch, "registration": self.register}
 
     async def start(self) -> None:
-        """Nothing to do: no start waits for Consul."""
+        """Do nothing: startup never waits for Consul."""
 
     async def watch(self) -> None:
-        """Keep the known gateways current, for ever. While Consul cannot be read, the last known members stay."""
-        index, pause = 0, RETRY
-        path = f"/v1/health/service/{segment(self.settings.service)}"
+        """Watch the gateways until cancelled. While Consul is unreadable, the last known members are kept."""
+        index, delay = 0, MIN_RETRY_DELAY
+        path = f"/v1/health/service/{quote_segment(self.settings.service)}"
         while True:
             try:
-                reply = await self.client.get(path, index=index, wait=WAIT, stale=True)
-                members = members_in(reply.value)
+                reply = await self.client.get(path, index=index, wait=WATCH_TIMEOUT, stale=True)
+                members = parse_members(reply.value)
             except NodegateError as error:
                 self._watch_error, index = f"the list of gateways cannot be read: {error}", 0
-                await asyncio.sleep(pause)
-                pause = min(LONGEST_RETRY, 2 * pause)
+                await asyncio.sleep(delay)
+                delay = min(MAX_RETRY_DELAY, 2 * delay)
                 continue
-            self._watch_error, pause = None, RETRY
+            self._watch_error, delay = None, MIN_RETRY_DELAY
             mine = [member for member in members if member.id == self.describe().id]
             self._same_name, self._listed = len(mine), mine[0] if mine else None
             await self.gateways.update(members)
-            # An index that goes backwards means that Consul's state was built anew.
+            # An index that goes backwards means that Consul's state was rebuilt.
             index = reply.index if reply.index >= index and reply.fresh else 0
-            await asyncio.sleep(COALESCE if index else RETRY)
+            await asyncio.sleep(COALESCE_INTERVAL if index else MIN_RETRY_DELAY)
 
     async def register(self) -> None:
-        """Keep this gateway's registration current, for ever."""
-        pause = CHECK_EVERY
+        delay = CHECK_INTERVAL
         while True:
             try:
                 if not self._leaving:
                     await self._keep_registered()
             except NodegateError as error:
                 self._write_error = f"this gateway cannot be registered: {error}"
-                pause = min(LONGEST_RETRY, 2 * pause)
+                delay = min(MAX_RETRY_DELAY, 2 * delay)
             else:
-                self._write_error, pause = None, CHECK_EVERY
-            await asyncio.sleep(pause)
+                self._write_error, delay = None, CHECK_INTERVAL
+            await asyncio.sleep(delay)
 
     async def leave(self) -> None:
-        """Deregister, so that Consul DNS stops naming this gateway at once: Consul's check would notice it later."""
+        """Deregister, so that Consul DNS drops this gateway immediately rather than after a failed check."""
         self._leaving = True
         try:
             async with asyncio.timeout(LEAVE_TIMEOUT):
-                path = f"/v1/agent/service/deregister/{segment(self._id)}"
+                path = f"/v1/agent/service/deregister/{quote_segment(self._id)}"
                 await self.client.put(path, local=True)
         except (NodegateError, TimeoutError) as error:
-            log.warning("this gateway could not be deregistered: %s", str(error) or "no answer")
+            log.warning("this gateway could not be deregistered: %s", str(error) or "timed out")
 
     @property
     def _id(self) -> str:
@@ -177,11 +172,11 @@ class Membership:
         if listed is None or listed != member_of(
             meta_of(me), address=listed.address, port=me.port, why=listed.why
         ):
-            document = definition(self.settings, self.checked, me)
+            document = service_definition(self.settings, self.checked, me)
             await self.client.put("/v1/agent/service/register", document, local=True)
         if self.checked is None:
             why = self.health()
             status = {"Status": "critical" if why else "passing", "Output": why or "ready"}
             await self.client.put(
-                f"/v1/agent/check/update/{segment(f'{self._id}:ready')}", status, local=True
+                f"/v1/agent/check/update/{quote_segment(f'{self._id}:ready')}", status, local=True
             )

@@ -1,7 +1,7 @@
-"""One policy on all gateways: applied on one, written to the keys that they have in common, applied by the others.
+"""Cluster-wide policies: applied on one gateway, written to the shared keys, then applied by the others.
 
-Each gateway keeps the document on its own disk, for a restart without Consul. One that cannot apply it keeps the
-former one and reports the fault, here and to the others."""
+Each gateway also stores the document on disk, to restart without Consul. One that cannot apply a document keeps the
+previous one, and reports the error locally and to its peers."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from nodegate.common.documents import Document, parse
 from nodegate.common.errors import BadDocument, Conflict, Malformed, NodegateError, NotFound
 from nodegate.common.model import Seconds
 from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.core.policy.active import ActivePolicy, Policies, PolicyApplied
 from nodegate.core.policy.document import kind_of
-from nodegate.core.policy.inforce import InUse, Policies, PolicyApplied
 from nodegate.gateway.cluster.records import POLICIES, PolicyRecord, read_record, record_json
 
 log = logging.getLogger("nodegate.cluster")
 
-RETRY = Seconds(2.0)
-"""Seconds until Consul, or a document that HAProxy did not accept at once, is tried again."""
-WAIT = Seconds(30.0)
-PERMANENT = (BadDocument, Malformed, Conflict)
-"""Errors that the same document causes every time, so that trying again is useless."""
+RETRY_INTERVAL = Seconds(2.0)
+"""Seconds before retrying Consul, or a document that HAProxy did not accept."""
+WATCH_TIMEOUT = Seconds(30.0)
+PERMANENT_ERRORS = (BadDocument, Malformed, Conflict)
+"""Errors that the same document always causes, so retrying is useless."""
 
 
-class _Tried(NamedTuple):
-    """What became of another gateway's document here: why it is not in force, and whether it is tried `again`."""
+class _Attempt(NamedTuple):
+    """The result of applying a peer's document here: why it is not active, and whether to try `again`."""
 
     version: int
     fault: str = ""
@@ -38,60 +38,60 @@ class _Tried(NamedTuple):
 
 @dataclass(eq=False)
 class SharedPolicies(Policies):
-    """The policies of all gateways, as the admin API uses them. `me` is this gateway's name; `changed` is
-    called when another document came into force or could not."""
+    """The admin API's policies, cluster-wide. `me` names this gateway; `changed` is called on activation or failure."""
 
     local: Policies
     keys: KeyValues
     me: str
     clock: Clock
     changed: Callable[[], None]
-    _tried: dict[str, _Tried] = field(default_factory=dict)
+    _attempts: dict[str, _Attempt] = field(default_factory=dict)
     _read_error: str | None = None
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """What is wrong with documents, on disk and shared."""
+        """Problems with local and shared documents."""
         lost = () if self._read_error is None else (self._read_error,)
         return (*self.local.faults, *self.shared_faults, *lost)
 
     @property
     def shared_faults(self) -> tuple[str, ...]:
-        """Shared documents that are not in force here, one sentence each."""
-        return tuple(each.fault for each in self._tried.values() if each.fault)
+        """Shared documents that are not active here, one sentence each."""
+        return tuple(each.fault for each in self._attempts.values() if each.fault)
 
-    def in_use(self) -> Sequence[InUse]:
+    def in_use(self) -> Sequence[ActivePolicy]:
         return self.local.in_use()
 
     async def follow(self) -> None:
-        """Take over what other gateways apply, for ever."""
         index = 0
         while True:
             try:
-                wait = RETRY if any(each.again for each in self._tried.values()) else WAIT
+                wait = (
+                    RETRY_INTERVAL if any(each.again for each in self._attempts.values()) else WATCH_TIMEOUT
+                )
                 listing = await self.keys.below(POLICIES, index=index, wait=wait)
             except NodegateError as error:
                 self._read_error = f"policies of other gateways cannot be read: {error}"
                 index = 0
-                await asyncio.sleep(RETRY)
+                await asyncio.sleep(RETRY_INTERVAL)
                 continue
             self._read_error = None
             index = listing.index if listing.index >= index else 0
             async with self._lock:
-                await self._take_over(listing.entries)
+                await self._apply_entries(listing.entries)
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
-        """Put a document in force here, then on all gateways.
+        """Activate a document here, then on all gateways.
 
-        Raises as the local one, Unavailable when Consul cannot be reached, and Conflict when another gateway's
-        document is not in force here yet: nothing is changed then."""
+        Raises like the local `put`; Unavailable if Consul is unreachable; Conflict if a peer's document is not active
+        here yet. Nothing is changed in those cases."""
         async with self._lock:
             key = f"{POLICIES}{kind}"
             stored = await self.keys.get(key)
-            tried = self._tried.get(kind)
+            tried = self._attempts.get(kind)
             if stored is not None and (tried is None or tried.version != stored.version):
-                await self._take_over({key: stored})
+                await self._apply_entries({key: stored})
                 record = read_record(PolicyRecord, key, stored.value)
                 raise Conflict(
                     f"another document for {kind} was applied on gateway {record.by} meanwhile; "
@@ -107,28 +107,32 @@ class SharedPolicies(Policies):
             )
             try:
                 version = 0 if stored is None else stored.version
-                self._tried[kind] = _Tried(await self.keys.put(key, record_json(record), version=version))
+                self._attempts[kind] = _Attempt(
+                    await self.keys.put(key, record_json(record), version=version)
+                )
             except NodegateError:
                 await self.local.put(kind, before)
                 raise
             self.changed()
             return applied
 
-    async def _take_over(self, entries: Mapping[str, Entry]) -> None:
+    async def _apply_entries(self, entries: Mapping[str, Entry]) -> None:
         for key, entry in entries.items():
             kind = key.removeprefix(POLICIES)
-            tried = self._tried.get(kind)
+            tried = self._attempts.get(kind)
             if tried is not None and tried.version == entry.version and not tried.again:
                 continue
             try:
                 await self._apply_entry(kind, key, entry)
             except NotFound:  # no pool of that kind here yet
-                self._tried[kind] = _Tried(entry.version, again=True)
+                self._attempts[kind] = _Attempt(entry.version, again=True)
             except NodegateError as error:
-                fault = f"the shared policy of {kind} is not in force here: {error}"
-                self._tried[kind] = _Tried(entry.version, fault, again=not isinstance(error, PERMANENT))
+                fault = f"the shared policy of {kind} is not active here: {error}"
+                self._attempts[kind] = _Attempt(
+                    entry.version, fault, again=not isinstance(error, PERMANENT_ERRORS)
+                )
                 if tried is None or tried.fault != fault:
-                    log.error("%s; the former one stays", fault)
+                    log.error("%s; the previous one stays active", fault)
                     self.changed()
 
     async def _apply_entry(self, kind: str, key: str, entry: Entry) -> None:
@@ -140,7 +144,7 @@ class SharedPolicies(Policies):
         if (own and own.text) != record.toml or kind not in self.local.kinds():
             applied = await self.local.put(kind, document)
             log.info(
-                "the policy of %s from gateway %s is in force: version %s", kind, record.by, applied.version
+                "the policy of %s from gateway %s is active: version %s", kind, record.by, applied.version
             )
-        self._tried[kind] = _Tried(entry.version)
+        self._attempts[kind] = _Attempt(entry.version)
         self.changed()

@@ -1,4 +1,4 @@
-"""What gateways tell each other by the keys that they have in common: policies, bans, and a record of each gateway's own, such as its usage."""
+"""Records in the shared keys: policies, bans, and per-gateway records such as quota usage."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _EPOCH = Instant(0.0)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyRecord:
     """The operator's document for one kind, under `nodegate/policies/KIND`. `toml` None means the shipped policy
-    as it is; `file` is the document's name for messages; `by` and `at` say which gateway wrote it and when."""
+    as it is; `file` is the document's name for messages; `by` and `at` record which gateway wrote it and when."""
 
     toml: str | None = None
     file: str = "document"
@@ -40,8 +40,8 @@ class PolicyRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BanRecord:
-    """The ban of one client, under `nodegate/bans/CLIENT`: until when, 0 when it was lifted. `by` and `at` as in
-    `PolicyRecord`; `node` is the node that asked for it, None when an operator did."""
+    """A client's ban, under `nodegate/bans/CLIENT`. `until` is 0 for an unban. `by` and `at` are as in `PolicyRecord`;
+    `node` is the node that requested it, None for an operator."""
 
     until: Time
     by: str = ""
@@ -50,36 +50,36 @@ class BanRecord:
 
 
 R = TypeVar("R", PolicyRecord, BanRecord)
-_FORMS: Mapping[object, TypeAdapter[Any]] = {form: TypeAdapter(form) for form in (PolicyRecord, BanRecord)}
+_ADAPTERS: Mapping[object, TypeAdapter[Any]] = {form: TypeAdapter(form) for form in (PolicyRecord, BanRecord)}
 
 
 def record_json(record: PolicyRecord | BanRecord) -> bytes:
     return json.dumps(asdict(record), separators=(",", ":")).encode()
 
 
-def read_record(form: type[R], key: str, value: bytes) -> R:
+def read_record(record_type: type[R], key: str, value: bytes) -> R:
     """The inverse of `record_json`. Raises Malformed, naming the key."""
     try:
-        record: R = _FORMS[form].validate_json(value)
+        record: R = _ADAPTERS[record_type].validate_json(value)
     except ValidationError as error:
         first = error.errors(include_url=False)[0]
         name = next(iter(first["loc"]), "")
-        words = "no time in seconds" if name in {"at", "until"} else "neither text nor null"
+        problem = "not a time in seconds" if name in {"at", "until"} else "not a string or null"
         if not name:
-            words = "no JSON" if first["type"] == "json_invalid" else "no JSON object"
-        raise Malformed(f"shared key {key}{f': {name}' if name else ''} is {words}") from error
+            problem = "not JSON" if first["type"] == "json_invalid" else "not a JSON object"
+        raise Malformed(f"shared key {key}{f': {name}' if name else ''} is {problem}") from error
     return record
 
 
-EVERY = 2.0
-"""Seconds between two exchanges."""
+SYNC_INTERVAL = 2.0
+"""Seconds between syncs of the per-gateway records."""
 
 
 @dataclass(eq=False)
 class GatewayRecords:
-    """The records below the key `prefix`. `own` is this gateway's, None while it has nothing to say; `what` names the
-    records in the words of `fault`. The others can read `written` of it; theirs are by name, as last read. `tried`: the first
-    exchange has ended, well or not."""
+    """One record per gateway under `prefix`. `own` returns this gateway's, or None if it has none; `written` is its
+    published value, and `others` has the peers' by name, as last read. `what` names the records in error messages.
+    `tried` is set after the first sync, successful or not."""
 
     keys: KeyValues
     prefix: str
@@ -92,23 +92,22 @@ class GatewayRecords:
     tried: bool = False
 
     async def follow(self) -> None:
-        """Exchange the records, for ever."""
         while True:
             try:
-                await self._exchange()
+                await self._sync()
                 self.fault = None
             except NodegateError as error:
                 self.fault = f"{self.what} cannot be read: {error}"
             self.tried = True
-            await asyncio.sleep(EVERY)
+            await asyncio.sleep(SYNC_INTERVAL)
 
-    async def _exchange(self) -> None:
+    async def _sync(self) -> None:
         entries = (await self.keys.below(self.prefix)).entries
         records = {unquote(key.removeprefix(self.prefix)): entry.value for key, entry in entries.items()}
-        own, there = self.own(), records.pop(self.me, None)
+        own, stored = self.own(), records.pop(self.me, None)
         self.others = records
-        # Compared with what is there, not with what was written: Consul may have lost it.
-        if own not in {None, there}:
+        # Compare with the stored value, not with our last write: Consul may have lost it.
+        if own not in {None, stored}:
             await self.keys.put(self.prefix + quote(self.me, safe=""), own)
         self.written = own
 
@@ -119,8 +118,8 @@ USAGE = "nodegate/usage/"
 
 
 def shared_usage(records: GatewayRecords, gateways: int) -> SharedUsage:
-    """What so many gateways know of each other's usage. Between two exchanges each takes its part of what is left at
-    most; one that cannot reach Consul goes on with that."""
+    """Quota usage across `gateways` gateways. Between syncs each uses at most its share of the remaining quota; one that
+    cannot reach Consul continues with that share."""
     others = tuple(map(read_usage, records.others.values()))
     return SharedUsage(others=others, own=read_usage(records.written or b"{}"), gateways=gateways)
 
@@ -131,9 +130,9 @@ def usage_json(usage: Mapping[str, Usage]) -> bytes:
 
 @lru_cache(maxsize=64)
 def read_usage(record: bytes) -> Mapping[str, Usage]:
-    """The inverse of `usage_json`; what cannot be understood counts for nothing, and is logged."""
+    """The inverse of `usage_json`; a malformed record is logged and ignored."""
     try:
         return {str(name): Usage(**each) for name, each in json.loads(record).items()}
     except (ValueError, TypeError, AttributeError) as error:
-        log.warning("another gateway's record of what it asked of providers cannot be read: %s", error)
+        log.warning("another gateway's provider usage record cannot be read: %s", error)
         return {}

@@ -1,8 +1,8 @@
-"""Gateways that keep their keys together without Consul: who they are, and how a change comes to all of them.
+"""Membership and key replication without Consul.
 
-DNS names the addresses. Each gateway asks each other one what has changed, and gets an answer as soon as something
-has, after a second in any case. Who answers is alive. Who was away gets what he has missed, and gives what nobody
-else has heard; of two changes of one thing the later one counts."""
+Peers are discovered by DNS. Each gateway long-polls every peer, which responds as soon as a key changes, or after one
+second. A peer that responds is alive. A returning peer exchanges missed updates in both directions; conflicts are
+last-write-wins."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.errors import Malformed, NodegateError, Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
-from nodegate.gateway.cluster.link import Link, follow
+from nodegate.gateway.cluster.link import Link, sync_peer_tasks
 from nodegate.gateway.cluster.members import Member, member_of, meta_of
 from nodegate.gateway.cluster.membership import KnownGateways
 from nodegate.nodes.probe.addresses import resolve
@@ -32,24 +32,23 @@ from nodegate.nodes.registry.replicated.keys import KeyChange, ReplicatedKeys
 log = logging.getLogger("nodegate.cluster")
 
 PATH = "/v1/keys"
-HOLD = 1.0
-"""Seconds that a request stays open while there is nothing new."""
+LONG_POLL_TIMEOUT = 1.0
+"""Seconds that a long poll stays open without changes."""
 TIMEOUT = aiohttp.ClientTimeout(total=5.0, connect=1.0)
-RETRY = 0.5
-SILENT_FOR = Seconds(3.0)
-"""Seconds without an answer after which a gateway is taken for dead."""
-LOOKUP_EVERY = 3.0
-"""Seconds between two lookups of the gateways' names."""
-FIRST_ROUND = 3.0
-"""Seconds that a start waits for what the others know: a node that was drained meanwhile must not serve again."""
-MANY = 5000
-"""Changes in one answer."""
+RETRY_INTERVAL = 0.5
+PEER_TIMEOUT = Seconds(3.0)
+"""Seconds without a response before a peer is considered dead."""
+LOOKUP_INTERVAL = 3.0
+"""Seconds between DNS lookups of the peers."""
+INITIAL_SYNC_TIMEOUT = 3.0
+"""Seconds that startup waits for the peers' changes: a node that was drained meanwhile must not serve again."""
+MAX_CHANGES = 5000
+"""Maximum changes per response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Answer:
-    """What a gateway says: who it is, and what changed there since the last question. `run` is another one after each
-    start, `cursor` is where the next question goes on."""
+class _Response:
+    """A peer's identity and new changes. `run` changes at each start; the next poll continues at `cursor`."""
 
     run: str
     member: Member
@@ -58,22 +57,22 @@ class _Answer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Heard:
-    """A gateway at `place`, and when it answered last."""
+class _Peer:
+    """A peer, its address, and the time of its last response."""
 
     member: Member
-    place: str
+    endpoint: str
     at: Instant
 
 
 @dataclass(eq=False)
 class Replication:
-    """This gateway among the others, who answer at `places`; `exchange` is where this one does. `describe` gives its
-    current metadata, `health` why it does not work, "" while it does."""
+    """Replication with the peers at `seeds`; this gateway listens on `exchange`. `describe` returns its metadata;
+    `health` returns why it is unhealthy, or ""."""
 
     keys: ReplicatedKeys
     link: Link
-    places: Sequence[str]
+    seeds: Sequence[str]
     exchange: str
     describe: Callable[[], Member]
     health: Callable[[], str]
@@ -82,26 +81,25 @@ class Replication:
     _run: str = field(default_factory=partial(secrets.token_hex, 8))
     _own_host: str = ""
     _listed: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    _told: dict[str, Instant] = field(default_factory=dict)
-    """Places of gateways that have asked, which DNS may not know yet."""
-    _heard: dict[str, _Heard] = field(default_factory=dict)
-    _silent: dict[str, tuple[Instant, str]] = field(default_factory=dict)
+    _inbound: dict[str, Instant] = field(default_factory=dict)
+    """Addresses of peers that polled this gateway; DNS may not list them yet."""
+    _peers: dict[str, _Peer] = field(default_factory=dict)
+    _unreachable: dict[str, tuple[Instant, str]] = field(default_factory=dict)
     _same_name: str = ""
     _lookup_error: str = ""
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
-        self.link.answers[PATH] = self._answer
+        self.link.handlers[PATH] = self._respond
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """What is wrong now, one sentence each."""
-        known = {heard.place for heard in self._heard.values()}
-        latest = self.clock.now() - 10 * SILENT_FOR
+        known = {peer.endpoint for peer in self._peers.values()}
+        latest = self.clock.now() - 10 * PEER_TIMEOUT
         faults = [
-            f"a gateway cannot be asked: {why}"
-            for place, (since, why) in sorted(self._silent.items())
-            if place not in known and since < latest
+            f"a gateway is unreachable: {why}"
+            for endpoint, (since, why) in sorted(self._unreachable.items())
+            if endpoint not in known and since < latest
         ]
         return tuple(filter(None, (self._lookup_error, self._same_name, *faults)))
 
@@ -109,147 +107,159 @@ class Replication:
         return {"gateways": self.follow}
 
     async def start(self) -> None:
-        """Hear from the others once, before anything is decided here."""
+        """Sync with the peers once, before any local decision."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(FIRST_ROUND), aiohttp.ClientSession(timeout=TIMEOUT) as session:
+            async with (
+                asyncio.timeout(INITIAL_SYNC_TIMEOUT),
+                aiohttp.ClientSession(timeout=TIMEOUT) as session,
+            ):
                 await self._look_up()
-                await asyncio.gather(*(self._ask_once(session, place) for place in self._wanted()))
+                await asyncio.gather(*(self._poll(session, endpoint) for endpoint in self._endpoints()))
 
     async def leave(self) -> None:
-        """Nothing to do: the others notice."""
+        """Do nothing: the peers notice."""
 
     async def follow(self) -> None:
-        """Ask the others for ever."""
-        looked_up = -LOOKUP_EVERY
+        looked_up = -LOOKUP_INTERVAL
         loop = asyncio.get_running_loop()
         others: dict[str, asyncio.Task[None]] = {}
         async with aiohttp.ClientSession(timeout=TIMEOUT) as session, asyncio.TaskGroup() as tasks:
             while True:
-                if loop.time() - looked_up >= LOOKUP_EVERY:
+                if loop.time() - looked_up >= LOOKUP_INTERVAL:
                     await self._look_up()
                     looked_up = loop.time()
-                for place in follow(self._wanted(), others, tasks, partial(self._ask_forever, session)):
-                    self._silent.pop(place, None)
+                for endpoint in sync_peer_tasks(
+                    self._endpoints(), others, tasks, partial(self._poll_forever, session)
+                ):
+                    self._unreachable.pop(endpoint, None)
                 await self.gateways.update(self._members())
                 self._wake.clear()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY):
+                    async with asyncio.timeout(RETRY_INTERVAL):
                         await self._wake.wait()
 
-    # Who there is
+    # Discovery
 
     async def _look_up(self) -> None:
         faults = []
-        for place in self.places:
-            host, port = split_host_port(place)
+        for endpoint in self.seeds:
+            host, port = split_host_port(endpoint)
             try:
-                self._listed[place] = tuple(host_port(address, port) for address in await resolve(host))
-            except (OSError, UnicodeError) as error:  # the last addresses stay
+                self._listed[endpoint] = tuple(host_port(address, port) for address in await resolve(host))
+            except (OSError, UnicodeError) as error:  # keep the previous addresses
                 faults.append(f"the name {host} of the gateways does not resolve: {error}")
         self._lookup_error = "; ".join(faults)
 
-    def _wanted(self) -> frozenset[str]:
-        """Whom to ask: those that DNS lists, and those that live though it does not."""
+    def _endpoints(self) -> frozenset[str]:
+        """The addresses to poll: those in DNS, and those of live peers that are not."""
         now = self.clock.now()
-        self._told = {place: at for place, at in self._told.items() if now - at < 10 * SILENT_FOR}
-        living = (heard.place for heard in self._heard.values() if now - heard.at < SILENT_FOR)
+        self._inbound = {
+            endpoint: at for endpoint, at in self._inbound.items() if now - at < 10 * PEER_TIMEOUT
+        }
+        living = (peer.endpoint for peer in self._peers.values() if now - peer.at < PEER_TIMEOUT)
         return frozenset(
-            {*living, *self._told, *(place for places in self._listed.values() for place in places)}
+            {
+                *living,
+                *self._inbound,
+                *(endpoint for endpoints in self._listed.values() for endpoint in endpoints),
+            }
         )
 
     def _members(self) -> list[Member]:
-        """All gateways that this one has heard of since its start, itself included."""
+        """All gateways seen since startup, including this one."""
         now = self.clock.now()
         me, why = self.describe(), self.health()
         found = [replace(me, address=me.address or self._own_host, alive=not why, why=why)]
-        for heard in self._heard.values():
-            silent = now - heard.at >= SILENT_FOR
-            text = self._silent.get(heard.place, (now, "it does not answer"))[1]
-            found.append(replace(heard.member, alive=False, why=text) if silent else heard.member)
+        for peer in self._peers.values():
+            silent = now - peer.at >= PEER_TIMEOUT
+            text = self._unreachable.get(peer.endpoint, (now, "no response"))[1]
+            found.append(replace(peer.member, alive=False, why=text) if silent else peer.member)
         return found
 
-    # What they say
+    # Polling
 
-    async def _ask_forever(self, session: aiohttp.ClientSession, place: str) -> None:
+    async def _poll_forever(self, session: aiohttp.ClientSession, endpoint: str) -> None:
         cursor = ""
         while True:
-            answer = await self._ask_once(session, place, cursor)
-            cursor = cursor if answer is None else answer.cursor
-            if answer is None or answer.run == self._run:
-                await asyncio.sleep(RETRY if answer is None else LOOKUP_EVERY)
+            response = await self._poll(session, endpoint, cursor)
+            cursor = cursor if response is None else response.cursor
+            if response is None or response.run == self._run:
+                await asyncio.sleep(RETRY_INTERVAL if response is None else LOOKUP_INTERVAL)
 
-    async def _ask_once(self, session: aiohttp.ClientSession, place: str, cursor: str = "") -> _Answer | None:
-        """One question, and what follows from the answer; None when there is none."""
+    async def _poll(
+        self, session: aiohttp.ClientSession, endpoint: str, cursor: str = ""
+    ) -> _Response | None:
+        """Poll a peer once and merge its changes; None on failure."""
         try:
             own = self.describe().address or self._own_host
             at = host_port(own, split_host_port(self.exchange)[1]) if own else ""
-            raw, _ = await self.link.ask(session, place, f"{PATH}?after={cursor}&at={at}")
-            answer = read_answer(raw, place)
-            self._silent.pop(place, None)
-            if answer.run == self._run:
-                self._own_host = split_host_port(place)[0]
-                return answer
-            await self.keys.merge(answer.changes)
+            raw, _ = await self.link.request(session, endpoint, f"{PATH}?after={cursor}&at={at}")
+            response = parse_response(raw, endpoint)
+            self._unreachable.pop(endpoint, None)
+            if response.run == self._run:
+                self._own_host = split_host_port(endpoint)[0]
+                return response
+            await self.keys.merge(response.changes)
         except NodegateError as error:
-            since, _ = self._silent.get(place, (self.clock.now(), ""))
-            if isinstance(error, Refused | Malformed) and place not in self._silent:
-                log.warning("what gateway %s has cannot be read: %s", place, error)
-            self._silent[place] = since, str(error)
+            since, _ = self._unreachable.get(endpoint, (self.clock.now(), ""))
+            if isinstance(error, Refused | Malformed) and endpoint not in self._unreachable:
+                log.warning("cannot replicate from gateway %s: %s", endpoint, error)
+            self._unreachable[endpoint] = since, str(error)
             return None
-        member = answer.member
+        member = response.member
         if member.id == self.describe().id:
             self._same_name = f"two gateways are named {member.id}: give each its own cluster.name"
-            return answer
-        if member.id not in self._heard:
+            return response
+        if member.id not in self._peers:
             self._wake.set()
-        self._heard[member.id] = _Heard(member=member, place=place, at=self.clock.now())
-        return answer
+        self._peers[member.id] = _Peer(member=member, endpoint=endpoint, at=self.clock.now())
+        return response
 
-    async def _answer(self, query: Mapping[str, str]) -> tuple[bytes, str]:
+    async def _respond(self, query: Mapping[str, str]) -> tuple[bytes, str]:
         run, _, number = query.get("after", "").partition(":")
         after = int(number) if run == self._run and number.isdecimal() else 0
-        if (at := query.get("at", "")) and at not in self._told:
+        if (at := query.get("at", "")) and at not in self._inbound:
             self._wake.set()
         if at:
-            self._told[at] = self.clock.now()
+            self._inbound[at] = self.clock.now()
         if after:
             with suppress(TimeoutError):
-                async with asyncio.timeout(HOLD):
+                async with asyncio.timeout(LONG_POLL_TIMEOUT):
                     await self.keys.changed("", after)
-        changes, latest = await self.keys.changes(after, MANY)
-        return answer_json(
-            _Answer(
+        changes, latest = await self.keys.changes(after, MAX_CHANGES)
+        return response_json(
+            _Response(
                 run=self._run, cursor=f"{self._run}:{latest}", changes=changes,
                 member=replace(self.describe(), why=self.health()),
             )
         ), ""  # fmt: skip
 
 
-# Gateways of different versions talk to each other: the keys must stay as they are.
+# Wire format between gateways of different versions: the keys must not change.
 
 
-def answer_json(answer: _Answer) -> bytes:
-    member = answer.member
+def response_json(response: _Response) -> bytes:
+    member = response.member
     document: dict[str, Any] = {
-        "run": answer.run, "cursor": answer.cursor, "port": member.port, "why": member.why, "gateway": meta_of(member),
+        "run": response.run, "cursor": response.cursor, "port": member.port, "why": member.why, "gateway": meta_of(member),
         "address": member.address,
         "changes": [
             [one.key, one.version, None if one.value is None else b64encode(one.value).decode()]
-            for one in answer.changes
+            for one in response.changes
         ],
     }  # fmt: skip
     return json.dumps(document, separators=(",", ":")).encode()
 
 
-def read_answer(raw: bytes, place: str) -> _Answer:
-    """The inverse of `answer_json`, from the gateway at `place`. Raises Malformed."""
+def parse_response(raw: bytes, endpoint: str) -> _Response:
+    """The inverse of `response_json`, for the gateway at `endpoint`. Raises Malformed."""
     try:
         data = json.loads(raw)
-        return _Answer(
+        return _Response(
             run=str(data["run"]),
             cursor=str(data["cursor"]),
             member=member_of(
-                data["gateway"], address=data["address"] or split_host_port(place)[0], port=int(data["port"]),
+                data["gateway"], address=data["address"] or split_host_port(endpoint)[0], port=int(data["port"]),
                 why=str(data["why"]),
             ),
             changes=tuple(
@@ -258,4 +268,4 @@ def read_answer(raw: bytes, place: str) -> _Answer:
             ),
         )  # fmt: skip
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise Malformed(f"{place}: its answer cannot be understood: {error!r}") from error
+        raise Malformed(f"{endpoint}: malformed response: {error!r}") from error

@@ -1,13 +1,12 @@
-"""Which gateway probes which node, and whose results the others use. No I/O, no clock.
+"""Shared probes: assigns each node to one gateway, whose results the others reuse. No I/O, no clock.
 
-Rendezvous hashing: for each node, every gateway gets a number from a digest of both names, and the highest one owns the
-node. So all gateways agree without communicating. When a gateway leaves, only its nodes move, spread over all others; a
-new one takes its share evenly from all.
+Ownership uses rendezvous hashing: each gateway's score for a node is a digest of both names, and the highest score wins,
+so all gateways agree without communicating. When a gateway leaves, only its nodes move, spread over the others; a new
+one takes its share evenly from all.
 
-The owner's results only save probes. A gateway still probes a node itself when the owner's result is missing or old, when
-its own last probe failed, and every `OWN_EVERY`-th time in any case, because its network path to the node is another one.
-A failed probe of another gateway is never taken over: it makes this one probe the node at once.
-"""
+The owner's results only save probes. A gateway still probes a node when the owner's result is missing or stale, when its
+own last probe failed, and every `OWN_PROBE_PERIOD`-th time, because its network path to the node is different. A peer's
+failed probe is never adopted: it triggers an immediate local probe."""
 
 from __future__ import annotations
 
@@ -27,8 +26,8 @@ from nodegate.common.model import Failure, FailureKind, Instant, Node, Observati
 
 
 @dataclass(slots=True)
-class _Own:
-    """The latest own probe of a node, and how many were skipped since."""
+class _LocalProbe:
+    """The latest local probe of a node, and the number skipped since."""
 
     ok: bool
     at: Instant
@@ -36,26 +35,26 @@ class _Own:
 
 
 class SharedProbes:
-    """One gateway's shared probes. `living` names the gateways that take part, `max_age` is how old a result may be."""
+    """One gateway's shared probes. `living` returns the participating gateways; results expire after `max_age`."""
 
     def __init__(self, *, me: str, living: Callable[[], Collection[str]], max_age: Seconds) -> None:
         self._me = me
         self._living = living
         self._max_age = max_age
-        self._own: dict[str, _Own] = {}
+        self._own: dict[str, _LocalProbe] = {}
         self._received: dict[str, Instant] = {}
         self._published: OrderedDict[str, tuple[int, str, Observation]] = OrderedDict()
         self.newest = 0
-        """The number of the newest result to share."""
+        """Sequence number of the newest shared result."""
         self._epoch = secrets.token_hex(4)
         self.skipped = 0
         self.not_up: dict[str, Mapping[str, str]] = {}
 
     def may_skip(self, node: Node, now: Instant) -> bool:
-        """Whether the due probe of the node may be skipped, which is counted: while another living gateway owns the
-        node, has probed it with success in the last `max_age`, and the latest own probe succeeded too."""
+        """Return True, and count it, if the due probe may be skipped: a live peer owns the node and probed it
+        successfully within `max_age`, and the latest local probe succeeded too."""
         own, shared_at = self._own.get(node.id), self._received.get(node.id)
-        if own is None or not own.ok or own.skipped >= OWN_EVERY - 1 or shared_at is None:
+        if own is None or not own.ok or own.skipped >= OWN_PROBE_PERIOD - 1 or shared_at is None:
             return False
         if now - shared_at > self._max_age or not is_shareable(node) or self._owns(node):
             return False
@@ -67,9 +66,9 @@ class SharedProbes:
         return owner(node.id, {*self._living(), self._me}) == self._me
 
     def record_own(self, node: Node, observation: Observation) -> None:
-        """Record an own probe. It is shared with the others when this gateway owns the node."""
+        """Record a local probe, and share it if this gateway owns the node."""
         ok = isinstance(observation.outcome, Reading)
-        self._own[node.id] = _Own(ok=ok, at=observation.at)
+        self._own[node.id] = _LocalProbe(ok=ok, at=observation.at)
         if is_shareable(node) and self._owns(node):
             self.newest += 1
             self._published[node.id] = (self.newest, fingerprint(node), observation)
@@ -78,9 +77,8 @@ class SharedProbes:
     def receive(
         self, observations: Iterable[SharedObservation], nodes: Mapping[str, Node], now: Instant
     ) -> tuple[list[Observation], list[str]]:
-        """Take another gateway's results; returns the observations to use, and the ids of nodes to probe at once.
-        Only a fresh success counts, of the same node record, newer than the latest own probe, and if that succeeded
-        too."""
+        """Process a peer's results; return the observations to use, and the ids of nodes to probe immediately.
+        Only a fresh success for the same node record is used, and only if it is newer than a successful local probe."""
         accepted: list[Observation] = []
         to_probe: list[str] = []
         for digest, sent in observations:
@@ -98,20 +96,19 @@ class SharedProbes:
                 accepted.append(observation)
         return accepted, to_probe
 
-    def keep(self, node_ids: Collection[str]) -> None:
-        """Forget all other nodes."""
+    def retain(self, node_ids: Collection[str]) -> None:
         for known in (self._own, self._received, self._published):
             for node_id in [name for name in known if name not in node_ids]:
                 del known[node_id]
 
-    def number_in(self, cursor: str) -> int:
-        """The number in a cursor; 0 for a cursor from before this gateway's restart."""
+    def parse_cursor(self, cursor: str) -> int:
+        """A cursor's sequence number; 0 if the cursor predates this gateway's restart."""
         epoch, _, number = cursor.partition(":")
         return int(number) if epoch == self._epoch and number.isdecimal() else 0
 
     def report(self, cursor: str, now: Instant, not_up: Mapping[str, str] | None) -> ProbeReport:
-        """All results since the cursor that are not too old."""
-        after, observations = self.number_in(cursor), []
+        """All unexpired results since the cursor."""
+        after, observations = self.parse_cursor(cursor), []
         for number, digest, observation in reversed(self._published.values()):
             if number <= after:
                 break
@@ -124,34 +121,34 @@ class SharedProbes:
 
 
 def is_shareable(node: Node) -> bool:
-    """Whether other gateways' probes of the node can be used: only if its URL has an IP address. A name may resolve to
-    another address there, and only the probed address may serve."""
+    """Return True if peers' probes of the node are usable, which needs an IP address in its URL. A name may resolve
+    differently on a peer, and only the probed address may serve."""
     return is_address(url_host_port(node.url)[0])
 
 
-OWN_EVERY = 5
-"""One in so many probes of a node is made by every gateway. With three gateways a node is then asked 1.4 times
-per interval instead of three times, and a broken path of one gateway is seen after five intervals at most."""
+OWN_PROBE_PERIOD = 5
+"""Every gateway makes one in this many probes itself. With three gateways a node is then probed 1.4 times per interval
+instead of three times, and a gateway detects a broken network path within five intervals."""
 
 
 def owner(node_id: str, gateways: Collection[str]) -> str | None:
     """The gateway that probes the node; None without gateways. The order of `gateways` does not matter."""
-    return max(gateways, key=lambda gateway: (_draw(gateway, node_id), gateway), default=None)
+    return max(gateways, key=lambda gateway: (_score(gateway, node_id), gateway), default=None)
 
 
-def turn(task: str, gateways: Collection[str], me: str) -> int:
-    """How many of the gateways come before `me`, one of them, with a task; the owner is the first."""
-    mine = _draw(me, task), me
-    return sum((_draw(gateway, task), gateway) > mine for gateway in gateways)
+def rendezvous_rank(task: str, gateways: Collection[str], me: str) -> int:
+    """The number of `gateways` ahead of `me`, which is one of them, for a task; the owner has rank 0."""
+    mine = _score(me, task), me
+    return sum((_score(gateway, task), gateway) > mine for gateway in gateways)
 
 
-def _draw(gateway: str, node_id: str) -> bytes:
+def _score(gateway: str, node_id: str) -> bytes:
     return hashlib.blake2b(f"{gateway}\0{node_id}".encode(), digest_size=8).digest()
 
 
 class SharedObservation(NamedTuple):
-    """The result of another gateway's probe of one node. Its time counts from when it was sent, as clocks may differ.
-    `fingerprint` is the digest of the node's record at that gateway: the same id may stand for another URL there."""
+    """A peer's probe result. Its time is relative to when it was sent, because clocks may differ. `fingerprint` is the
+    digest of the node's record on that peer, where the same id may have another URL."""
 
     fingerprint: str
     observation: Observation
@@ -159,8 +156,8 @@ class SharedObservation(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeReport:
-    """One answer: `cursor` is where the next request continues, `not_up` the nodes that are not up at that gateway, by id,
-    with their status; None when they did not change since the cursor."""
+    """One response. The next poll continues at `cursor`. `not_up` has the status of each node that is not up on that
+    gateway, by id; None if unchanged since the cursor."""
 
     cursor: str
     observations: tuple[SharedObservation, ...]
@@ -168,13 +165,13 @@ class ProbeReport:
 
 
 def fingerprint(node: Node) -> str:
-    """The digest of all fields that decide what a probe of the node means."""
+    """The digest of all fields that affect a probe of the node."""
     parts = (node.url, node.kind, node.pool, node.tls_verify, sorted(node.options.items()))
     return hashlib.blake2b(repr(parts).encode(), digest_size=8).hexdigest()
 
 
 # ---- JSON ----------------------------------------------------------------------------------------------
-# Gateways of different versions talk to each other: the keys must stay as they are.
+# Wire format between gateways of different versions: the keys must not change.
 
 
 def report_json(report: ProbeReport) -> bytes:
@@ -198,7 +195,7 @@ def read_report(raw: bytes) -> ProbeReport:
             not_up=None if not_up is None else {str(key): str(value) for key, value in not_up.items()},
         )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise Malformed(f"another gateway's probe results cannot be understood: {error!r}") from error
+        raise Malformed(f"another gateway's probe results are malformed: {error!r}") from error
 
 
 _READING = TypeAdapter(Reading)

@@ -1,1 +1,1 @@
-"""The daemon: one pass over everything, again and again, and the tasks that feed it."""
+"""The daemon: the reconciliation loop, and the tasks that feed it."""

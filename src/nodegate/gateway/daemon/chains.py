@@ -1,4 +1,4 @@
-"""Remembers the chain of each pool: across restarts in a file, and across a cluster in a record of each gateway."""
+"""Each pool's chain, persisted in a file across restarts and shared in a per-gateway record across the cluster."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 
 log = logging.getLogger("nodegate.daemon")
 
 MAX_FORMER_POOLS = 1000
-"""Pools that are remembered although they are gone: a source of nodes may be empty for a while, or make up names."""
+"""Maximum number of removed pools to remember: a node source may be empty for a while, or keep inventing names."""
 
 
 class ChainRecord(BaseModel):
@@ -33,7 +33,7 @@ class ChainRecord(BaseModel):
 
     @property
     def precedence(self) -> tuple[bool, float, str]:
-        """The greatest wins on all gateways, in whatever order they meet: the latest setting, else the earliest election."""
+        """Merge order, the same on all gateways. The greatest wins: the latest setting, else the earliest election."""
         return self.configured, self.since if self.configured else -self.since, self.chain
 
 
@@ -45,9 +45,9 @@ class _Document(BaseModel):
 
 
 class ChainMemory:
-    """The chains of all pools. `peers` returns the other gateways' documents, None until they have been asked for. `faults`
-    says why the file cannot be written; the chains stay active in memory meanwhile. `conflicts` names the pools for which
-    another gateway has another setting."""
+    """The chains of all pools. `peers` returns the peers' documents, or None before the first sync. `faults` explains why
+    the file cannot be written; the chains stay active in memory. `conflicts` lists the pools that a peer has
+    configured differently."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -59,7 +59,7 @@ class ChainMemory:
         self.conflicts: tuple[str, ...] = ()
 
     def load(self) -> None:
-        """Read the file; blocks. One that cannot be read is set aside, and its pools elect their chains again."""
+        """Read the file; blocks. An unreadable file is set aside, and its pools elect their chains again."""
         try:
             if (text := read_private(self._file)) is not None:
                 self._saved = _Document.model_validate_json(text).pools
@@ -82,9 +82,9 @@ class ChainMemory:
                     self._put(key, theirs[key])
         return {pool: self._records[key].chain for pool, key in keys.items() if key in self._records}
 
-    def learn(self, facts: PassFacts, kinds: Mapping[str, str]) -> None:
-        """Remember the chains that pools have in the judged `facts`. A setting is remembered once a node is on that chain, so
-        that a typing error ends with its correction, and once in a run, so that gateways with different ones do not take turns."""
+    def learn(self, facts: ReconcileFacts, kinds: Mapping[str, str]) -> None:
+        """Record the pools' chains from the evaluated `facts`. A configured chain is recorded only when a node is on it,
+        so a corrected typo leaves no trace, and only once per run, so gateways with different settings do not flap."""
         conflicts = []
         for pool, view in facts.judgement.pools.items():
             if view.chain is None:
@@ -115,7 +115,7 @@ class ChainMemory:
         return _Document(version=1, pools=self._records).model_dump_json().encode() if self._records else None
 
     async def save(self) -> None:
-        """Write the file if it is out of date. A failure becomes a fault, and the next call tries again."""
+        """Write the file if it is out of date. A failure is reported in `faults`, and the next call retries."""
         records = dict(self._records)
         if records == self._saved or (document := self.document()) is None:
             return
@@ -136,9 +136,9 @@ def _key(pool: str, kind: str) -> str:
     return f"{pool}/{kind}"
 
 
-def _has_node_on(chain: str, pool: str, facts: PassFacts) -> bool:
-    verdicts = facts.judgement.verdicts
-    return any(node.pool == pool and verdicts[node.id].chain == chain for node in facts.inventory.nodes)
+def _has_node_on(chain: str, pool: str, facts: ReconcileFacts) -> bool:
+    health_by_node = facts.judgement.verdicts
+    return any(node.pool == pool and health_by_node[node.id].chain == chain for node in facts.inventory.nodes)
 
 
 @lru_cache(maxsize=64)

@@ -1,4 +1,4 @@
-"""Loads, compiles and applies policies. A policy is applied as a whole or not at all."""
+"""Loads, compiles and applies policies. A policy is applied atomically."""
 
 from __future__ import annotations
 
@@ -13,14 +13,19 @@ from nodegate.common.documents import Document, load
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.core.policy import inforce
-from nodegate.core.policy.check import require_sound
+from nodegate.core.policy import active
+from nodegate.core.policy.active import ActivePolicy, PolicyApplied
+from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.controls import exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.policy.inforce import InUse, PolicyApplied
-from nodegate.enforcement.compiler import enforce
-from nodegate.haproxy.config.firewall.policies import Enforcement, Guarded, is_own, own_name
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.config.firewall.policies import (
+    EnforcedPolicy,
+    GuardedPools,
+    is_pool_policy,
+    pool_policy_name,
+)
 from nodegate.haproxy.runtime.alive import until
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import conventions_of
@@ -28,29 +33,29 @@ from nodegate.nodes.kinds.policies import closed_policy, load_policy
 
 log = logging.getLogger("nodegate.daemon")
 
-PATIENCE = 15.0
+APPLY_TIMEOUT = 15.0
 """Seconds for HAProxy to apply a new policy, including a reload."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _InForce:
-    """`path` is where its document lies, or would lie."""
+class _ActivePolicy:
+    """An active policy. `path` is its document's location, which need not exist."""
 
     path: Path
     loaded: LoadedPolicy
     operator: Document | None
-    enforcement: Enforcement
+    enforcement: EnforcedPolicy
 
 
-class Policies(inforce.Policies):
+class Policies(active.Policies):
     """Owns the policies of all pools: one for each kind, and one for each document that nodegate.toml names.
-    `directory` is STATE/policies, where the operator's documents for whole kinds lie."""
+    `directory` is STATE/policies, which holds the operator's per-kind documents."""
 
     def __init__(self, settings: Settings, directory: Path, driver: HaproxyDriver) -> None:
         self._settings = settings
         self._directory = directory
         self._driver = driver
-        self._in_force: dict[str, _InForce] = {}
+        self._active: dict[str, _ActivePolicy] = {}
         self._names: dict[str, str] = {}
         self._crowded: frozenset[str] = frozenset()
         self._faults: dict[str, str] = {}
@@ -58,63 +63,67 @@ class Policies(inforce.Policies):
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """What is wrong with documents on disk; the shipped or the last good policy is in force instead."""
+        """Problems with documents on disk; the shipped or the last good policy is active instead."""
         return tuple(self._faults.values())
 
-    def guarded(self, pools: Mapping[str, str], crowded: Set[str] = frozenset()) -> Guarded:
+    def guarded(self, pools: Mapping[str, str], crowded: Set[str] = frozenset()) -> GuardedPools:
         """The pools under a policy, out of all pools (name → kind); `crowded` ones get no lanes."""
-        names = {pool: self._name(pool, kind) for pool, kind in pools.items() if self._wants(pool, kind)}
+        names = {pool: self._name(pool, kind) for pool, kind in pools.items() if self._has_policy(pool, kind)}
         self._names, self._crowded = names, frozenset(crowded & names.keys())
         for pool, name in sorted(names.items()):
-            if name not in self._in_force:
-                self._in_force[name] = self._load_first(name, pools[pool], self._named(pool))
-        return self._present()
+            if name not in self._active:
+                self._active[name] = self._load_first(name, pools[pool], self._configured_path(pool))
+        return self._current()
 
-    def in_use(self) -> tuple[InUse, ...]:
-        """Each policy with the pools that are under it, in order of kind, the kind's default first."""
+    def in_use(self) -> tuple[ActivePolicy, ...]:
+        """Each policy with its pools, sorted by kind, the kind's default first."""
         pools: dict[str, list[str]] = {}
         for pool, name in sorted(self._names.items()):
             pools.setdefault(name, []).append(pool)
         return tuple(
-            InUse(
+            ActivePolicy(
                 kind=item.enforcement.kind,
                 pools=tuple(pools[name]),
-                own=is_own(name),
+                own=is_pool_policy(name),
                 loaded=item.loaded,
                 operator=item.operator,
                 version=item.enforcement.version,
             )
-            for name, item in sorted(self._in_force.items())
+            for name, item in sorted(self._active.items())
             if name in pools
         )
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
         async with self._lock:
             before = self._of(kind)
-            if is_own(before.enforcement.name):
+            if is_pool_policy(before.enforcement.name):
                 raise Conflict(f"nodegate.toml names {before.path} as the policy of {kind}: change that file")
             loaded = load_policy(kind, document)
-            warnings = require_sound(loaded)
+            warnings = require_valid(loaded)
             file = self._file(kind)
-            after = _InForce(path=file, loaded=loaded, operator=document, enforcement=enforce(loaded.policy))
+            after = _ActivePolicy(
+                path=file, loaded=loaded, operator=document, enforcement=compile_policy(loaded.policy)
+            )
             old_text = await asyncio.to_thread(read_private, file)
             await asyncio.to_thread(_write, file, document.text if document is not None else None)
-            # The passes want the new policy from here on, so none of them undoes what is done now.
-            self._in_force[kind] = after
+            # From here on the reconciler wants the new policy, so it does not undo this change.
+            self._active[kind] = after
             try:
-                reload = await self._driver.set_policies(self._present())
-                if not await until(partial(self._driver.obeys, kind, after.enforcement.version), PATIENCE):
+                reload = await self._driver.set_policies(self._current())
+                if not await until(
+                    partial(self._driver.obeys, kind, after.enforcement.version), APPLY_TIMEOUT
+                ):
                     raise Refused(
-                        f"HAProxy does not obey version {after.enforcement.version} of the policy of {kind} "
-                        f"after {PATIENCE:g} s; see its log. The former policy is in force again"
+                        f"HAProxy did not activate version {after.enforcement.version} of the policy of {kind} "
+                        f"within {APPLY_TIMEOUT:g} s; see its log. The previous policy is active again"
                     )
             except BaseException:
-                self._in_force[kind] = before
+                self._active[kind] = before
                 await asyncio.to_thread(_write, file, old_text)
                 try:
-                    await self._driver.set_policies(self._present())
+                    await self._driver.set_policies(self._current())
                 except NodegateError as error:
-                    log.error("the policy of %s could not be put back at once: %s", kind, error)
+                    log.error("the policy of %s could not be rolled back immediately: %s", kind, error)
                 raise
             self._faults.pop(kind, None)
             return PolicyApplied(
@@ -126,66 +135,66 @@ class Policies(inforce.Policies):
                 reload=reload,
             )
 
-    def _present(self) -> Guarded:
-        policies = {name: item.enforcement for name, item in self._in_force.items()}
-        return Guarded(names=self._names, policies=policies, crowded=self._crowded)
+    def _current(self) -> GuardedPools:
+        policies = {name: item.enforcement for name, item in self._active.items()}
+        return GuardedPools(names=self._names, policies=policies, crowded=self._crowded)
 
-    def _of(self, kind: str) -> _InForce:
-        # A kind stands before the pools with documents of their own.
+    def _of(self, kind: str) -> _ActivePolicy:
+        # A kind's default sorts before the pools' own documents.
         for name in sorted(set(self._names.values())):
-            if self._in_force[name].enforcement.kind == kind:
-                return self._in_force[name]
+            if self._active[name].enforcement.kind == kind:
+                return self._active[name]
         raise NotFound(f"no pool of kind {kind!r} has a policy")
 
-    def _wants(self, pool: str, kind: str) -> bool:
+    def _has_policy(self, pool: str, kind: str) -> bool:
         choice = self._settings.pool(pool).policy
         return conventions_of(kind).guarded if choice is None else choice != "off"
 
-    def _named(self, pool: str) -> Path | None:
-        """The document that nodegate.toml names for a pool."""
+    def _configured_path(self, pool: str) -> Path | None:
         choice = self._settings.pool(pool).policy
         return choice if isinstance(choice, Path) else None
 
     def _name(self, pool: str, kind: str) -> str:
-        """The name of a pool's policy. Pools with the same document share one, which is called after the first."""
-        document = self._named(pool)
+        """The name of a pool's policy. Pools with the same document share one, named after the first pool."""
+        document = self._configured_path(pool)
         if document is None:
             return kind
-        return own_name(kind, min(each for each in self._settings.pools if self._named(each) == document))
+        return pool_policy_name(
+            kind, min(each for each in self._settings.pools if self._configured_path(each) == document)
+        )
 
     def _file(self, kind: str) -> Path:
         return self._directory / f"{kind}.toml"
 
-    def _load_first(self, name: str, kind: str, named: Path | None) -> _InForce:
-        """A policy at its first use. A faulty document leaves the shipped policy in force, which is the stricter one for
-        most: no policy at all would be worse."""
+    def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
+        """An invalid document falls back to the shipped policy: usually stricter, and always better than none."""
         path = named or self._file(kind)
         try:
             operator = load(path) if path.exists() else None
             loaded = load_policy(kind, operator)
-            require_sound(loaded)
+            require_valid(loaded)
             for exposure in exposures(loaded.policy):
                 log.warning("%s: %s", path, exposure)
-            enforcement = enforce(loaded.policy, name)
-            return _InForce(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
+            enforcement = compile_policy(loaded.policy, name)
+            return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
             self._faults[name] = f"the policy in {path} is not in force: {error}"
-            log.error("%s; the shipped policy of %s is", self._faults[name], kind)
+            log.error("%s; using the shipped policy of %s", self._faults[name], kind)
         try:
             loaded = load_policy(kind)
-            enforcement = enforce(loaded.policy, name)
+            enforcement = compile_policy(loaded.policy, name)
         except BadDocument as error:
             self._faults[name] = (
                 f"the shipped policy of {kind} cannot be used, nearly all is refused: {error}"
             )
             log.error("%s", self._faults[name])
             loaded = closed_policy(kind)
-            enforcement = enforce(loaded.policy, name)
-        return _InForce(path=path, loaded=loaded, operator=None, enforcement=enforcement)
+            enforcement = compile_policy(loaded.policy, name)
+        return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
 
 
 def _write(file: Path, text: str | None) -> None:
-    """Replace or remove the file in one step."""
+    """Replace or remove the file atomically."""
     try:
         if text is None:
             file.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""All pools, and what the parts of the gateway have to know of each. Pure."""
+"""Per-pool values derived from the settings and the inventory. Pure."""
 
 from __future__ import annotations
 
@@ -10,47 +10,46 @@ from nodegate.common.model import (
     Criteria,
     Intent,
     Inventory,
+    NodeHealth,
     PoolView,
     Seconds,
     Standing,
-    Verdict,
     probe_interval,
 )
 from nodegate.common.settings import Settings
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import criteria_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
-from nodegate.haproxy.config.firewall.generations import SeenPool
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.nodes.kinds import adapter_of, adapters
 
-LANES_UP_TO = 1000
-"""Larger pools have no lanes. A lane adds each node once more to HAProxy, to limit the concurrent requests of one node. With
-more nodes than concurrent requests, balancing by least connections limits them already."""
+MAX_NODES_WITH_LANES = 1000
+"""Larger pools have no lanes. A lane adds every node to HAProxy once more, to limit each node's concurrent requests. With
+more nodes than concurrent requests, least-connections balancing already limits them."""
 
 
 def crowded_pools(inventory: Inventory) -> frozenset[str]:
-    """Pools with more than `LANES_UP_TO` nodes."""
     sizes = Counter(node.pool for node in inventory.nodes)
-    return frozenset(pool for pool, size in sizes.items() if size > LANES_UP_TO)
+    return frozenset(pool for pool, size in sizes.items() if size > MAX_NODES_WITH_LANES)
 
 
 def pools_of(settings: Settings, inventory: Inventory) -> dict[str, str]:
-    """All pools and their kinds: the declared ones and those that nodes name. `main` is one of them in any case, unless
-    the registry may bring routes: then requests that none of these takes are for nobody."""
+    """All pools with their kinds: the declared ones, and those that nodes name. `main` always exists, unless the
+    registry can supply routes: then a request that matches no route has no pool."""
     pools = {name: pool.kind for name, pool in settings.pools.items()}
     leaving: dict[str, str | None] = {}
     for node in inventory.nodes:
         known = leaving if node.intent is Intent.REMOVE else pools
         if known.get(node.pool) is None:
             known[node.pool] = node.kind
-    for name, kind in leaving.items():  # one that leaves may be of another kind than its pool
+    for name, kind in leaving.items():  # a node being removed may differ in kind from its pool
         pools[name] = pools.get(name) or kind
     always = {"main": "http"} if inventory.routes is None else {}
     return always | {name: kind or "http" for name, kind in pools.items()}
 
 
 def criteria_of_pools(settings: Settings, inventory: Inventory) -> dict[str, Criteria]:
-    """What the nodes of each pool must meet. Pools of a kind that is not installed have no criteria."""
+    """Each pool's health criteria. Pools of a kind that is not installed have none."""
     return {
         pool: criteria_of(adapter_of(kind).criteria, settings.pool(pool))
         for pool, kind in pools_of(settings, inventory).items()
@@ -59,7 +58,6 @@ def criteria_of_pools(settings: Settings, inventory: Inventory) -> dict[str, Cri
 
 
 def pools_with_affinity(settings: Settings, inventory: Inventory) -> frozenset[str]:
-    """The pools whose clients stay with one node."""
     return frozenset(
         pool
         for pool, kind in pools_of(settings, inventory).items()
@@ -67,47 +65,46 @@ def pools_with_affinity(settings: Settings, inventory: Inventory) -> frozenset[s
     )
 
 
-def seen_pools(facts: PassFacts) -> dict[str, SeenPool]:
-    """How far the pools with serving nodes are. Nodes that rest or are in reserve do not count: they meet hardly a
-    client."""
-    serving: dict[str, list[Verdict]] = {}
+def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
+    """The heights of pools with serving nodes, ignoring deprioritised and cooldown nodes (little traffic)."""
+    serving: dict[str, list[NodeHealth]] = {}
     paid = set()
     judgement = facts.judgement
     for node in facts.inventory.nodes:
-        verdict = judgement.verdicts.get(node.id)
-        if verdict is None or verdict.reserve or verdict.rests_until is not None:
+        health = judgement.verdicts.get(node.id)
+        if health is None or health.reserve or health.rests_until is not None:
             continue
-        if verdict.status.is_healthy:
-            serving.setdefault(node.pool, []).append(verdict)
-            asked = verdict.standing not in {Standing.STANDBY, Standing.WAITS}
-            if asked and node.provider is not None and node.provider.counts_calls:
+        if health.status.is_healthy:
+            serving.setdefault(node.pool, []).append(health)
+            gets_traffic = health.standing not in {Standing.STANDBY, Standing.WAITS}
+            if gets_traffic and node.provider is not None and node.provider.counts_calls:
                 paid.add(node.pool)
     views = {pool: judgement.pools.get(pool) or PoolView(pool=pool) for pool in serving}
     return {
-        pool: SeenPool(
+        pool: PoolSnapshot(
             view=views[pool],
-            level=all((verdict.height or 0) >= (views[pool].height or 0) for verdict in verdicts),
+            level=all((health.height or 0) >= (views[pool].height or 0) for health in healths),
             paid=pool in paid,
             affine=pool in facts.affine,
         )
-        for pool, verdicts in serving.items()
+        for pool, healths in serving.items()
     }
 
 
-def longest_interval(settings: Settings) -> Seconds:
-    """Seconds between two probes that a very large fleet may have: no observation gets too old; 0 where an interval
-    is set."""
+def max_probe_interval(settings: Settings) -> Seconds:
+    """The maximum probe interval for a very large fleet, so that no observation goes stale; 0 if an interval is set."""
     return Seconds(0.0 if "interval" in settings.probe.model_fields_set else settings.health.max_age / 4)
 
 
-def observation_ages(inventory: Inventory, resting: Container[str], settings: Settings) -> dict[str, Seconds]:
-    """For how many seconds the observations count of nodes with providers, which are asked seldom, and of those that are
-    `resting`, which are not asked at all: for ever."""
-    usual = Seconds(settings.probe.interval)
+def observation_ages(
+    inventory: Inventory, in_cooldown: Container[str], settings: Settings
+) -> dict[str, Seconds]:
+    """Maximum ages in seconds for provider nodes (rarely probed) and cooldown nodes (not probed: never expire)."""
+    interval = Seconds(settings.probe.interval)
     return {
         node.id: Seconds(inf)
-        if node.id in resting
-        else Seconds(max(settings.health.max_age, 3 * probe_interval(node.provider, usual)))
+        if node.id in in_cooldown
+        else Seconds(max(settings.health.max_age, 3 * probe_interval(node.provider, interval)))
         for node in inventory.nodes
-        if node.provider is not None or node.id in resting
+        if node.provider is not None or node.id in in_cooldown
     }

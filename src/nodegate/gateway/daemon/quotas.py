@@ -1,4 +1,4 @@
-"""Keeps count of what nodes behind providers are asked, over restarts of nodegate and of HAProxy."""
+"""Quota accounting for provider nodes, persisted across restarts of nodegate and HAProxy."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from pydantic import TypeAdapter, ValidationError
 
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.model import (
-    Counted,
-    Granted,
+    CallCounts,
     Instant,
     Inventory,
     Node,
     Observation,
+    ProviderState,
     Running,
     SharedUsage,
     Usage,
@@ -34,18 +34,18 @@ from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 
 log = logging.getLogger("nodegate.daemon")
 
-STORE_EVERY = 10.0
-"""Seconds between two writes while only clients have asked: HAProxy's count since is added after a restart."""
+STORE_INTERVAL = 10.0
+"""Seconds between writes while only clients use the quota: after a restart, HAProxy's counters supply the remainder."""
 
-NOTABLE = 0.01
-"""The share of a quota that is written down at once: no more of it is forgotten when both programs are killed."""
+MAX_UNSAVED_SHARE = 0.01
+"""Share of a quota that triggers an immediate write: at most this much is forgotten if both programs are killed."""
 
-LATELY = 3.0
-"""Seconds for which a refusal counts as a sign that a node gets more than its provider grants."""
+REFUSAL_WINDOW = 3.0
+"""Seconds for which a refusal indicates that a node exceeds its provider's rate limit."""
 
 
 class Quotas:
-    """The usage of all nodes with a provider. `shared` tells what the gateways of a cluster know of each other's."""
+    """The usage of all provider nodes. `shared` returns the usage across the cluster."""
 
     def __init__(self, file: Path, counters: ProviderCounters) -> None:
         self._file = file
@@ -60,33 +60,33 @@ class Quotas:
 
     @property
     def own(self) -> Mapping[str, Usage]:
-        """What this gateway has asked, by node."""
+        """This gateway's usage, by node."""
         return {} if self._ledger is None else self._ledger.usage
 
     def observed(self, observation: Observation) -> None:
         self._probes[observation.node_id] += observation.calls
 
-    async def look(self, inventory: Inventory, running: Running, now: Instant) -> Granted:
-        """What the nodes may get now. Raises Unavailable when HAProxy does not answer."""
+    async def update(self, inventory: Inventory, running: Running, now: Instant) -> ProviderState:
+        """Update the usage and return the nodes' current allowances. Raises Unavailable if HAProxy does not respond."""
         nodes = [node for node in inventory.nodes if node.provider is not None]
         if not nodes and not running.routing.maps.get(SECRETS):
             self._probes.clear()
-            return Granted()
+            return ProviderState()
         if self._ledger is None:
             self._ledger = await asyncio.to_thread(self._load)
         counters, left = await self._counters.read()
-        rests = {name: Instant(now + seconds) for name, seconds in left.items()}
+        cooldowns = {name: Instant(now + seconds) for name, seconds in left.items()}
         self._ledger = self._ledger.settled(counters, now)
         if any(self._probes[node.id] for node in nodes):
-            self._stored_at = Instant(-inf)  # HAProxy's counters would not tell of them after a restart
+            self._stored_at = Instant(-inf)  # HAProxy's counters do not include probes, so write now
         for node in nodes:
             self._ledger = self._ledger.plus(node.id, self._probes.pop(node.id, 0), now)
         self._probes.clear()
-        mine = f"|{running.pid}"
+        suffix = f"|{running.pid}"
         counted = {
-            key.removesuffix(mine): count.taken for key, count in counters.items() if key.endswith(mine)
+            key.removesuffix(suffix): count.taken for key, count in counters.items() if key.endswith(suffix)
         }
-        found = granted(inventory.nodes, self.own, self.shared(), counted, rests, now)
+        found = granted(inventory.nodes, self.own, self.shared(), counted, cooldowns, now)
         unsent = {
             node.id: found.limits[node.id] - counted.get(node.id, 0)
             for node in nodes
@@ -95,23 +95,25 @@ class Quotas:
         if any(_has_spent_much(node, self._stored[1] if self._stored else {}, unsent) for node in nodes):
             self._stored_at = Instant(-inf)
         self._store(self._ledger, unsent, now)
-        return replace(found, refusing=frozenset(name for name, seconds in left.items() if seconds > -LATELY))
+        return replace(
+            found, refusing=frozenset(name for name, seconds in left.items() if seconds > -REFUSAL_WINDOW)
+        )
 
     def _load(self) -> UsageLedger:
         try:
             text = read_private(self._file)
             return UsageLedger() if text is None else read_usage(text, file=str(self._file))
         except (BadDocument, Unavailable) as error:
-            log.error("what providers were asked before is not known: %s", error)
+            log.error("previous provider usage is unknown: %s", error)
             if isinstance(error, BadDocument):
                 with suppress(OSError):
                     set_aside(self._file)
         return UsageLedger()
 
     def _store(self, ledger: UsageLedger, left: Mapping[str, int], now: Instant) -> None:
-        """Write the ledger, and what is `left` of quotas, beside the passes, for which a slow disk is no reason to wait."""
+        """Write the ledger and the quota `left` in the background, so that a slow disk cannot delay reconciliation."""
         is_busy = self._storing is not None and not self._storing.done()
-        if is_busy or (ledger, left) == self._stored or abs(now - self._stored_at) < STORE_EVERY:
+        if is_busy or (ledger, left) == self._stored or abs(now - self._stored_at) < STORE_INTERVAL:
             return
         self._stored_at = now
         self._storing = asyncio.create_task(self._write(ledger, left))
@@ -127,36 +129,36 @@ class Quotas:
 
 
 def _has_spent_much(node: Node, before: Mapping[str, int], left: Mapping[str, int]) -> bool:
-    """Whether a notable share of the node's smallest quota is gone since `before`."""
+    """Return True if a significant share of the node's smallest quota was spent since `before`."""
     if node.provider is None or node.id not in left:
         return False
     grants = (node.provider.requests_per_day, node.provider.requests_per_month)
-    return before.get(node.id, 0) - left[node.id] >= NOTABLE * min(
-        most for most in grants if most is not None
+    return before.get(node.id, 0) - left[node.id] >= MAX_UNSAVED_SHARE * min(
+        limit for limit in grants if limit is not None
     )
 
 
-HANDOVER = 600.0
-"""Seconds for which a counter that is missing may come back."""
+HANDOVER_TIMEOUT = 600.0
+"""Seconds during which a missing counter may reappear."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageLedger:
-    """`usage` is by node; `counted` are HAProxy's counters as last read, by node and process (`NODE|PID`). `missing_since` has
-    those that the last look did not find: right after a reload the new process has not heard of the old one's yet."""
+    """`usage` is by node; `counted` has HAProxy's counters as last read, by node and process (`NODE|PID`).
+    `missing_since` has those absent from the last read: after a reload the new process gets the old one's with a delay."""
 
     usage: Mapping[str, Usage] = field(default_factory=dict)
-    counted: Mapping[str, Counted] = field(default_factory=dict)
+    counted: Mapping[str, CallCounts] = field(default_factory=dict)
     missing_since: Mapping[str, Instant] = field(default_factory=dict)
     format: Literal[1] = 1
 
-    def settled(self, counters: Mapping[str, Counted], now: Instant) -> UsageLedger:
-        """The ledger after a look at the counters. One that is lower than before has begun anew."""
+    def settled(self, counters: Mapping[str, CallCounts], now: Instant) -> UsageLedger:
+        """The ledger updated from the counters. A counter that decreased was reset."""
         ledger = self
         for key, count in counters.items():
-            before = self.counted.get(key, Counted())
+            before = self.counted.get(key, CallCounts())
             if count.calls < before.calls:
-                before = Counted()
+                before = CallCounts()
             for name, calls in calls_of(key):
                 ledger = ledger.plus(name, calls * (count.taken - before.taken), now)
         usage = {name: each for name, each in ledger.usage.items() if each.at(now).this_month}
@@ -164,14 +166,13 @@ class UsageLedger:
             key: since
             for key in self.counted
             if key not in counters
-            and key.count("|") == 1  # calls by method do not go over to the next process
-            and now - (since := self.missing_since.get(key, now)) < HANDOVER
+            and key.count("|") == 1  # per-method counters are not handed over to the next process
+            and now - (since := self.missing_since.get(key, now)) < HANDOVER_TIMEOUT
         }
         counted = {key: self.counted[key] for key in missing} | dict(counters)
         return replace(ledger, usage=usage, counted=counted, missing_since=missing)
 
     def plus(self, node_id: str, calls: int, now: Instant) -> UsageLedger:
-        """The ledger after so many further calls."""
         if not calls:
             return self
         usage = self.usage.get(node_id, Usage()).plus(calls, now)
@@ -182,7 +183,6 @@ _LEDGER = TypeAdapter(UsageLedger)
 
 
 def write_usage(ledger: UsageLedger) -> str:
-    """The ledger as the text of a file."""
     return _LEDGER.dump_json(ledger).decode() + "\n"
 
 

@@ -1,4 +1,4 @@
-"""Keeps pools at their size: carries out the decisions of `nodegate.core.scaling`, one action at a time."""
+"""The autoscaler: executes the decisions of `nodegate.core.scaling`, one action at a time."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from typing import Any
 
 from nodegate.common.errors import BadDocument, Conflict, NodegateError
 from nodegate.common.model import Instant, Intent, Node, Snapshot, Source, Status
-from nodegate.common.redaction import for_commands
+from nodegate.common.redaction import subprocess_environ
 from nodegate.common.settings import ScalingSettings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.context import GatewayContext
 from nodegate.core import scaling
 from nodegate.core.scaling import (
     Action,
-    Decision,
-    Facts,
     Ledger,
+    ManagedNode,
     Member,
-    Meter,
-    Own,
     Phase,
+    RateMeter,
+    ScalingDecision,
+    ScalingFacts,
     is_own,
     read_ledgers,
     write_ledgers,
@@ -37,12 +37,12 @@ from nodegate.core.scaling import (
 from nodegate.core.views.formats import iso
 from nodegate.core.views.scaling import NextRequest, OwnNode, ScalingDocument, ScalingRow
 from nodegate.gateway.daemon.scaling_command import (
-    LIMIT,
+    MAX_OUTPUT_BYTES,
     Started,
     call,
     environment,
+    parse_started,
     request_document,
-    started_from,
 )
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.logs import LogEvent, record
@@ -58,8 +58,8 @@ class LedgerFile:
         self._ledgers: dict[str, Ledger] | None = None
 
     async def load(self) -> None:
-        """Read the file, once. Raises BadDocument when it is damaged, because only it lists the nodes that were started and
-        cost money. Raises Unavailable when it cannot be read."""
+        """Read the file once. Raises Unavailable if it is unreadable, and BadDocument if it is damaged: it is the only
+        record of the started nodes, which cost money."""
         if self._ledgers is None:
             text = await asyncio.to_thread(read_private, self._file)
             self._ledgers = {} if text is None else read_ledgers(text, file=str(self._file))
@@ -76,14 +76,13 @@ class LedgerFile:
         await asyncio.to_thread(write_private, self._file, write_ledgers(ledgers))
         self._ledgers = ledgers
 
-    async def save_own(self, pool: str, own: Own) -> None:
-        """Store one node. Raises as `save`."""
+    async def save_own(self, pool: str, own: ManagedNode) -> None:
+        """Store one node. Raises like `save`."""
         ledger = self.ledger(pool)
         await self.save(pool, replace(ledger, own={**ledger.own, own.id: own}))
 
 
 def members_of(snapshot: Snapshot, pool: str) -> tuple[Member, ...]:
-    """The pool's nodes, with verdicts and requests under way."""
     servers = {} if snapshot.running is None else snapshot.running.routing.servers
     sessions: Counter[str] = Counter()
     for (_, name), server in servers.items():
@@ -92,11 +91,11 @@ def members_of(snapshot: Snapshot, pool: str) -> tuple[Member, ...]:
     best = min((node.tier for node in nodes if node.intent is Intent.SERVE and node.weight), default=1)
     found = []
     for node in nodes:
-        verdict = snapshot.judgement.verdicts.get(node.id)
+        health = snapshot.judgement.verdicts.get(node.id)
         member = Member(
             id=node.id, url=node.url, kind=node.kind, intent=node.intent,
-            status=Status.UNKNOWN if verdict is None else verdict.status,
-            since=snapshot.at if verdict is None else verdict.since,
+            status=Status.UNKNOWN if health is None else health.status,
+            since=snapshot.at if health is None else health.since,
             sessions=sessions[node.id], routed=node.id in sessions,
             reserve=node.tier > best and not is_own(node.pool, node.id),
         )  # fmt: skip
@@ -109,7 +108,6 @@ def nodes_of(snapshot: Snapshot, pool: str) -> tuple[Node, ...]:
 
 
 def counts_of(snapshot: Snapshot, pool: str) -> dict[str, int]:
-    """How many requests each server of the pool's nodes has answered, over all of HAProxy's backends."""
     if snapshot.running is None:
         return {}
     names = {node.id for node in nodes_of(snapshot, pool)}
@@ -119,34 +117,33 @@ def counts_of(snapshot: Snapshot, pool: str) -> dict[str, int]:
     }  # fmt: skip
 
 
-def blind(snapshot: Snapshot) -> str:
+def blocked_reason(snapshot: Snapshot) -> str:
     """Why scaling cannot decide now; empty when it can."""
     if snapshot.inventory is None:
         return "the registry was not read yet"
     if snapshot.registry_error is not None:
         return f"the registry cannot be read ({snapshot.registry_error})"
     if snapshot.haproxy_error is not None:
-        return f"HAProxy cannot be asked ({snapshot.haproxy_error})"
+        return f"HAProxy is unreachable ({snapshot.haproxy_error})"
     return "" if snapshot.ready else "the first round of probes is not over"
 
 
 log = logging.getLogger("nodegate.daemon")
 
-EVERY = 1.0
-"""Seconds between two checks of all pools, as between two passes."""
+CHECK_INTERVAL = 1.0
+"""Seconds between checks of all pools; the same as the reconciliation interval."""
 _LETTERS = string.ascii_lowercase + string.digits
 
 
 @dataclass(eq=False)
 class Scaler:
-    """Scales pools in a task of its own, because a provider's commands may take minutes.
+    """Scales pools in a separate task, because a provider's commands may take minutes.
 
-    `in_charge` names the gateway that scales a pool if it is another one, and is empty if it is this one. Commands inherit
-    `environ`."""
+    `in_charge` names the peer that scales a pool, or returns "" if this gateway does. Commands inherit `environ`."""
 
     context: GatewayContext
     in_charge: Callable[[str], str] = lambda pool: ""
-    environ: Callable[[], Mapping[str, str]] = lambda: for_commands(os.environ)
+    environ: Callable[[], Mapping[str, str]] = lambda: subprocess_environ(os.environ)
 
     def __post_init__(self) -> None:
         self.context.scaling = self.document
@@ -156,16 +153,16 @@ class Scaler:
             if pool.scaling is not None
         }
         self._ledgers = LedgerFile(self.context.directory / "scaling.json")
-        self._meters = {name: Meter() for name in self.pools}
+        self._meters = {name: RateMeter() for name in self.pools}
         self._metered: Instant | None = None
         self._busy: dict[str, str] = {}
         self._logged: dict[str, tuple[Action, str, str]] = {}
 
     async def run(self) -> None:
-        """Check every pool once a second, for ever. Raises BadDocument when the ledger cannot be read."""
+        """Check every pool once a second until cancelled. Raises BadDocument if the ledger is unreadable."""
         while True:
             await self.tick()
-            await asyncio.sleep(EVERY)
+            await asyncio.sleep(CHECK_INTERVAL)
 
     async def tick(self) -> None:
         """Check every pool once, with at most one action for each."""
@@ -185,21 +182,20 @@ class Scaler:
                 await (self._log_dry_run if rules.dry_run else self._act)(facts, decision)
 
     def document(self) -> ScalingDocument:
-        """The current state of every scaled pool."""
         return ScalingDocument(pools=tuple(self._row(pool, rules) for pool, rules in self.pools.items()))
 
     # Facts
 
-    def _facts(self, pool: str, rules: ScalingSettings) -> Facts:
+    def _facts(self, pool: str, rules: ScalingSettings) -> ScalingFacts:
         snapshot = self.context.snapshot()
         known = "" if self._kind(pool) else f"the pool has no node yet and no kind: set pools.{pool}.kind"
-        return Facts(
+        return ScalingFacts(
             pool=pool,
             rules=rules,
             now=self.context.clock.now(),
             members=members_of(snapshot, pool),
             rate=None if rules.load_per_node is None else self._meters[pool].rate(),
-            blind=blind(snapshot) or known,
+            blind=blocked_reason(snapshot) or known,
             in_charge=self.in_charge(pool),
         )
 
@@ -218,9 +214,9 @@ class Scaler:
 
     # Actions
 
-    async def _act(self, facts: Facts, decision: Decision) -> None:
-        """Carry out one decision; a failure is noted in the ledger, and the action is tried again later."""
-        pool, action, fault = facts.pool, decision.action, ""
+    async def _act(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
+        """Execute one decision; a failure is recorded in the ledger and retried later."""
+        pool, action, failure = facts.pool, decision.action, ""
         name = decision.node or scaling.own_id(pool, "".join(secrets.choice(_LETTERS) for _ in range(6)))
         decision = replace(decision, node=name)
         self._busy[pool] = f"{_DOING[action]} {name}"
@@ -228,34 +224,34 @@ class Scaler:
         try:
             await act[action](facts, decision)
         except NodegateError as error:
-            fault = str(error)
+            failure = str(error)
         finally:
             self._busy.pop(pool, None)
         ledger, now = self._ledgers.ledger(pool), self.context.clock.now()
         text = f"{name} was {_DONE[action]}"
         changes: dict[str, Any] = {"failures": 0, "failure": "", "surplus_since": None}
-        if fault:
-            text = f"{name}: {action.value} failed: {fault}"
+        if failure:
+            text = f"{name}: {action.value} failed: {failure}"
             changes = {"failures": ledger.failures + 1, "failure": text, "acted_at": now}
-        elif action is not Action.STOP:  # that only ends what the drain began
+        elif action is not Action.STOP:  # a stop only completes what the drain began
             changes |= {"acted_at": now, "acted": text}
         await self._ledgers.save(pool, replace(ledger, **changes))
-        self.context.telemetry.count_scaling(pool, action.value, ok=not fault)
-        _log(logging.ERROR if fault else logging.INFO, f"pool {pool}: {text}", pool, decision)
+        self.context.telemetry.count_scaling(pool, action.value, ok=not failure)
+        _log(logging.ERROR if failure else logging.INFO, f"pool {pool}: {text}", pool, decision)
         happened = event(
-            now, Kind.SCALING_FAILED if fault else Kind.SCALED, f"pool/{pool}",
-            f"pool {pool}: {text}" if fault else f"pool {pool}: {text}: {decision.why}",
+            now, Kind.SCALING_FAILED if failure else Kind.SCALED, f"pool/{pool}",
+            f"pool {pool}: {text}" if failure else f"pool {pool}: {text}: {decision.why}",
             pool=pool, node=name, action=action.value, why=decision.why,
             healthy=decision.healthy, wanted=decision.wanted,
         )  # fmt: skip
         self.context.alerting.emit(happened)
 
-    async def _start(self, facts: Facts, decision: Decision) -> None:
+    async def _start(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
         pool, now = facts.pool, self.context.clock.now()
-        new = Own(id=decision.node, kind=self._kind(pool), started_at=now, at=now)
+        new = ManagedNode(id=decision.node, kind=self._kind(pool), started_at=now, at=now)
         own = self._ledgers.ledger(pool).own.get(decision.node, new)
-        await self._ledgers.save_own(pool, own)  # before the call: what was asked for is never forgotten
-        started = started_from(await self._call(facts, decision, own))
+        await self._ledgers.save_own(pool, own)  # before the call, so that no requested node is forgotten
+        started = parse_started(await self._call(facts, decision, own))
         if not started.registers_itself:
             await self._declare(pool, own, started)
         now = self.context.clock.now()
@@ -263,9 +259,8 @@ class Scaler:
             pool, replace(own, phase=Phase.RUNNING, at=now, started_at=now, url=started.url or "")
         )
 
-    async def _declare(self, pool: str, own: Own, started: Started) -> None:
-        """Add the new node to the registry. Raises BadDocument when it does not fit, Conflict when its id has another
-        URL."""
+    async def _declare(self, pool: str, own: ManagedNode, started: Started) -> None:
+        """Add the new node to the registry. Raises BadDocument if it is invalid, Conflict if its id has another URL."""
         fields = started.model_dump(exclude={"registers_itself", "kind"})
         fields |= {"id": own.id, "pool": pool, "kind": started.kind or own.kind}
         node = new_node(fields, file="the start command's output")
@@ -277,9 +272,9 @@ class Scaler:
             await self.context.registry.put(node)
             self.context.wake()
         elif other.url != node.url:
-            raise Conflict(f"{node.id} stands in the registry as {other.url}, and was started as {node.url}")
+            raise Conflict(f"{node.id} is registered as {other.url}, but was started as {node.url}")
 
-    async def _drain(self, facts: Facts, decision: Decision) -> None:
+    async def _drain(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
         pool = facts.pool
         inventory = await self.context.registry.read()
         node = next((item for item in inventory.nodes if item.id == decision.node), None)
@@ -292,22 +287,22 @@ class Scaler:
         await self._ledgers.save_own(pool, replace(own, phase=Phase.DRAINING, at=now))
         self.context.wake()
 
-    async def _stop(self, facts: Facts, decision: Decision) -> None:
+    async def _stop(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
         ledger = self._ledgers.ledger(facts.pool)
         await self._call(facts, decision, ledger.own[decision.node])
         left = {name: own for name, own in ledger.own.items() if name != decision.node}
         await self._ledgers.save(facts.pool, replace(ledger, own=left))
 
-    async def _call(self, facts: Facts, decision: Decision, own: Own) -> bytes:
+    async def _call(self, facts: ScalingFacts, decision: ScalingDecision, own: ManagedNode) -> bytes:
         rules, action = facts.rules, decision.action
         document = request_document(facts, decision, action=action, node=own.id, kind=own.kind, url=own.url)
         return await call(
             rules.start if action is Action.START else rules.stop,
             environ=environment(document, self.environ()), stdin=json.dumps(document).encode() + b"\n",
-            timeout=rules.timeout, limit=LIMIT, directory=self.context.directory,
+            timeout=rules.timeout, limit=MAX_OUTPUT_BYTES, directory=self.context.directory,
         )  # fmt: skip
 
-    async def _log_dry_run(self, facts: Facts, decision: Decision) -> None:
+    async def _log_dry_run(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
         """Log a dry run once for each new decision, not every second."""
         new = (decision.action, decision.node, decision.why)
         if self._logged.get(facts.pool) != new:
@@ -337,8 +332,8 @@ class Scaler:
             next=self._next_request(facts, ledger),
         )  # fmt: skip
 
-    def _next_request(self, facts: Facts, ledger: Ledger) -> NextRequest | None:
-        """The command that would be called if nothing had to be waited for, None if there is nothing to do."""
+    def _next_request(self, facts: ScalingFacts, ledger: Ledger) -> NextRequest | None:
+        """The command that would run next, ignoring any wait; None if there is nothing to do."""
         rules, decision = facts.rules, scaling.decide(facts, replace(ledger, acted_at=None, failures=0))
         if decision.action is Action.NOTHING:
             return None
@@ -361,7 +356,7 @@ _DOING = {Action.START: "starting", Action.DRAIN: "draining", Action.STOP: "stop
 _DONE = {Action.START: "started", Action.DRAIN: "asked to drain", Action.STOP: "stopped"}
 
 
-def _log(level: int, text: str, pool: str, decision: Decision) -> None:
+def _log(level: int, text: str, pool: str, decision: ScalingDecision) -> None:
     record(
         log, level, LogEvent.SCALING, text,
         pool=pool, node=decision.node or None, action=decision.action.value, why=decision.why,

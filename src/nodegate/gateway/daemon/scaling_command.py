@@ -1,4 +1,4 @@
-"""A provider's commands: what they get and answer (docs/scaling.md, "The contract")."""
+"""A scaling provider's commands: their input and output (docs/scaling.md, "The contract")."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from nodegate.common import programs
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.settings import Scalar, Url
-from nodegate.core.scaling.values import Action, Decision, Facts
+from nodegate.core.scaling.values import Action, ScalingDecision, ScalingFacts
 
 VERSION = 1
-LIMIT = 65_536
-"""Bytes of output that are read of a command."""
+MAX_OUTPUT_BYTES = 65_536
+"""Maximum output read from a command."""
 
 
 class Started(BaseModel):
-    """What the start command answers. `url` is None only for a node that `registers_itself`."""
+    """The start command's output. `url` is None only for a node that `registers_itself`."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True, allow_inf_nan=False)
 
@@ -34,9 +34,8 @@ class Started(BaseModel):
 
 
 def request_document(
-    facts: Facts, decision: Decision, *, action: Action, node: str, kind: str, url: str
+    facts: ScalingFacts, decision: ScalingDecision, *, action: Action, node: str, kind: str, url: str
 ) -> dict[str, Any]:
-    """What a command gets on its standard input."""
     return {
         "version": VERSION,
         "action": action.value,
@@ -55,23 +54,21 @@ def request_document(
 
 
 def environment(document: Mapping[str, Any], inherited: Mapping[str, str]) -> dict[str, str]:
-    """The environment of a command: the inherited one with the document's words."""
-    words = ("action", "pool", "kind", "node", "url", "reason")
-    return {**inherited, **{f"NODEGATE_{key.upper()}": str(document[key] or "") for key in words}}
+    """A command's environment: the inherited one plus the document's main fields."""
+    keys = ("action", "pool", "kind", "node", "url", "reason")
+    return {**inherited, **{f"NODEGATE_{key.upper()}": str(document[key] or "") for key in keys}}
 
 
-def started_from(output: bytes) -> Started:
-    """What a start command's output says. Raises Malformed, in words for the provider's author."""
-    if len(output) > LIMIT:
-        raise Malformed(f"the start command wrote more than {LIMIT} bytes")
+def parse_started(output: bytes) -> Started:
+    """Parse a start command's output. Raises Malformed, with a message for the provider's author."""
+    if len(output) > MAX_OUTPUT_BYTES:
+        raise Malformed(f"the start command wrote more than {MAX_OUTPUT_BYTES} bytes")
     try:
         started = Started.model_validate_json(output)
     except ValidationError as error:
         first = error.errors(include_url=False)[0]
-        place = ".".join(str(part) for part in first["loc"])
-        raise Malformed(
-            f"the start command's output: {place + ': ' if place else ''}{first['msg']}"
-        ) from error
+        path = ".".join(str(part) for part in first["loc"])
+        raise Malformed(f"the start command's output: {path + ': ' if path else ''}{first['msg']}") from error
     if started.url is None and not started.registers_itself:
         raise Malformed("the start command's output: url is missing, and registers_itself is not true")
     return started
@@ -86,9 +83,8 @@ async def call(
     limit: int,
     directory: Path,
 ) -> bytes:
-    """Run `command`; returns at most `limit` + 1 bytes of its output. Raises Unavailable, with the last line of its
-    standard error, when it does not start, fails, or takes longer than `timeout` seconds. A cancelled call ends it,
-    too."""
+    """Run `command`; return at most `limit` + 1 bytes of its output. Raises Unavailable, with the last line of its
+    standard error, if it cannot start, fails, or exceeds `timeout` seconds. Cancelling the call terminates it."""
     ended = await programs.run(
         command, environ=environ, stdin=stdin, timeout=timeout, directory=directory, limit=limit + 1,
         end_by=(signal.SIGTERM, signal.SIGKILL),

@@ -22,7 +22,7 @@ def default_state_dir(environ: Mapping[str, str]) -> Path:
 
 
 PID_DIGITS = 10
-"""Room for every process id, so that a longer one than the last needs no more of it."""
+"""Fixed width that fits any process id, so that overwriting the previous one needs no new disk space."""
 
 
 class StateDir:
@@ -42,7 +42,7 @@ class StateDir:
         self.sources = self.path / "sources"
 
     def prepare(self) -> None:
-        """Make the directory (mode 0700). Raises Unavailable when that is impossible."""
+        """Create the directory (mode 0700). Raises Unavailable on failure."""
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
@@ -62,16 +62,15 @@ class StateDir:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Hold the directory for this process. Raises Conflict when another nodegate runs on it, Unavailable when
-        the disk fails, or another user's lock is in the way."""
+        """Raises Conflict if another nodegate runs here, Unavailable on a disk error or another user's lock file."""
         try:
             handle = os.open(self.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise self._no_lock(error) from error
+            raise self._lock_error(error) from error
         try:
             try:
                 fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                # Over that of the last one, which a full disk takes.
+                # Overwrite in place, which works on a full disk.
                 os.pwrite(handle, f"{os.getpid():<{PID_DIGITS}}\n".encode(), 0)
             except BlockingIOError as error:
                 owner = os.read(handle, 32).decode("ascii", "replace").strip() or "unknown"
@@ -80,21 +79,21 @@ class StateDir:
                     "stop it with `nodegate down`, or give this one its own --state"
                 ) from error
             except OSError as error:
-                if error.errno not in {errno.ENOSPC, errno.EDQUOT}:  # the number is good to have, and no more
-                    raise self._no_lock(error) from error
+                if error.errno not in {errno.ENOSPC, errno.EDQUOT}:  # the process id is optional
+                    raise self._lock_error(error) from error
             yield
         finally:
             os.close(handle)
 
-    def _no_lock(self, error: OSError) -> Unavailable:
-        advice = "mend that, or choose another directory with --state"
+    def _lock_error(self, error: OSError) -> Unavailable:
+        advice = "fix that, or choose another directory with --state"
         if isinstance(error, PermissionError):
             advice = f"it belongs to the user {owner_name(self.lock)}: {advice}"
         return Unavailable(f"state directory {self.path}: {self.lock.name}: {error.strerror}; {advice}")
 
-    def tell_admin(self, url: str) -> None:
-        """Leave the admin API's address for commands. A full disk takes it in place of the last one, whose file is kept.
-        Raises Unavailable when there is none."""
+    def publish_admin(self, url: str) -> None:
+        """Write the admin API's address for the CLI. On a full disk, overwrite the previous file, which is kept for this
+        purpose; raises Unavailable if there is none."""
         try:
             write_private(self.admin, f"{url}\n")
         except Unavailable as error:
@@ -108,21 +107,19 @@ class StateDir:
                 raise error from None
 
     def withdraw_admin(self) -> None:
-        """Nobody answers at that address any more."""
         with suppress(FileNotFoundError):
             self.admin.replace(self._former_admin)
 
     def owner(self) -> int | None:
-        """The process id of the nodegate that runs on this directory now, None if there is none. Raises Refused
-        when the directory is another user's, Unavailable when it cannot be looked into."""
+        """The pid of this directory's nodegate, or None. Raises Refused if another user's, Unavailable if unreadable."""
         try:
             handle = os.open(self.lock, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:
             return None
         except PermissionError as error:
-            raise self.not_yours() from error
+            raise self.permission_error() from error
         except OSError as error:
-            raise self._no_lock(error) from error
+            raise self._lock_error(error) from error
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -133,7 +130,6 @@ class StateDir:
         finally:
             os.close(handle)
 
-    def not_yours(self) -> Refused:
-        """The error for a user who may not look into the directory."""
+    def permission_error(self) -> Refused:
         owner = owner_name(self.path)
         return Refused(f"{self.path} belongs to the user {owner}: run this command as {owner}, or with sudo")

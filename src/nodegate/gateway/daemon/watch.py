@@ -1,4 +1,4 @@
-"""Collects what charts, events and alerts need beside the passes: counters, certificate, policies, other gateways."""
+"""Collects data for charts, events and alerts outside the reconciler: counters, certificate, policies and peers."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from pathlib import Path
 from nodegate.common.errors import Malformed, NodegateError
 from nodegate.common.model import Instant
 from nodegate.common.systemfile.pem import read_pem
-from nodegate.common.systemfile.text import Unusable
+from nodegate.common.systemfile.text import UnusableFile
 from nodegate.context import GatewayContext
 from nodegate.core.access_line import AccessLine, parse_line
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.haproxy.runtime.certificate import certificate_ends
+from nodegate.haproxy.runtime.certificate import certificate_expiry
 
-EVERY = 1.0
+CHART_INTERVAL = 1.0
 """Seconds between two points of a chart."""
-FACTS_EVERY = 5
+POINTS_PER_FACTS_UPDATE = 5
 """Points between two updates of the facts that rarely change."""
 
 
 @dataclass(eq=False)
 class Watch:
-    """Updates charts and facts in a task of its own, for the history and alerting. `policies` are this gateway's own,
-    `access_log` is None while HAProxy writes none."""
+    """Updates the history's charts and the alerting facts in a separate task. `policies` are the local ones;
+    `access_log` is None if HAProxy writes none."""
 
     context: GatewayContext
     policies: Policies
@@ -36,17 +36,16 @@ class Watch:
         self._tail = None if self.access_log is None else LogTail(self.access_log)
 
     async def run(self) -> None:
-        """Update the charts every second and the facts every few seconds, for ever."""
+        """Update the charts every second and the facts every few seconds, until cancelled."""
         count = 0
         while True:
             await self.update_charts()
-            if count % FACTS_EVERY == 0:
+            if count % POINTS_PER_FACTS_UPDATE == 0:
                 await self.update_facts()
             count += 1
-            await asyncio.sleep(EVERY)
+            await asyncio.sleep(CHART_INTERVAL)
 
     async def update_charts(self) -> None:
-        """Add one point to every chart."""
         context = self.context
         now = context.clock.now()
         context.history.add_snapshot(context.snapshot(), now)
@@ -69,7 +68,7 @@ class Watch:
     async def update_facts(self) -> None:
         """Update the facts that rarely change."""
         policies, alerting, gateways = self.policies, self.context.alerting, self.context.gateways()
-        ends = await asyncio.to_thread(_ends, self.context.settings.gateway.tls_certificate)
+        ends = await asyncio.to_thread(_certificate_expiry, self.context.settings.gateway.tls_certificate)
         others = {row.name: row.alive for row in gateways.gateways if not row.this}
         facts = replace(
             alerting.facts,
@@ -81,31 +80,29 @@ class Watch:
         alerting.update_facts(facts)
 
 
-def _ends(path: Path | None) -> Instant | None:
-    with suppress(Unusable):  # `watch_certificate` reports what is wrong with the file
-        return None if path is None else certificate_ends(read_pem(path))
+def _certificate_expiry(path: Path | None) -> Instant | None:
+    with suppress(UnusableFile):  # `watch_certificate` reports what is wrong with the file
+        return None if path is None else certificate_expiry(read_pem(path))
     return None
 
 
-SAMPLE = 65_536
-"""Bytes that are read at most for one sample: some 130 requests, the newest ones."""
+MAX_SAMPLE_BYTES = 65_536
+"""Maximum bytes read per sample: about the newest 130 requests."""
 
 
 @dataclass(slots=True)
 class Sample:
-    """Requests that have ended: seconds of those that were served; by pool how many nodes got, and how many of these
-    failed."""
+    """Finished requests: latencies of the served ones in seconds; by pool, how many went to nodes and how many failed."""
 
     latencies: list[float] = field(default_factory=list)
     ended: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
 
     def add(self, line: AccessLine) -> None:
-        """Count one more."""
         if line.verdict == "served" and line.total_ms is not None:
             self.latencies.append(line.total_ms / 1000)
-        gave_up = (line.termination or "").startswith("C")  # the client, which is no fault of the nodes
-        if line.pool is not None and line.verdict != "refused" and not gave_up:
+        aborted = (line.termination or "").startswith("C")  # a client abort is not a node failure
+        if line.pool is not None and line.verdict != "refused" and not aborted:
             self.ended[line.pool] += 1
             self.failed[line.pool] += line.verdict == "failed" or (line.status or 0) >= 500
 
@@ -118,21 +115,21 @@ class LogTail:
         self._offset: int | None = None
 
     def sample(self) -> Sample | None:
-        """The requests since the last call; of many only the newest. None where there is no log. Blocks."""
+        """Sample the requests since the last call, only the newest if there are many. None without a log. Blocks."""
         try:
             with self._path.open("rb") as file:
                 size = file.seek(0, 2)
                 begin = size if self._offset is None else self._offset
-                begin = max(0 if size < begin else begin, size - SAMPLE)
+                begin = max(0 if size < begin else begin, size - MAX_SAMPLE_BYTES)
                 file.seek(begin)
                 data = file.read(size - begin)
         except OSError:
             self._offset = None
             return None
-        whole, newline, rest = data.rpartition(b"\n")
-        self._offset = size - len(rest) if newline else begin
+        whole, newline, partial = data.rpartition(b"\n")
+        self._offset = size - len(partial) if newline else begin
         found = Sample()
         for line in whole.split(b"\n"):
-            with suppress(Malformed):  # such as the line that a sample begins in the middle of
+            with suppress(Malformed):  # such as a partial first line
                 found.add(parse_line(line))
         return found

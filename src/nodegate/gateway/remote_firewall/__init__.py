@@ -1,1 +1,1 @@
-"""The remote firewall of nodes: they hand in the clients that they block, which are then banned at all gateways."""
+"""The remote firewall: nodes submit the clients that they block, and all gateways ban them."""

@@ -1,4 +1,4 @@
-"""Which nodes may block clients, and which clients no node can block. Pure."""
+"""Remote firewall rules: which nodes may block clients, and which clients are exempt. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Port = Annotated[int, Field(ge=0, le=65_535)]
 
 
 class BlockAddress(BaseModel):
-    """A client that is to be blocked for `ttl` seconds, or is for so long. `destination_port` is the port that it asks."""
+    """A client to block, or already blocked, for `ttl` seconds. `destination_port` is the port that it connects to."""
 
     model_config = ConfigDict(frozen=True, strict=True)
 
@@ -29,7 +29,7 @@ class BlockAddress(BaseModel):
 
 
 class BlockAddresses(BaseModel):
-    """The clients of one request or answer."""
+    """The clients of one request or response."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -44,7 +44,7 @@ class Spared(BaseModel):
 
 
 class Blocked(BaseModel):
-    """What became of the clients that a node handed in. Nodes look at the status alone."""
+    """The outcome for the clients that a node submitted. Nodes only check the HTTP status."""
 
     blocked: tuple[str, ...]
     spared: tuple[Spared, ...]
@@ -54,15 +54,14 @@ LOOPBACK = ("127.0.0.0/8", "::1/128")
 
 
 def sender(source: str, port: int | None, snapshot: Snapshot, settings: RemoteFirewallSettings) -> str:
-    """The id of the node that speaks from the IP address `source`, or that address where only `networks` has it. Of
-    several nodes at one address it is the one that serves at `port`.
+    """The id of the node at the IP address `source`, or the address itself if only `networks` allows it. Among several
+    nodes at one address, the one on `port` is preferred.
 
-    Raises Refused for everybody else, and for nodes of owners unless they are obeyed: those alone have a fixed
-    address."""
+    Raises Refused for anyone else, and for owner-registered nodes (only they have a fixed address) unless allowed."""
     here = [node for node, address in _addresses(snapshot) if address == source]
-    obeyed = [node for node in here if settings.registered_nodes or node.address is None]
-    if obeyed:
-        return min(obeyed, key=lambda node: (url_host_port(node.url)[1] != port, node.id)).id
+    allowed = [node for node in here if settings.registered_nodes or node.address is None]
+    if allowed:
+        return min(allowed, key=lambda node: (url_host_port(node.url)[1] != port, node.id)).id
     if any(ip_address(source) in ip_network(network) for network in settings.networks):
         return source
     if here:
@@ -76,7 +75,7 @@ def sender(source: str, port: int | None, snapshot: Snapshot, settings: RemoteFi
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exempt:
-    """Whom no node can block, beside other nodes and the loopback: the `gateways` by IP address, and the networks of
+    """Clients that no node can block, besides nodes and loopback: the `gateways` by IP address, and the networks of
     `trusted` clients and of `proxies`, which have many clients behind them."""
 
     gateways: Collection[str]
@@ -84,8 +83,7 @@ class Exempt:
     proxies: Sequence[str]
 
     def why(self, client: str, snapshot: Snapshot) -> str | None:
-        """Why the client (as `client_key` has it) is exempt, None when it is not. What covers a whole /64 must not hit
-        anybody in it who is."""
+        """Why the client (a `client_key`) is exempt, or None. A /64 is exempt if any address in it is."""
         if _overlaps(client, LOOPBACK) or any(_same_client(address, client) for address in self.gateways):
             return "it is a gateway; let the node find clients by `x-forwarded-for: 1`"
         node = next((node for node, address in _addresses(snapshot) if _same_client(address, client)), None)
@@ -99,15 +97,15 @@ class Exempt:
 
 
 def _addresses(snapshot: Snapshot) -> Iterator[tuple[Node, str]]:
-    """The nodes with the IP addresses at which they serve; of those that never did, with the host of their URL."""
+    """The nodes with their serving IP addresses; for a node that never served, its URL's host."""
     for node in snapshot.nodes:
-        verdict = snapshot.judgement.verdicts.get(node.id)
-        proven = verdict.address if verdict is not None else None
+        health = snapshot.judgement.verdicts.get(node.id)
+        proven = health.address if health is not None else None
         yield node, proven or node.address or url_host_port(node.url)[0]
 
 
 def _same_client(address: str, client: str) -> bool:
-    """Whether the address is counted as `client`. Thousands are compared, and IPv4 addresses need no parsing."""
+    """Return True if the address maps to `client`. Thousands are compared, so IPv4 addresses are not parsed."""
     if address == client or ":" not in address:
         return address == client
     try:
@@ -117,7 +115,7 @@ def _same_client(address: str, client: str) -> bool:
 
 
 def _overlaps(client: str, networks: Iterable[str]) -> bool:
-    """Whether a client, an IPv6 one with its whole /64, has anything in common with one of the networks."""
+    """Return True if the client (for IPv6 its whole /64) overlaps one of the networks."""
     whole = ip_network(f"{client}/{64 if ':' in client else 32}", strict=False)
     found = (ip_network(network) for network in networks)
     return any(network.version == whole.version and network.overlaps(whole) for network in found)

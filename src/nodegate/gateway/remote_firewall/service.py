@@ -1,4 +1,4 @@
-"""Bans the clients that nodes hand in, at a listener of its own."""
+"""The remote firewall's server: bans the clients that nodes submit, on a separate listener."""
 
 from __future__ import annotations
 
@@ -27,44 +27,44 @@ from nodegate.haproxy.runtime.tables import Ban, client_key
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.web.api import errors
 from nodegate.web.api.bodies import StrictRoute
-from nodegate.web.api.guard import MAX_BODY, too_long, with_whole_body
-from nodegate.web.api.listen import PUBLIC_SERVER, bound, serve
+from nodegate.web.api.listen import PUBLIC_SERVER, bind_listener, serve
+from nodegate.web.api.middleware import MAX_BODY_BYTES, body_too_large, buffer_body
 
 log = logging.getLogger("nodegate.remote_firewall")
 
-REPEAT = 3600.0
-"""Seconds after which a wish that is not obeyed is reported again: a node repeats it with each request of the client."""
-MOST_REPORTS = 100
-"""Reports within that time after which those of strangers end: they must not fill the event log."""
-AS_GOOD = 1.0
-"""Seconds by which a ban may end earlier than a node wants, and stays as it is."""
+REPORT_INTERVAL = 3600.0
+"""Seconds before a refused block is reported again: a node repeats it on each of the client's requests."""
+MAX_REPORTS = 100
+"""Reports per interval above which unauthorised senders are not reported: they must not flood the event log."""
+EXPIRY_TOLERANCE = 1.0
+"""An existing ban is kept if it expires at most this many seconds earlier than requested."""
 
 
 class RemoteFirewall:
-    """What nodes may ask. `source` is the IP address that a request comes from, `own` the one that it came to."""
+    """The operations open to nodes. `source` is a request's source IP address, `own` its destination."""
 
     def __init__(self, context: GatewayContext) -> None:
         self._context = context
         self._settings = context.settings.remote_firewall
         self._reported: dict[str, Instant] = {}
-        self._one_by_one = asyncio.Lock()
-        """Of two requests at once, each would see room for its clients."""
+        self._lock = asyncio.Lock()
+        """Without it, two concurrent requests could both pass the `max_blocks` check."""
 
     def authorize(self, source: str, port: int | None = None) -> str:
-        """The name of the node there, see `rules.sender`. Raises Refused for everybody else, and reports it."""
+        """Identify the node (see `rules.sender`). Reports anyone else and raises Refused."""
         try:
             return sender(source, port, self._context.snapshot(), self._settings)
         except Refused as error:
-            if len(self._reported) < MOST_REPORTS:
+            if len(self._reported) < MAX_REPORTS:
                 self._report(source, str(error))
             raise
 
     async def block(self, source: str, own: str, wanted: BlockAddresses) -> Blocked:
-        """Ban the clients, but never for less than they are banned already.
+        """Ban the clients, never shortening an existing ban.
 
-        Raises BadDocument for what is no client's address, before anybody is banned; Refused when the node has too
-        many clients banned, or no pool has a policy; Unavailable."""
-        clients = [_client(item, place) for place, item in enumerate(wanted.addresses)]
+        Raises BadDocument for an invalid address, before banning anyone; Refused if the node has too many bans or no
+        pool has a policy; Unavailable."""
+        clients = [_client(item, index) for index, item in enumerate(wanted.addresses)]
         node = self.authorize(source, wanted.addresses[0].destination_port if wanted.addresses else None)
         exempt, snapshot = self._exempt(own), self._context.snapshot()
         spared = {client: why for client in clients if (why := exempt.why(client, snapshot)) is not None}
@@ -75,7 +75,7 @@ class RemoteFirewall:
             for client, item in zip(clients, wanted.addresses, strict=True)
             if client not in spared
         }
-        async with self._one_by_one:
+        async with self._lock:
             await self._ban(node, seconds)
         return Blocked(
             blocked=tuple(seconds),
@@ -83,7 +83,6 @@ class RemoteFirewall:
         )
 
     async def listed(self) -> BlockAddresses:
-        """All banned clients."""
         now, bans = self._context.clock.now(), (await self._context.firewall.refusals()).bans
         _, port = split_host_port(self._context.settings.gateway.listen[0])
         return BlockAddresses(
@@ -99,18 +98,18 @@ class RemoteFirewall:
         now = self._context.clock.now()
         bans = {ban.client: ban for ban in (await self._context.firewall.refusals()).bans}
         for client, span in seconds.items():
-            if span > 0 and (client not in bans or bans[client].until < now + span - AS_GOOD):
-                self._make_room(node, client, bans)
+            if span > 0 and (client not in bans or bans[client].until < now + span - EXPIRY_TOLERANCE):
+                self._check_limit(node, client, bans)
                 bans[client] = await self._context.firewall.ban(client, span, node=node)
                 log.info("%s is banned for %g s, because %s blocks it", client, span, node)
 
-    def _make_room(self, node: str, client: str, bans: dict[str, Ban]) -> None:
-        """Raises Refused when the node may not have one more client banned."""
+    def _check_limit(self, node: str, client: str, bans: dict[str, Ban]) -> None:
+        """Raise Refused if the node has reached `max_blocks`."""
         held = sum(ban.node == node for ban in bans.values() if ban.client != client)
         if held >= self._settings.max_blocks:
-            words = f"{node} has {held} clients blocked, and remote_firewall.max_blocks allows no more"
-            self._report(node, words, "max_blocks")
-            raise Refused(words)
+            message = f"{node} has {held} clients blocked, and remote_firewall.max_blocks allows no more"
+            self._report(node, message, "max_blocks")
+            raise Refused(message)
 
     def _exempt(self, own: str) -> Exempt:
         context = self._context
@@ -125,9 +124,9 @@ class RemoteFirewall:
         )
 
     def _report(self, who: str, text: str, why: str = "") -> None:
-        """Tell operators, once in a while, that a wish was not obeyed."""
+        """Report a refused block to operators, at most once per `REPORT_INTERVAL`."""
         now, key = self._context.clock.now(), f"{who} {why}"
-        self._reported = {known: at for known, at in self._reported.items() if now - at < REPEAT}
+        self._reported = {known: at for known, at in self._reported.items() if now - at < REPORT_INTERVAL}
         if key in self._reported:
             return
         self._reported[key] = now
@@ -135,28 +134,26 @@ class RemoteFirewall:
         self._context.alerting.emit(event(now, Kind.BLOCK_REFUSED, "gateway", text, source=who))
 
 
-def _client(item: BlockAddress, place: int) -> str:
+def _client(item: BlockAddress, index: int) -> str:
     try:
         return client_key(item.source_address)
     except Malformed as error:
-        raise BadDocument.at("request", str(error), key=f"addresses[{place}].source_address") from error
+        raise BadDocument.at("request", str(error), key=f"addresses[{index}].source_address") from error
 
 
 @contextmanager
 def remote_firewall_jobs(context: GatewayContext) -> Iterator[Mapping[str, Callable[[], Awaitable[None]]]]:
-    """The job that serves nodes, by its name, if the settings have an address. Raises Conflict when that is in
-    use."""
-    place = context.settings.remote_firewall.listen
-    if place is None:
+    """The server's job by name, if a listen address is set. Raises Conflict if the address is in use."""
+    address = context.settings.remote_firewall.listen
+    if address is None:
         yield {}
         return
     app = create_app(RemoteFirewall(context))
-    with bound(place, key="remote_firewall.listen", advice="choose another address") as listener:
+    with bind_listener(address, key="remote_firewall.listen", advice="choose another address") as listener:
         yield {"remote firewall": lambda: serve(app, listener, **PUBLIC_SERVER)}
 
 
 def create_app(firewall: RemoteFirewall) -> FastAPI:
-    """The two routes that nodes know."""
     router = APIRouter(route_class=StrictRoute)
 
     @router.post("/block_addresses", status_code=201)
@@ -177,7 +174,7 @@ def create_app(firewall: RemoteFirewall) -> FastAPI:
 
 
 class NodesOnly:
-    """Refuses strangers before anything of their body is read."""
+    """Refuses unauthorised senders before reading the request body."""
 
     def __init__(self, app: ASGIApp, *, firewall: RemoteFirewall) -> None:
         self._app = app
@@ -187,15 +184,15 @@ class NodesOnly:
         try:
             self._firewall.authorize(_address(scope, "client"))
         except Refused as error:
-            refusal = errors.answer(error.code, str(error), headers={"Connection": "close"})
+            refusal = errors.error_response(error.code, str(error), headers={"Connection": "close"})
             await refusal(scope, receive, send)
             return
-        whole = await with_whole_body(receive, MAX_BODY)
-        await (too_long(MAX_BODY) if whole is None else self._app)(scope, whole or receive, send)
+        whole = await buffer_body(receive, MAX_BODY_BYTES)
+        await (body_too_large(MAX_BODY_BYTES) if whole is None else self._app)(scope, whole or receive, send)
 
 
 def _address(scope: Scope, end: str) -> str:
-    """The IP address of the connection's `client` or `server`; an IPv4 one that came through an IPv6 socket as such."""
+    """The IP address of the connection's `client` or `server`; an IPv4-mapped address is returned as IPv4."""
     address = ip_address(scope[end][0])
     mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
     return str(mapped or address)

@@ -15,13 +15,13 @@ from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.wiring.daemon import Announce, Daemon
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.relay.process import SubscriptionService
+from nodegate.relay.process import RelayProcess
 
-COLLECT = (20_000, 20, 20)
+GC_THRESHOLDS = (20_000, 20, 20)
 """Thresholds that make Python's garbage collector run rarely. With 10,000 nodes there are some 300,000 objects, hardly any
 of them garbage; with the defaults, scanning them every few seconds took a fifth of the daemon's CPU."""
-STOP_PATIENCE = 40.0
-"""Seconds that `shut_down` waits for a daemon to end in order."""
+STOP_TIMEOUT = 40.0
+"""Seconds that `shut_down` waits for a graceful exit."""
 
 
 def run(settings: Settings, state: Path, *, announce: Announce) -> None:
@@ -30,7 +30,7 @@ def run(settings: Settings, state: Path, *, announce: Announce) -> None:
     directory = StateDir(state)
     directory.prepare()
     gc.freeze()
-    gc.set_threshold(*COLLECT)
+    gc.set_threshold(*GC_THRESHOLDS)
     with directory.locked(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(_serve(settings, directory, announce))
 
@@ -40,8 +40,8 @@ async def _serve(settings: Settings, directory: StateDir, announce: Announce) ->
 
 
 async def shut_down(state: Path) -> str:
-    """Stop nodegate and its HAProxy on the state directory; returns a sentence about what was stopped. Raises
-    Unavailable when it does not end in time, Refused when it belongs to another user."""
+    """Stop nodegate and its HAProxy on the state directory; return a sentence about what was stopped. Raises
+    Unavailable on a timeout, Refused if it belongs to another user."""
     directory = StateDir(state)
     owner = directory.owner()
     if owner is not None:
@@ -49,13 +49,13 @@ async def shut_down(state: Path) -> str:
             os.kill(owner, signal.SIGINT)
         except PermissionError as error:
             raise Refused(f"process {owner} belongs to another user; stop it as that user") from error
-        for _ in range(round(STOP_PATIENCE / 0.05)):
+        for _ in range(round(STOP_TIMEOUT / 0.05)):
             if directory.owner() is None:
                 return "nodegate and its HAProxy are stopped"
             await asyncio.sleep(0.05)
-        raise Unavailable(f"process {owner} does not stop within {STOP_PATIENCE:g} s")
+        raise Unavailable(f"process {owner} does not stop within {STOP_TIMEOUT:g} s")
     driver = HaproxyDriver(Settings(), directory.path)
-    await SubscriptionService(driver.paths, lambda: False).stop()
+    await RelayProcess(driver.paths, lambda: False).stop()
     if await driver.stop():
         return "HAProxy is stopped; nodegate was not running"
     return f"nothing runs on {directory.path}"

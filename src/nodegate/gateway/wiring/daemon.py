@@ -1,4 +1,4 @@
-"""The daemon: all its parts, from start to end."""
+"""The daemon's components and lifecycle."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 
 from nodegate import __version__
-from nodegate.common.addresses import own_place
+from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Inventory, Snapshot
 from nodegate.common.settings import Settings
@@ -20,10 +20,10 @@ from nodegate.core.access import Role, role_of
 from nodegate.gateway.cluster.cluster import Cluster
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.gateway.daemon.control import Control
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.quotas import Quotas
+from nodegate.gateway.daemon.reconciler import Reconciler
 from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
@@ -33,7 +33,7 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.watchdog import watch
 from nodegate.monitoring.alerting.service import Alerting, make_alerting
-from nodegate.monitoring.alerting.sharing import NOTHING_TOLD, Others, others_of
+from nodegate.monitoring.alerting.sharing import EMPTY_RECORD, PeerAlerts, peer_alerts_of
 from nodegate.monitoring.history import MAX_EVENTS, History
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.metrics import Telemetry
@@ -48,23 +48,23 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
-from nodegate.relay.monitor import Monitor
-from nodegate.relay.process import SubscriptionService
+from nodegate.relay.monitor import RelayMonitor
+from nodegate.relay.process import RelayProcess
 from nodegate.web.api.app import create_app
-from nodegate.web.api.listen import bound, serve
+from nodegate.web.api.listen import bind_listener, serve
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.portal.service import portal_jobs
 
-MAX_MESSAGE = 262_144
-"""Bytes of one WebSocket message from a page of the dashboard: clicks and forms."""
-SERVICE_PATIENCE = 30.0
-"""Seconds to wait for an HAProxy that runs as a service of its own; both start at boot."""
+MAX_MESSAGE_BYTES = 262_144
+"""Maximum size of a dashboard WebSocket message (clicks and forms)."""
+HAPROXY_START_TIMEOUT = 30.0
+"""Seconds to wait for an HAProxy that runs as a separate service; both start at boot."""
 
 Announce = Callable[[list[str]], None]
 
 
 class Daemon:
-    """One gateway on one state directory. Making it starts nothing; raises BadDocument for bad nodes."""
+    """One gateway on one state directory. The constructor starts nothing, and raises BadDocument for invalid nodes."""
 
     def __init__(self, settings: Settings, directory: StateDir) -> None:
         self.settings, self.directory = settings, directory
@@ -80,13 +80,13 @@ class Daemon:
         self.sourced = SourcedRegistry(self.inner, declared, sources)
         self.registry = KeyedRegistry(self.sourced, directory.keys, os.environ)
         self.driver = HaproxyDriver(settings, directory.path)
-        self.subscriptions = SubscriptionService(self.driver.paths, lambda: self.driver.needs_service)
-        self.open = Monitor(self.subscriptions.ask, lambda: self.driver.pools_with_subscriptions)
+        self.relay = RelayProcess(self.driver.paths, lambda: self.driver.needs_relay)
+        self.relay_monitor = RelayMonitor(self.relay.query, lambda: self.driver.pools_with_subscriptions)
         self.policies = Policies(settings, directory.policies, self.driver)
         self.history = History()
         self.alerting = self._make_alerting()
         self.context = self._make_context()
-        self.control = self._make_control()
+        self.reconciler = self._make_reconciler()
         self.publisher = (
             Publisher(self.inner, settings, self.context.snapshot)
             if isinstance(self.inner, ConsulRegistry)
@@ -99,42 +99,42 @@ class Daemon:
         self.dashboard: Dashboard | None = None
 
     async def serve(self, announce: Announce) -> None:
-        """Work until a signal comes. Raises Conflict when an address is taken, and as HAProxy's start does."""
+        """Run until a signal arrives. Raises Conflict if an address is in use, and any error from starting HAProxy."""
         self._tokens = {
             Role.OPERATOR: TokenFile(self.directory.token), Role.METRICS: TokenFile(self.directory.metrics_token),
         }  # fmt: skip
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self.inner.close)
             stack.callback(self.driver.release)
-            for_owners = await stack.enter_async_context(portal_jobs(self.context))
-            place = self.settings.gateway.admin
+            portal = await stack.enter_async_context(portal_jobs(self.context))
+            address = self.settings.gateway.admin
             listener = stack.enter_context(
-                bound(place, key="gateway.admin", advice="choose another address with --admin")
+                bind_listener(address, key="gateway.admin", advice="choose another address with --admin")
             )
-            for_nodes = stack.enter_context(remote_firewall_jobs(self.context))
+            remote_firewall = stack.enter_context(remote_firewall_jobs(self.context))
             if self.settings.dashboard.enabled:
                 self.dashboard = Dashboard(self.context)
                 stack.push_async_callback(self.dashboard.close)
             haproxy_state = await self._start()
-            url = f"http://{own_place(place)}"
+            url = f"http://{local_host_port(address)}"
             try:
                 warnings = [*kind_faults()]
                 try:
-                    self.directory.tell_admin(url)
-                except Unavailable as error:  # which is no reason not to start
+                    self.directory.publish_admin(url)
+                except Unavailable as error:  # not fatal
                     warnings.append(
                         f"{error}; commands need --admin {url} and NODEGATE_TOKEN until the next start"
                     )
                 shown = banner(self.settings, self.directory, url, haproxy_state)
                 announce([*shown, *(f"! {fault}" for fault in warnings)])
                 await self._load_history(haproxy_state)
-                if self.dashboard is not None and self.control.snapshot.inventory is not None:
-                    await self.dashboard.load_early(len(self.control.snapshot.inventory.nodes))
-                jobs = self._jobs(listener, {**for_owners, **for_nodes})
+                if self.dashboard is not None and self.reconciler.snapshot.inventory is not None:
+                    await self.dashboard.load_early(len(self.reconciler.snapshot.inventory.nodes))
+                jobs = self._jobs(listener, {**portal, **remote_firewall})
                 ended_by = await until_signal(jobs, self.telemetry, self.alerting, self.clock)
-            except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy serves already
+            except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy is already serving
                 ended_by = signal.SIGINT
-            await self._end(ended_by, announce)
+            await self._shut_down(ended_by, announce)
 
     # Creating the parts
 
@@ -145,10 +145,10 @@ class Daemon:
             environ=self.registry.environ_for_commands,
         )  # fmt: skip
 
-    def _make_control(self) -> Control:
+    def _make_reconciler(self) -> Reconciler:
         self.quotas = Quotas(self.directory.path / "provider-usage.json", self.driver.provider_counters)
         self.chains = ChainMemory(self.directory.path / "chains.json")
-        return Control(
+        return Reconciler(
             context=self.context, driver=self.driver, policies=self.policies, quotas=self.quotas, chains=self.chains,
             on_snapshot=self._on_snapshot, cached_inventory=self._cached_inventory, storage_faults=self._storage_faults,
         )  # fmt: skip
@@ -156,16 +156,16 @@ class Daemon:
     def _make_context(self) -> GatewayContext:
         return GatewayContext(
             settings=self.settings, clock=self.clock, directory=self.directory.path, registry=self.registry,
-            snapshot=lambda: self.control.snapshot,
-            wake=lambda: self.control.wake(),  # noqa: PLW0108 -- it is made later
+            snapshot=lambda: self.reconciler.snapshot,
+            wake=lambda: self.reconciler.wake(),  # noqa: PLW0108 -- it is made later
             telemetry=self.telemetry, alerting=self.alerting,
             history=self.history, role_of=self._role_of, policies=self.policies, firewall=self.driver.firewall,
-            answers=self.driver.cache, haproxy_metrics=self.driver.metrics, subscriptions=self.open,
+            answers=self.driver.cache, haproxy_metrics=self.driver.metrics, subscriptions=self.relay_monitor,
             lost_lines=self.driver.access_log.lost_lines,
         )  # fmt: skip
 
     def _make_cluster(self) -> Cluster | None:
-        """The cluster of gateways, which needs a registry that they have in common; None without one."""
+        """Create the cluster; None without a shared registry."""
         store: ConsulClient | ReplicatedKeys | None = None
         if isinstance(self.inner, ConsulRegistry):
             store = self.inner.client
@@ -173,30 +173,30 @@ class Daemon:
             store = self.inner.keys
         if not self.settings.cluster.enabled or store is None:
             return None
-        prober = self.control.prober
+        prober = self.reconciler.prober
         cluster = Cluster(
             context=self.context, store=store, add_observation=prober.add_observation, probe_soon=prober.probe_soon,
             own_usage=lambda: self.quotas.own, chains=self.chains,
-            own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: NOTHING_TOLD,
+            own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: EMPTY_RECORD,
         )  # fmt: skip
-        self.driver.firewall.shared = True  # the cluster has the bans of operators
-        self.control.sharing = cluster.sharing
+        self.driver.firewall.shared = True  # the cluster stores operators' bans
+        self.reconciler.sharing = cluster.sharing
         if cluster.shared_probes is not None:
             prober.may_skip = cluster.shared_probes.may_skip
             prober.record_own = cluster.shared_probes.record_own
         self.quotas.shared = cluster.shared_usage
         if self.settings.cluster.share_alerts:
-            self.alerting.others = lambda: self._others_alerts(cluster)
+            self.alerting.others = lambda: self._peer_alerts(cluster)
         if self.publisher is not None:
             self.publisher.gateway, self.publisher.leads = cluster.me, cluster.leads
         return cluster
 
-    def _others_alerts(self, cluster: Cluster) -> Others:
-        """What other gateways have told; while Consul is away each one tells for itself."""
+    def _peer_alerts(self, cluster: Cluster) -> PeerAlerts:
+        """The peers' alert records. While Consul is unavailable, each gateway sends its own notifications."""
         alone = cluster.alerts.fault is not None
-        return others_of(
+        return peer_alerts_of(
             cluster.alerts.others, self.clock.now(), me=cluster.me,
-            living=frozenset() if alone else cluster.living(), turn=(lambda rule: 0) if alone else cluster.turn,
+            living=frozenset() if alone else cluster.live_gateways(), turn=(lambda rule: 0) if alone else cluster.rank,
         )  # fmt: skip
 
     # Callbacks between the parts
@@ -225,53 +225,52 @@ class Daemon:
     def _cached_inventory(self) -> Inventory | None:
         """The inventory of an earlier run, if the registry has stored one."""
         known = self.inner.cached() if isinstance(self.inner, ConsulRegistry) else None
-        return None if known is None else self.registry.with_keys(self.sourced.over(known))
+        return None if known is None else self.registry.with_keys(self.sourced.merge_into(known))
 
-    # From start to end
+    # Lifecycle
 
     async def _start(self) -> str:
-        """Read the registry, and start HAProxy, or wait for one that is a service of its own; returns a sentence on
-        it."""
+        """Read the registry, then start HAProxy or wait for an external one; return a sentence about its state."""
         if self.cluster is not None:
             await self.cluster.membership.start()
         await asyncio.to_thread(self.chains.load)
         await self.sourced.start()
-        await self.control.read_registry()
+        await self.reconciler.read_registry()
         if self.cluster is not None:
             await self.driver.share_aliases(self.cluster.secret)
-        shape = self.control.shape()
-        patience = 0.0 if self.settings.gateway.start_haproxy else SERVICE_PATIENCE
-        deadline = asyncio.get_running_loop().time() + patience
+        config = self.reconciler.static_config()
+        timeout = 0.0 if self.settings.gateway.start_haproxy else HAPROXY_START_TIMEOUT
+        deadline = asyncio.get_running_loop().time() + timeout
         while True:
             try:
-                return await self.driver.ensure(shape) or "HAProxy runs"
+                return await self.driver.ensure(config) or "HAProxy runs"
             except Unavailable:
                 if asyncio.get_running_loop().time() >= deadline:
                     raise
                 await asyncio.sleep(0.1)
 
     async def _load_history(self, haproxy_state: str) -> None:
-        """Load the events of earlier runs into the history, and since when nodes are as they are, and report this start."""
+        """Restore the events and node statuses of earlier runs, and report this start."""
         with suppress(Unavailable):  # the job that stores events reports it and tries again
             self.history.add_events(await self.alerting.recent(MAX_EVENTS))
-            self.control.resume(await self.alerting.standing())
-        words = f"nodegate {__version__} was started: {haproxy_state}"
-        self.alerting.emit(event(self.clock.now(), Kind.STARTED, "gateway", words))
+            self.reconciler.resume(await self.alerting.last_statuses())
+        message = f"nodegate {__version__} was started: {haproxy_state}"
+        self.alerting.emit(event(self.clock.now(), Kind.STARTED, "gateway", message))
 
     def _jobs(self, listener: socket.socket, more: Mapping[str, Run]) -> dict[str, Run]:
         app = create_app(self.context, mounts=self.dashboard.mounts if self.dashboard is not None else None)
         hanging = HangingNodes(
             RuntimeSocket(self.driver.paths.runtime_socket),
-            QuickProbe(self.settings).answers,
-            self.clock, snapshot=self.context.snapshot, observed=self.control.prober.add_observation,
+            QuickProbe(self.settings).responds,
+            self.clock, snapshot=self.context.snapshot, observed=self.reconciler.prober.add_observation,
             suspected=self.driver.streams.suspect,
         )  # fmt: skip
         jobs: dict[str, Run] = {
-            "registry": self.control.watch_registry,
-            "probes": self.control.prober.run,
-            "passes": self.control.pass_forever,
+            "registry": self.reconciler.watch_registry,
+            "probes": self.reconciler.prober.run,
+            "passes": self.reconciler.reconcile_forever,
             "hanging nodes": hanging.run,
-            "admin API": lambda: serve(app, listener, ws_max_size=MAX_MESSAGE),
+            "admin API": lambda: serve(app, listener, ws_max_size=MAX_MESSAGE_BYTES),
             "history": self.watch.run,
             "events": self.alerting.run,
             "alerts": self.alerting.outboxes.run,
@@ -279,13 +278,13 @@ class Daemon:
             "HAProxy watchdog": lambda: watch(
                 self.driver.paths,
                 lambda: self.driver.pid,
-                gone=self.control.wake,
-                hangs=self.control.haproxy_hangs,
+                gone=self.reconciler.wake,
+                hangs=self.reconciler.haproxy_hangs,
             ),
-            "subscriptions": lambda: self.subscriptions.run(
+            "subscriptions": lambda: self.relay.run(
                 lambda why: self.alerting.emit(event(self.clock.now(), Kind.RELAY_RESTARTED, "gateway", why))
             ),
-            "open subscriptions": self.open.run,
+            "open subscriptions": self.relay_monitor.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
         }
         if self.settings.sources:
@@ -298,11 +297,11 @@ class Daemon:
             jobs |= self.cluster.jobs()
         return {**jobs, **more}
 
-    async def _end(self, signal_: signal.Signals, announce: Announce) -> None:
+    async def _shut_down(self, signal_: signal.Signals, announce: Announce) -> None:
         """Store the last events and leave Consul; after SIGINT, also stop HAProxy if nodegate started it."""
         self.directory.withdraw_admin()
-        words = f"nodegate was stopped by {signal_.name}"
-        await self.alerting.end(event(self.clock.now(), Kind.STOPPED, "gateway", words))
+        message = f"nodegate was stopped by {signal_.name}"
+        await self.alerting.end(event(self.clock.now(), Kind.STOPPED, "gateway", message))
         if self.publisher is not None:
             await self.publisher.leave()
         if self.cluster is not None:
@@ -310,11 +309,11 @@ class Daemon:
         if signal_ is signal.SIGINT and self.settings.gateway.start_haproxy:
             announce(
                 [
-                    f"stopping HAProxy; requests under way may finish. Nodes and bans stay in {self.directory.path}"
+                    f"stopping HAProxy; in-flight requests may finish. Nodes and bans stay in {self.directory.path}"
                 ]
             )
-            await self.subscriptions.stop()
+            await self.relay.stop()
             await self.driver.stop()
         else:
-            words = "nodegate has stopped; HAProxy serves on. `nodegate up` takes it over, `nodegate down` stops it"
-            announce([words])
+            message = "nodegate has stopped; HAProxy keeps serving. `nodegate up` takes it over, `nodegate down` stops it"
+            announce([message])

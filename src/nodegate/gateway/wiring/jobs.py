@@ -1,4 +1,4 @@
-"""The daemon's background tasks, its signal handling, and the text that it prints at its start."""
+"""The daemon's background tasks, signal handling and startup banner."""
 
 from __future__ import annotations
 
@@ -20,34 +20,34 @@ from nodegate.monitoring.telemetry.metrics import Telemetry
 
 log = logging.getLogger("nodegate.daemon")
 
-FIRST_DELAY = 0.2
-LONGEST_DELAY = 10.0
-CANCEL_AGAIN = 1.0
+MIN_RESTART_DELAY = 0.2
+MAX_RESTART_DELAY = 10.0
+CANCEL_INTERVAL = 1.0
 """Seconds between two cancellations of a task that does not end."""
 STABLE_AFTER = 30.0
-"""A task that ran this many seconds before it failed starts again with the first delay."""
+"""A task that ran this many seconds before failing has its backoff reset."""
 
 Run = Callable[[], Awaitable[None]]
-"""What should run for ever."""
+"""A job that should run until cancelled."""
 
 
 async def keep_running(name: str, run: Run, *, restarted: Callable[[str], None]) -> None:
-    """Run a job for ever; after a failure or an early end wait, start it again, and call `restarted`."""
+    """Supervise a job: when it fails or returns, restart it with exponential backoff and call `restarted`."""
     loop = asyncio.get_running_loop()
-    delay = FIRST_DELAY
+    delay = MIN_RESTART_DELAY
     while True:
         began = loop.time()
         try:
             await run()
-            log.error("%s ended although it should run for ever; starting it again", name)
+            log.error("%s exited unexpectedly; starting it again", name)
         except NodegateError as error:
             log.error("%s: %s; trying again", name, error)
         except Exception:
             log.exception("%s failed because of an internal error; starting it again", name)
         if loop.time() - began > STABLE_AFTER:
-            delay = FIRST_DELAY
+            delay = MIN_RESTART_DELAY
         await asyncio.sleep(delay)
-        delay = min(LONGEST_DELAY, delay * 2)
+        delay = min(MAX_RESTART_DELAY, delay * 2)
         restarted(name)
 
 
@@ -61,56 +61,56 @@ async def run_all(jobs: Mapping[str, Run], stop: asyncio.Event, *, restarted: Ca
         await stop.wait()
     finally:
         pending = set(tasks)
-        while pending:  # a library may lose a cancellation that comes at the wrong moment: repeat it
+        while pending:  # a library may swallow a badly timed cancellation, so repeat it
             for task in pending:
                 task.cancel()
-            _, pending = await asyncio.wait(pending, timeout=CANCEL_AGAIN)
+            _, pending = await asyncio.wait(pending, timeout=CANCEL_INTERVAL)
 
 
-CERTIFICATE_EVERY = 5.0
+CERTIFICATE_CHECK_INTERVAL = 5.0
 """Seconds between checks of the listener's certificate file."""
-ACCESS_LOG_EVERY = 1.0
-"""Seconds between two looks at the access log. A busy gateway fills the pipe to a lost writer within seconds."""
+ACCESS_LOG_CHECK_INTERVAL = 1.0
+"""Seconds between checks of the access log. If the writer dies, a busy gateway fills its pipe within seconds."""
 
 
 async def watch_access_log(access_log: AccessLog) -> None:
-    """Rotate the access log so that it does not fill the disk, and count lost lines, for ever. Raises Unavailable after
-    its writer had to be started again, so that it is told as a restarted task."""
+    """Rotate the access log so that it does not fill the disk, and count lost lines. Raises Unavailable after restarting
+    the log writer, so that this is reported as a task restart."""
     while True:
-        await asyncio.sleep(ACCESS_LOG_EVERY)
+        await asyncio.sleep(ACCESS_LOG_CHECK_INTERVAL)
         if await asyncio.to_thread(access_log.look):
-            raise Unavailable("the program that writes it had ended or frozen, and was started again")
+            raise Unavailable("the log writer had exited or hung, and was restarted")
 
 
 async def watch_certificate(driver: HaproxyDriver, alerting: Alerting, clock: Clock) -> None:
-    """Load a changed certificate file, for ever. An unusable one is reported once; the old one stays in use."""
+    """Reload the certificate file when it changes. An unusable one is reported once; the old one stays in use."""
     last_error = ""
     while True:
-        await asyncio.sleep(CERTIFICATE_EVERY)
+        await asyncio.sleep(CERTIFICATE_CHECK_INTERVAL)
         try:
             if await driver.refresh_certificate():
                 log.info("the listener's certificate has changed and is in use")
             last_error = ""
         except (BadDocument, Refused) as error:
             if str(error) != last_error:
-                words = f"{error}; the old certificate stays in use"
-                log.error("%s", words)
-                alerting.emit(event(clock.now(), Kind.CERTIFICATE_REFUSED, "gateway", words))
+                message = f"{error}; the old certificate stays in use"
+                log.error("%s", message)
+                alerting.emit(event(clock.now(), Kind.CERTIFICATE_REFUSED, "gateway", message))
             last_error = str(error)
         except NodegateError:
-            continue  # HAProxy cannot be reached: the next pass starts it, with the new certificate
+            continue  # HAProxy is unreachable: the reconciler starts it with the new certificate
 
 
 async def until_signal(
     jobs: Mapping[str, Run], telemetry: Telemetry, alerting: Alerting, clock: Clock
 ) -> signal.Signals:
-    """Run the jobs until SIGINT or SIGTERM comes; returns which."""
+    """Run the jobs until SIGINT or SIGTERM; return the signal."""
     stop = asyncio.Event()
     received: list[signal.Signals] = []
 
     def restarted(task: str) -> None:
         telemetry.task_restarts.labels(task).inc()
-        text = f"the task {task} failed and was started again; the log says why"
+        text = f"the task {task} failed and was restarted; see the log"
         alerting.emit(event(clock.now(), Kind.TASK_RESTARTED, "gateway", text, task=task))
 
     def end(number: signal.Signals) -> None:
@@ -129,12 +129,12 @@ async def until_signal(
 
 
 def banner(settings: Settings, directory: StateDir, url: str, haproxy_state: str) -> list[str]:
-    """The lines that are printed at the start: addresses, token and state directory."""
+    """The startup banner: addresses, token and state directory."""
     scheme = "https" if settings.gateway.tls_certificate else "http"
     portal, firewall = settings.portal, settings.remote_firewall.listen
     return [
         f"nodegate {__version__}: {haproxy_state}",
-        *(f"  clients  {scheme}://{place}" for place in settings.gateway.listen),
+        *(f"  clients  {scheme}://{address}" for address in settings.gateway.listen),
         f"  admin    {url}  (token in {directory.token})",
         *([f"  portal   http://{portal.listen} as {portal.public_url}"] if portal.listen else []),
         *([f"  nodes    http://{firewall}  (their remote-fw-url)"] if firewall else []),

@@ -1,1 +1,13 @@
-"""HAProxy's language: typed sections as configuration text, runtime commands and their replies. Pure."""
+"""Generates haproxy.cfg and its maps from the settings. Pure: `haproxy.runtime` writes the files and runs HAProxy.
+
+`build` assembles the sections from a `gateway.GatewaySpec`. `static_config` holds the result, which only a reload can
+change, and `rendering` adds the servers. To follow a request, start with `frontend/request_rules.py`.
+
+- `frontend`: listeners, the order of request rules, pool lookup, backend selection, the access log's format
+- `firewall`: policy enforcement: guard calls, rate limits, bans, refusals, the response cache, load shedding
+- `backend`: load balancing, sticky sessions, retries, timeouts, headers sent to nodes, error responses
+- `relay`: requests that go through the relay: WebSockets, large bodies, split batches, gRPC
+- `providers`: nodes at RPC providers: request rewriting, quotas, key masking
+- `service_routes`: Fabio-compatible routes, access rules and basic authentication
+- `language`: HAProxy's syntax, condition builders, and the table of all variables
+"""

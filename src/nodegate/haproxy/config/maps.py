@@ -1,5 +1,4 @@
-"""The maps that the rules refer to. They change at run time; only a new pool or a path prefix deeper than any before needs a
-reload."""
+"""HAProxy's maps. They change at run time; only a new pool or a deeper path prefix than before needs a reload."""
 
 from __future__ import annotations
 
@@ -7,32 +6,29 @@ from nodegate.common.model.runtime_maps import ISSUERS, STANDBY
 from nodegate.common.settings import routes_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall import tokens
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.paths import METHODS, ROUTES
 from nodegate.haproxy.config.service_routes.maps import CATCH_ALL, maps_of
 
 
-def map_entries(gateway: Gateway) -> dict[str, dict[str, str]]:
-    """All maps by name, as `Routing.maps` holds them."""
-    maps = {} if gateway.sole else {ROUTES: route_entries(gateway)}
+def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
+    maps = {} if gateway.sole_pool else {ROUTES: route_entries(gateway)}
     if any(gateway.traffic_of(name).method_key for name in gateway.pools if gateway.guarded.of(name) is None):
         maps[METHODS] = method_entries(gateway)
     if any(has_affinity(gateway.settings.pool(name), gateway.traffic_of(name)) for name in gateway.pools):
-        maps[STANDBY] = {}  # who is on standby is known of the nodes (`planner.tiers`)
-    if tokens.are_there(gateway.guarded):
-        maps[ISSUERS] = {}  # who issues tokens is known of the nodes (`planner.features`)
+        maps[STANDBY] = {}  # filled from the nodes (`planner.tiers`)
+    if tokens.is_enabled(gateway.guarded):
+        maps[ISSUERS] = {}  # filled from the nodes (`planner.features`)
     services = maps_of(gateway.services, gateway.guarded) if gateway.services is not None else {}
     return maps | services | gateway.guarded.maps()
 
 
-def route_entries(gateway: Gateway) -> dict[str, str]:
-    """The routes map: `HOST/PATH/` → `POOL/DEPTH`, where DEPTH is how many path segments are cut, and
-    `POOL/DEPTH/KIND` for pools under a policy.
+def route_entries(gateway: GatewaySpec) -> dict[str, str]:
+    """The routes map: `HOST/PATH/` → `POOL/DEPTH`, or `POOL/DEPTH/KIND` under a policy. DEPTH segments are stripped.
 
-    Keys end in `/` and are looked up as prefixes of `HOST PATH /`, so `/evm` never claims `/evmos`. The
-    longest key wins. A pool of the file keeps a route that another pool would get by default. Where services bring
-    routes along, their pools have those only, and what takes whatever nothing else does comes after them: the
-    pool `main`, where there is one without paths of its own, stands under a key of its own.
+    Keys end in `/` and are looked up as prefixes of `HOST PATH /`, so `/evm` never matches `/evmos`. The longest key wins.
+    A pool in the settings keeps a route that another pool would get by default. Pools of services have only their service
+    routes, and the catch-all comes after those: the pool `main`, if it has no paths of its own, gets a special key.
     """
     settings, services = gateway.settings, gateway.services
     entries: dict[str, str] = {}
@@ -52,8 +48,8 @@ def route_entries(gateway: Gateway) -> dict[str, str]:
     return dict(sorted(entries.items()))
 
 
-def method_entries(gateway: Gateway) -> dict[str, str]:
-    """The methods map: `POOL/METHOD` → `idempotent` for each method that may be sent to a second node."""
+def method_entries(gateway: GatewaySpec) -> dict[str, str]:
+    """The methods map: `POOL/METHOD` → `idempotent` for each method that may be retried on another node."""
     entries = {
         f"{name}/{method}": "idempotent"
         for name in gateway.pools

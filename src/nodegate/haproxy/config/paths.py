@@ -1,4 +1,4 @@
-"""Where the files of one gateway's HAProxy lie. Names only; nothing is opened here."""
+"""The paths of HAProxy's files and sockets. Nothing is opened here."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ ROUTES = "routes"
 METHODS = "methods"
 
 MAPS = (ROUTES, METHODS, STANDBY)
-"""The maps that need no policy, by name; `maps/NAME.map` are their files. Policies bring more."""
+"""The maps that exist without a policy. Their files are `maps/NAME.map`."""
 
 NODES = "nodes"
-"""The ids of nodes by the names of their servers (`nodegate.haproxy.config.backend.server_names`). It comes and goes with servers."""
+"""The map from server names to node ids (`backend.server_names`). It changes with the servers."""
 
-SILENT = "silent"
-"""The servers of nodes that hang (`nodegate.haproxy.config.backend.backends`). Each HAProxy begins without any."""
+HUNG_SERVERS = "silent"
+"""The map of servers whose nodes hang (`backend.backends`). It is empty when HAProxy starts."""
 
 CERTIFICATE = "certificate.pem"
 
 
 class _File:
-    """A file of `Paths` by its name: in its directory, or `beside` it."""
+    """A descriptor for a file in the directory of `Paths`, or `beside` that directory."""
 
     def __init__(self, name: str, *, beside: bool = False) -> None:
         self._name, self._beside = name, beside
@@ -34,10 +34,7 @@ class _File:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Paths:
-    """The files in `directory`, HAProxy's own corner of the state directory.
-
-    `ca_bundle` holds the authorities that the system trusts, None when it has none.
-    """
+    """The files in `directory`, HAProxy's part of the state directory. `ca_bundle` is the system's CA bundle, if any."""
 
     directory: Path
     ca_bundle: Path | None = None
@@ -45,9 +42,9 @@ class Paths:
     config = _File("haproxy.cfg")
     """The configuration that the next start or reload of HAProxy reads."""
     alias_key = _File("alias-secret")
-    """What leads from nodes' ids to their aliases."""
+    """The secret from which node aliases are derived."""
     good_config = _File("haproxy.cfg.good")
-    """The last configuration that HAProxy took."""
+    """The last configuration that HAProxy accepted."""
     new_config = _File("haproxy.cfg.new")
     """A configuration that is still to be validated."""
     runtime_socket = _File("haproxy.sock")
@@ -57,47 +54,46 @@ class Paths:
     exporter_socket = _File("exporter.sock")
     """HTTP on a UNIX socket: `/metrics` for Prometheus, `/healthz`."""
     calls_socket = _File("calls.sock")
-    """HTTP on a UNIX socket: what the service beside HAProxy sends on in the name of clients."""
+    """HTTP on a UNIX socket: requests that the relay sends back on behalf of clients."""
     history_socket = _File("history.sock")
-    """HTTP on a UNIX socket: reads for the nodes with the longest history."""
+    """HTTP on a UNIX socket: retries on the least-pruned nodes."""
     subscriptions_socket = _File("subscriptions.sock")
-    """HTTP on a UNIX socket: the service for WebSockets, subscriptions and filters."""
+    """HTTP on a UNIX socket: the relay's listener."""
     new_subscriptions_socket = _File("subscriptions.new")
-    """Where a new service listens until it takes that place."""
+    """Where a new relay listens until it takes over that path."""
     reads_socket = _File("reads.sock")
-    """HTTP on a UNIX socket: what that service asks nodes."""
+    """HTTP on a UNIX socket: the relay's own requests to nodes."""
     grpc_socket = _File("grpc.sock")
-    """HTTP on a UNIX socket: gRPC calls, on their way back into the gateway from that service."""
+    """HTTP on a UNIX socket: gRPC calls that the relay sends back."""
     grpc_streams_socket = _File("grpc-streams.sock")
-    """The same for those that stay open."""
+    """The same for long-lived streams."""
     providers_socket = _File("providers.sock")
     """HTTP on a UNIX socket: requests that are rewritten for their node."""
     providers_by_header_socket = _File("providers-by-header.sock")
-    """The same for pools where not the Host header says which node was chosen, but one of HAProxy's own."""
+    """The same for pools that identify the selected node by an internal header instead of Host."""
     peers_socket = _File("peers.sock")
-    """Where a process that is replaced hands its counters to the next one."""
+    """Where a replaced process hands its counters to its successor."""
     quotas = _File("quotas")
-    """What is left of the quotas of nodes behind providers, for a process that has counted nothing yet."""
+    """The remaining provider quotas, for a process that has not counted anything yet."""
     listeners_socket = _File("listeners.sock")
     """Where nodegate offers a new HAProxy the listeners of the one that died."""
     certificate = _File(CERTIFICATE)
     """The last good copy of the listener's certificate and key."""
     log = _File("haproxy.log")
-    """What HAProxy itself writes to its standard output and error."""
+    """HAProxy's standard output and error."""
     access_log = _File("access.log", beside=True)
     """One JSON line per request, beside this directory."""
     log_pipe = _File("access.pipe")
     """The named pipe between HAProxy and the writer of the access log."""
     lost_lines = _File("access.lost")
-    """How many lines of the access log a full disk has cost."""
+    """The number of access log lines lost to a full disk."""
     bans = _File("bans.json", beside=True)
-    """Who is banned, beside this directory."""
+    """The active bans, beside this directory."""
 
     def map_file(self, name: str) -> Path:
-        """The file of map `name`."""
         return self.directory / map_reference(name)
 
 
 def map_reference(name: str) -> str:
-    """How the configuration and runtime commands name the map `name`: relative to the configuration."""
+    """The map's path as the configuration and runtime commands refer to it: relative to the configuration."""
     return f"maps/{name}.map"

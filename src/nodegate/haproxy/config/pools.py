@@ -1,4 +1,4 @@
-"""Which pools there are, and what their backends are called."""
+"""The pools and lanes that need a backend."""
 
 from __future__ import annotations
 
@@ -6,20 +6,18 @@ from collections.abc import Iterable
 
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 
 
-def other_lanes(guarded: Guarded, pool: str) -> tuple[str, ...]:
-    """The lanes of a pool that need a backend beside the pool's own, in order of name."""
+def other_lanes(guarded: GuardedPools, pool: str) -> tuple[str, ...]:
+    """A pool's lanes other than the main one, sorted by name."""
     return tuple(sorted(set(guarded.lanes(pool)) - {MAIN_LANE}))
 
 
 def pool_names(settings: Settings, pools: Iterable[str]) -> tuple[str, ...]:
-    """All pools that need a backend, in order of name: those of the file and `pools`, those that nodes of
-    the registry name. With none at all there is `main`, so that a first node needs no reload."""
+    """The configured and the registry's `pools`, sorted; by default `main`, so the first node needs no reload."""
     return tuple(sorted({*declared(settings), *pools} or {"main"}))
 
 
 def declared(settings: Settings) -> frozenset[str]:
-    """The pools that the file names."""
     return frozenset({*settings.pools, *(node.pool for node in settings.nodes)})

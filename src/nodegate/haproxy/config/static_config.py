@@ -1,4 +1,4 @@
-"""The gateway for one set of pools: all that does not change when nodes come and go."""
+"""The static config: everything about a gateway that stays the same when nodes are added or removed."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from nodegate.common.model.lanes import MAIN_LANE, Topology, backend_name
 from nodegate.common.routes import PlacedRoute
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config import pools
-from nodegate.haproxy.config.backend.backends import authorities
+from nodegate.haproxy.config.backend.backends import pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.language.syntax import Config, skeleton_digest
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.syntax import Config, hash_config
 from nodegate.haproxy.config.maps import map_entries
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.rendering import is_writable, render
@@ -23,47 +23,47 @@ from nodegate.haproxy.config.service_routes.maps import Services, Users, service
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shape(Topology):
-    """The configuration without servers, its digest, the maps, and how nodes are spoken to."""
+class StaticConfig(Topology):
+    """The configuration without servers, its config hash, the maps, and the transports to nodes."""
 
     pools: tuple[str, ...]
     listen: tuple[str, ...]
     config: Config
     transports: Transports
-    guarded: Guarded
+    guarded: GuardedPools
     services: Services | None = None
 
     def text(self, servers: Iterable[Server] = ()) -> str:
-        """The configuration file with those of `servers` that it can hold."""
+        """Render the configuration file with the valid ones among `servers`."""
         return render(self.config, self.writable(servers), self.transports)
 
     def writable(self, servers: Iterable[Server]) -> Sequence[Server]:
-        """The servers that a configuration file can hold; the others are refused when they are added."""
+        """The servers that can be written to the file. The others are refused when they are added."""
         return [item for item in servers if is_writable(item, self.transports.get(item.backend, Transport()))]
 
 
-def make_shape(
+def build_static_config(
     settings: Settings,
     names: Iterable[str],
     traffic: Mapping[str, Traffic],
     paths: Paths,
-    guarded: Guarded | None = None,
+    guarded: GuardedPools | None = None,
     services: Services | None = None,
-) -> Shape:
-    """The shape for the pools of `settings` and `names`. Raises Unsafe as `build`."""
-    guarded = guarded or Guarded()
-    gateway = Gateway(settings, tuple(names), traffic, paths, guarded, services)
+) -> StaticConfig:
+    """Build the static config for the pools of `settings` and `names`. Raises Unsafe as `build`."""
+    guarded = guarded or GuardedPools()
+    gateway = GatewaySpec(settings, tuple(names), traffic, paths, guarded, services)
     config = build(gateway)
-    return Shape(
+    return StaticConfig(
         pools=gateway.pools,
         traffic=dict(traffic),
         listen=settings.gateway.listen,
         config=config,
-        skeleton=skeleton_digest(config),
+        config_hash=hash_config(config),
         maps=map_entries(gateway),
         transports={
             backend_name(name, lane): Transport(
-                authorities=authorities(settings, name, paths),
+                ca_bundle=pool_ca_bundle(settings, name, paths),
                 http2=gateway.traffic_of(name).http2,
                 providers=str(
                     paths.providers_by_header_socket
@@ -83,39 +83,39 @@ def make_shape(
     )
 
 
-class Shaper:
-    """Works out shapes for one gateway. The last one is kept: every pass asks, and hardly any pass changes it."""
+class StaticConfigBuilder:
+    """Builds static configs and caches the last one: every reconciliation needs it, and few change it."""
 
     def __init__(self, settings: Settings, paths: Paths, users: Users) -> None:
         self._settings = settings
         self._paths = paths
         self._users = users
         self._services: Services | None = None
-        self._asked: tuple[object, ...] = ()
-        self._last: Shape | None = None
+        self._inputs: tuple[object, ...] = ()
+        self._last: StaticConfig | None = None
 
-    def shape(
+    def get(
         self,
         names: Iterable[str],
         traffic: Mapping[str, Traffic],
-        guarded: Guarded | None = None,
+        guarded: GuardedPools | None = None,
         routes: Sequence[PlacedRoute] | None = None,
-    ) -> Shape:
-        """The gateway's shape for the pools `names` (besides those of the settings), which `HaproxyDriver.ensure` and `apply`
-        put in force. `traffic` is by pool; `guarded` are the pools under a policy, `routes` those that services bring
-        along (None: the registry knows of none). Raises Unsafe as `build`."""
+    ) -> StaticConfig:
+        """The static config for the pools in the settings and `names`, for `HaproxyDriver.ensure` and `apply`. `traffic` is
+        by pool. `routes` are the service routes, None if the registry has no such concept. Raises Unsafe as `build`."""
         names = tuple(names)
         services = None if routes is None else self._services_of(names, routes)
-        asked = (pools.pool_names(self._settings, names), dict(traffic), guarded or Guarded(), services)
-        if self._last is None or asked != self._asked:
-            self._last = make_shape(self._settings, names, traffic, self._paths, guarded, services)
-            self._asked = asked
+        inputs = (pools.pool_names(self._settings, names), dict(traffic), guarded or GuardedPools(), services)
+        if self._last is None or inputs != self._inputs:
+            self._last = build_static_config(self._settings, names, traffic, self._paths, guarded, services)
+            self._inputs = inputs
         return self._last
 
-    def under(self, guarded: Guarded, shape: Shape) -> Shape:
-        """`shape` with the policies of `guarded` in place of its own."""
-        guarded = replace(guarded, plain=shape.guarded.plain, sharing=shape.guarded.sharing)
-        return make_shape(self._settings, shape.pools, shape.traffic, self._paths, guarded, shape.services)
+    def with_policies(self, guarded: GuardedPools, static: StaticConfig) -> StaticConfig:
+        guarded = replace(guarded, plain=static.guarded.plain, sharing=static.guarded.sharing)
+        return build_static_config(
+            self._settings, static.pools, static.traffic, self._paths, guarded, static.services
+        )
 
     def _services_of(self, names: Sequence[str], routes: Sequence[PlacedRoute]) -> Services:
         if self._services is None or self._services.routes != tuple(routes):

@@ -1,2 +1,2 @@
-"""The guard: what a request asks for, whether that is allowed, and what it costs. A native library that HAProxy loads and
-Python calls; `verdict` has the line that it answers with."""
+"""The guard: a native library that parses a request, decides whether it is allowed, and prices it. HAProxy loads it,
+and Python calls it through `library`. `decision` describes its output."""

@@ -1,37 +1,37 @@
-//! What the arguments of a call may be, and what they cost.
+//! Validation and pricing of a call's arguments.
 
 const std = @import("std");
 const compare = @import("compare.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
-const Judge = @import("judge.zig").Judge;
+const Validator = @import("validator.zig").Validator;
 const Value = json.Value;
-const Fault = json.Fault;
+const Error = json.Error;
 const Method = policies.Method;
 const eql = std.mem.eql;
 
 const max_factor = 1_000_000_000;
 
-fn checkArg(self: *Judge, method: *const Method, rule: *const policies.Arg, found: ?*const Value) Fault!void {
+fn checkArg(self: *Validator, method: *const Method, rule: *const policies.Arg, found: ?*const Value) Error!void {
     const value = found orelse return if (rule.required) self.refuse("arg-missing", rule.say) else {};
     if (rule.forbidden) return self.refuse("arg-forbidden", rule.say);
-    const looks_into_text = switch (rule.item.type) {
+    const inspects_string = switch (rule.item.type) {
         .string, .quantity, .block, .duration => true,
         else => rule.one_of != null or rule.single,
     };
-    if (value.kind == .escaped and looks_into_text) return self.why.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.place } });
+    if (value.kind == .escaped and inspects_string) return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
     if (rule.one_of) |options| {
         for (options) |option| {
             if (value.is(option)) break;
         } else return self.refuse("arg-value", rule.say);
     }
-    if (!fieldsFit(self, rule, value) or !argFits(self, rule, value)) return self.refuse("arg-value", rule.say);
+    if (!matchesFields(self, rule, value) or !matchesArg(self, rule, value)) return self.refuse("arg-value", rule.say);
 }
 
-fn fieldsFit(self: *const Judge, rule: *const policies.Arg, value: *const Value) bool {
+fn matchesFields(self: *const Validator, rule: *const policies.Arg, value: *const Value) bool {
     const names = rule.fields orelse return true;
     if (value.kind != .object) return false;
-    var at = self.first(value);
+    var at = self.firstChild(value);
     for (0..value.count) |_| {
         for (names) |name| {
             if (eql(u8, name, self.values[at].name)) break;
@@ -41,33 +41,33 @@ fn fieldsFit(self: *const Judge, rule: *const policies.Arg, value: *const Value)
     return true;
 }
 
-fn argFits(self: *const Judge, rule: *const policies.Arg, value: *const Value) bool {
-    if (rule.single and value.kind != .array) { // a list of one
+fn matchesArg(self: *const Validator, rule: *const policies.Arg, value: *const Value) bool {
+    if (rule.single and value.kind != .array) { // treated as a one-item list
         const item = &rule.item;
         if (item.type != .any and item.type != .array) return false;
         if (item.shortest != null or item.longest != null or item.atoms != null) return false;
         if (rule.min != null or rule.max != null) return false;
         if ((rule.min_items orelse 0) > 1 or (rule.max_items orelse 1) < 1) return false;
-        return if (rule.items) |*items| compare.fits(items, value) else true;
+        return if (rule.items) |*items| compare.matchesItem(items, value) else true;
     }
-    return compare.fits(&rule.item, value) and compare.numberFits(rule, value) and listFits(self, rule, value);
+    return compare.matchesItem(&rule.item, value) and compare.isInRange(rule, value) and matchesList(self, rule, value);
 }
 
-fn listFits(self: *const Judge, rule: *const policies.Arg, value: *const Value) bool {
+fn matchesList(self: *const Validator, rule: *const policies.Arg, value: *const Value) bool {
     if (rule.min_items == null and rule.max_items == null and rule.items == null) return true;
     if (value.kind != .array) return false;
-    if (rule.min_items) |least| if (value.count < least) return false;
-    if (rule.max_items) |most| if (value.count > most) return false;
+    if (rule.min_items) |min| if (value.count < min) return false;
+    if (rule.max_items) |max| if (value.count > max) return false;
     const items = if (rule.items) |*items| items else return true;
-    var at = self.first(value);
+    var at = self.firstChild(value);
     for (0..value.count) |_| {
-        if (!compare.fits(items, &self.values[at])) return false;
+        if (!compare.matchesItem(items, &self.values[at])) return false;
         at = self.values[at].next;
     }
     return true;
 }
 
-fn refuseUnknown(self: *Judge, method: *const Method, root: *const Value, own: []const u8) Fault!void {
+fn refuseUnknown(self: *Validator, method: *const Method, root: *const Value, ignored_field: []const u8) Error!void {
     if (root.kind == .array) {
         for (0..root.count) |index| {
             for (method.known) |known| {
@@ -76,10 +76,10 @@ fn refuseUnknown(self: *Judge, method: *const Method, root: *const Value, own: [
         }
         return;
     }
-    var at = self.first(root);
+    var at = self.firstChild(root);
     for (0..root.count) |_| {
         const name = self.values[at].name;
-        if (!eql(u8, name, own)) {
+        if (!eql(u8, name, ignored_field)) {
             for (method.known) |known| {
                 if (eql(u8, known, name)) break;
             } else return self.refuse("arg-unknown", method.name);
@@ -90,7 +90,7 @@ fn refuseUnknown(self: *Judge, method: *const Method, root: *const Value, own: [
 
 const End = struct { block: ?i64, open: bool };
 
-fn rangeEnd(self: *Judge, method: *const Method, found: ?*const Value) Fault!End {
+fn rangeEnd(self: *Validator, method: *const Method, found: ?*const Value) Error!End {
     const height: ?i64 = if (self.heights.head < 0) null else self.heights.head;
     const value = found orelse return .{ .block = height, .open = true };
     if (value.is("earliest")) return .{ .block = 0, .open = false };
@@ -100,7 +100,7 @@ fn rangeEnd(self: *Judge, method: *const Method, found: ?*const Value) Fault!End
     return self.refuse("range-form", method.name);
 }
 
-pub fn blocksOf(self: *Judge, method: *const Method, root: ?*const Value) Fault!i64 {
+pub fn rangeLength(self: *Validator, method: *const Method, root: ?*const Value) Error!i64 {
     const range = if (method.range) |*range| range else return 0;
     if (range.unless) |unless| if (try self.lookup(root, unless) != null) return 0;
     const start = try rangeEnd(self, method, try self.lookup(root, range.start));
@@ -111,15 +111,15 @@ pub fn blocksOf(self: *Judge, method: *const Method, root: ?*const Value) Fault!
     return if (blocks > range.max) self.refuse("range-size", range.say) else blocks;
 }
 
-pub fn price(self: *Judge, method: *const Method, root: ?*const Value, own: []const u8) Fault!i64 {
-    if (!method.open) if (root) |value| try refuseUnknown(self, method, value, own);
+pub fn price(self: *Validator, method: *const Method, root: ?*const Value, ignored_field: []const u8) Error!i64 {
+    if (!method.open) if (root) |value| try refuseUnknown(self, method, value, ignored_field);
     for (method.args) |*rule| try checkArg(self, method, rule, try self.lookup(root, rule.path));
     if (method.any.len > 0) {
-        var given = false;
-        for (method.any) |path| given = given or try self.lookup(root, path) != null;
-        if (!given) return self.refuse("arg-missing", method.any_say);
+        var present = false;
+        for (method.any) |path| present = present or try self.lookup(root, path) != null;
+        if (!present) return self.refuse("arg-missing", method.any_say);
     }
-    const blocks = try blocksOf(self, method, root);
+    const blocks = try rangeLength(self, method, root);
     var total = method.cost;
     for (method.items) |item| if (try self.lookup(root, item.path)) |value| {
         total += item.units * (if (value.kind == .array) value.count else 1);

@@ -1,52 +1,52 @@
-//! Which blocks a call needs, and which nodes have them.
+//! Block-aware routing: the blocks that a call needs, and the lane whose nodes have them.
 
 const compare = @import("compare.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
-const Judge = @import("judge.zig").Judge;
-const any_block = @import("verdict.zig").any_block;
+const Validator = @import("validator.zig").Validator;
+const any_block = @import("decision.zig").any_block;
 const Value = json.Value;
-const Fault = json.Fault;
+const Error = json.Error;
 const Method = policies.Method;
 const Path = policies.Path;
 
 pub const Past = extern struct { old: i64 = 0, first: i64 = 0 };
-/// What the nodes of a pool have; `head` and the newest block that is `final` are -1 where they are not known.
+/// The history that a pool's nodes have. `head` and `final` (the newest finalised block) are -1 if unknown.
 pub const Heights = extern struct { head: i64 = -1, state: Past = .{}, blocks: Past = .{}, receipts: Past = .{}, final: i64 = -1 };
 
-/// Who has the blocks that a call names: the nodes of a lane, where not all have old ones, and those that know the `newest`.
+/// Routing constraints of a call: a `lane` if only some nodes have the old blocks, and the `newest` block it needs.
 pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0 };
 
-/// Blocks behind the head which some nodes may still lack.
-const recent = 128;
+/// Some nodes may still lack blocks this close to the head.
+const recent_blocks = 128;
 
-pub fn namesOtherBlock(self: *Judge, method: *const Method, root: ?*const Value) Fault!bool {
+pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
     const value = try self.lookup(root, method.block orelse return false) orelse return false;
     return !value.is("latest");
 }
 
-/// The value that names a block or transaction, by number, tag or hash.
-fn blockAt(self: *Judge, path: ?Path, root: ?*const Value) Fault!?*const Value {
+/// The argument that identifies a block or transaction by number, tag or hash.
+fn blockAt(self: *Validator, path: ?Path, root: ?*const Value) Error!?*const Value {
     const value = try self.lookup(root, path orelse return null) orelse return null;
     if (value.kind != .object) return value;
-    return self.member(value, "blockNumber") orelse self.member(value, "blockHash");
+    return self.field(value, "blockNumber") orelse self.field(value, "blockHash");
 }
 
-pub fn blocksNamed(self: *Judge, method: *const Method, root: ?*const Value) Fault!Blocks {
+pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
     const state = try blockAt(self, method.state, root);
     const blocks = try blockAt(self, method.blocks, root);
     const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(root, unless) else null else null;
     const receipts = by_hash orelse try blockAt(self, method.receipts, root);
     const end = if (method.range) |*range| try self.lookup(root, range.end) else null;
     return .{
-        .lane = try laneOfPast(self, state, blocks, receipts),
+        .lane = try historyLane(self, state, blocks, receipts),
         .newest = newestOf(self, .{ state, blocks, receipts, end }),
     };
 }
 
-/// The lane of the nodes that have what the call reads; nothing where all have it. Every node has the first block of all, and
-/// calls the first one that it has the earliest.
-fn laneOfPast(self: *Judge, state: ?*const Value, blocks: ?*const Value, receipts: ?*const Value) Fault!?[]const u8 {
+/// The lane whose nodes have the history that the call reads, or null if all do. Every node has the genesis block, and
+/// treats its own oldest block as "earliest".
+fn historyLane(self: *Validator, state: ?*const Value, blocks: ?*const Value, receipts: ?*const Value) Error!?[]const u8 {
     const heights = &self.heights;
     for (
         [_]?*const Value{ state, blocks, receipts },
@@ -61,23 +61,23 @@ fn laneOfPast(self: *Judge, state: ?*const Value, blocks: ?*const Value, receipt
         const is_state = past == &heights.state;
         const number = if (is_state and value.is("earliest")) 0 else compare.quantity(value) orelse continue;
         if (number == 0 and !is_state) continue;
-        if (number < past.first) return self.refuseBeyond(rule, past.first);
+        if (number < past.first) return self.refuseWithLimit(rule, past.first);
         if (number < past.old) return lane;
     };
     return null;
 }
 
-/// Whether it is the hash of one of the newest blocks, or of a transaction in it: then all nodes have it, or will.
-fn isNew(self: *const Judge, hash: []const u8) bool {
-    return if (self.is_new) |known| known(self.pool, hash) else false;
+/// True for the hash of a recent block or of one of its transactions, which all nodes have or soon will.
+fn isNew(self: *const Validator, hash: []const u8) bool {
+    return if (self.is_new) |callback| callback(self.pool, hash) else false;
 }
 
-fn newestOf(self: *const Judge, named: [4]?*const Value) i64 {
+fn newestOf(self: *const Validator, named: [4]?*const Value) i64 {
     if (self.heights.head < 0) return 0;
     var newest: i64 = 0;
     for (named) |found| if (found) |value| {
         if (compare.isHash(value)) return any_block;
         newest = @max(newest, compare.quantity(value) orelse 0);
     };
-    return if (newest > self.heights.head - recent) newest else 0;
+    return if (newest > self.heights.head - recent_blocks) newest else 0;
 }

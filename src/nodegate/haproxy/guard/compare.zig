@@ -1,4 +1,4 @@
-//! Texts and values of a request, compared with what a policy says.
+//! Matching of request strings and JSON values against policy rules.
 
 const std = @import("std");
 const json = @import("json.zig");
@@ -6,50 +6,50 @@ const policies = @import("policy.zig");
 const Value = json.Value;
 const eql = std.mem.eql;
 
-pub fn anyFolded(names: []const []const u8, wanted: []const u8) bool {
-    for (names) |name| if (json.folded(name, wanted)) return true;
+pub fn containsIgnoreCase(names: []const []const u8, target: []const u8) bool {
+    for (names) |name| if (json.eqlIgnoreCase(name, target)) return true;
     return false;
 }
 
-pub fn pathFits(rule: policies.Target, path: []const u8) bool {
+pub fn matchesPath(rule: policies.Target, path: []const u8) bool {
     var parts = std.mem.splitScalar(u8, path, '/');
     for (rule.segments) |segment| {
         const part = parts.next() orelse return false;
         if (segment.is) |is| {
             if (!eql(u8, is, part)) return false;
-        } else if (part.len == 0 or (segment.atoms != null and !atomsFit(segment.atoms.?, part))) return false;
+        } else if (part.len == 0 or (segment.atoms != null and !matchesAtoms(segment.atoms.?, part))) return false;
     }
     return rule.rest or parts.next() == null;
 }
 
-/// Atoms take all they can and give nothing back.
-pub fn atomsFit(atoms: policies.Atoms, text: []const u8) bool {
+/// Atoms match greedily, without backtracking.
+pub fn matchesAtoms(atoms: policies.Atoms, text: []const u8) bool {
     var at: usize = 0;
     for (atoms) |*atom| {
-        const most = if (atom.most > 0) @min(text.len, at + atom.most) else text.len;
+        const end = if (atom.max > 0) @min(text.len, at + atom.max) else text.len;
         const start = at;
-        while (at < most and atom.chars[text[at]]) at += 1;
-        if (at - start < atom.least) return false;
+        while (at < end and atom.chars[text[at]]) at += 1;
+        if (at - start < atom.min) return false;
     }
     return at == text.len;
 }
 
-pub fn anyGlob(globs: []const policies.Glob, text: []const u8, whole: bool) bool {
-    for (globs) |glob| if (globFits(glob, text, whole)) return true;
+pub fn matchesAnyGlob(globs: []const policies.Glob, text: []const u8, anchored: bool) bool {
+    for (globs) |glob| if (matchesGlob(glob, text, anchored)) return true;
     return false;
 }
 
-/// Globs are texts in order, in letters of any case.
-pub fn globFits(parts: policies.Glob, text: []const u8, whole: bool) bool {
-    if (whole and parts.len == 1) return json.folded(text, parts[0]);
+/// A glob is a sequence of substrings, matched in order and ignoring case.
+pub fn matchesGlob(parts: policies.Glob, text: []const u8, anchored: bool) bool {
+    if (anchored and parts.len == 1) return json.eqlIgnoreCase(text, parts[0]);
     var at: usize = 0;
     for (parts, 0..) |part, index| {
         const rest = text[at..];
-        if (whole and index == 0) {
-            if (rest.len < part.len or !json.folded(rest[0..part.len], part)) return false;
+        if (anchored and index == 0) {
+            if (rest.len < part.len or !json.eqlIgnoreCase(rest[0..part.len], part)) return false;
             at = part.len;
-        } else if (whole and index == parts.len - 1) {
-            return rest.len >= part.len and json.folded(rest[rest.len - part.len ..], part);
+        } else if (anchored and index == parts.len - 1) {
+            return rest.len >= part.len and json.eqlIgnoreCase(rest[rest.len - part.len ..], part);
         } else {
             at += (std.ascii.findIgnoreCase(rest, part) orelse return false) + part.len;
         }
@@ -57,8 +57,8 @@ pub fn globFits(parts: policies.Glob, text: []const u8, whole: bool) bool {
     return true;
 }
 
-/// A value as it stands in the body.
-pub fn written(value: *const Value) []const u8 {
+/// A value's source text, including a string's quotes.
+pub fn rawText(value: *const Value) []const u8 {
     return if (value.kind == .string) (value.text.ptr - 1)[0 .. value.text.len + 2] else value.text;
 }
 
@@ -77,7 +77,7 @@ pub fn isTag(value: *const Value) bool {
     return false;
 }
 
-/// The number in a text such as 0x1a, up to 2**53.
+/// Parse a hex quantity such as 0x1a, up to 2**53.
 pub fn quantity(value: *const Value) ?i64 {
     const text = value.text;
     if (value.kind != .string or text.len < 3 or text.len > 18 or text[0] != '0' or text[1] != 'x') return null;
@@ -86,14 +86,14 @@ pub fn quantity(value: *const Value) ?i64 {
     return if (number > json.max_integer) null else @intCast(number);
 }
 
-/// In nanoseconds; `ms` stands before `m`, with which it begins.
+/// In nanoseconds. `ms` must precede its prefix `m`.
 const time_units = [_]struct { []const u8, u64 }{
     .{ "ns", 1 },                .{ "us", std.time.ns_per_us }, .{ "ms", std.time.ns_per_ms },
     .{ "s", std.time.ns_per_s }, .{ "m", std.time.ns_per_min }, .{ "h", std.time.ns_per_hour },
 };
 const max_duration_bytes = 20;
 
-/// The seconds in a duration as Go writes it, such as 1m30s or 1.5s, rounded up and at most 2**53.
+/// Parse a Go duration such as 1m30s or 1.5s into seconds, rounded up and capped at 2**53.
 pub fn duration(value: *const Value) ?i64 {
     if (value.kind != .string or value.text.len == 0 or value.text.len > max_duration_bytes) return null;
     var rest = value.text;
@@ -117,7 +117,7 @@ pub fn duration(value: *const Value) ?i64 {
     return @intCast(@min(json.max_integer, (total + std.time.ns_per_s - 1) / std.time.ns_per_s));
 }
 
-/// Whether it is the hash of a block or transaction.
+/// True for a block or transaction hash.
 pub fn isHash(value: *const Value) bool {
     return value.kind == .string and value.text.len == 66 and value.text[0] == '0' and value.text[1] == 'x';
 }
@@ -126,8 +126,8 @@ pub fn numberOf(value: *const Value) ?i64 {
     return if (value.kind == .integer) value.number else quantity(value);
 }
 
-pub fn fits(rule: *const policies.Item, value: *const Value) bool {
-    const right = switch (rule.type) {
+pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
+    const has_type = switch (rule.type) {
         .any => true,
         .string => value.kind == .string,
         .integer => value.kind == .integer,
@@ -138,15 +138,15 @@ pub fn fits(rule: *const policies.Item, value: *const Value) bool {
         .block => isTag(value) or quantity(value) != null,
         .duration => duration(value) != null,
     };
-    if (!right) return false;
+    if (!has_type) return false;
     if (rule.shortest == null and rule.longest == null and rule.atoms == null) return true;
     if (value.kind != .string) return false;
-    if (rule.shortest) |least| if (value.text.len < least) return false;
-    if (rule.longest) |most| if (value.text.len > most) return false;
-    return rule.atoms == null or atomsFit(rule.atoms.?, value.text);
+    if (rule.shortest) |min| if (value.text.len < min) return false;
+    if (rule.longest) |max| if (value.text.len > max) return false;
+    return rule.atoms == null or matchesAtoms(rule.atoms.?, value.text);
 }
 
-pub fn numberFits(rule: *const policies.Arg, value: *const Value) bool {
+pub fn isInRange(rule: *const policies.Arg, value: *const Value) bool {
     if (rule.min == null and rule.max == null) return true;
     const found = if (rule.item.type == .duration) duration(value) else numberOf(value);
     const number = found orelse return rule.item.type == .block and isTag(value);

@@ -1,68 +1,69 @@
-//! The guard inside HAProxy: functions for its Lua, and converters of HAProxy's own kind, which need no Lua.
+//! The HAProxy binding: functions for the guard's Lua program, and native converters that bypass Lua.
 //!
-//! HAProxy has no public interface for these. Their layout is proven at each start; where it is another one, Lua takes over.
+//! HAProxy has no public API for converters, so the layout of its structs is verified at every start. If it differs,
+//! the Lua binding is used instead.
 
 const std = @import("std");
-const answering = @import("answering.zig");
+const cache_binding = @import("cache/binding.zig");
 const api = @import("lua.zig");
 const guard = @import("guard.zig");
-const judging = @import("judge.zig");
+const validation = @import("validator.zig");
 const policies = @import("policy.zig");
 const pools = @import("pools.zig");
-const verdicts = @import("verdict.zig");
+const decisions = @import("decision.zig");
 const Lua = api.Lua;
-const memory = std.heap.page_allocator;
+const allocator = std.heap.page_allocator;
 
 // ---- Lua
 
-/// register(): whether HAProxy has the converters.
+/// register(): register the native converters; false if that is not possible.
 fn luaRegister(lua: *Lua) callconv(.c) c_int {
     if (!native) register();
-    return api.giveTruth(lua, native);
+    return api.pushBoolean(lua, native);
 }
 
 extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, overwrite: c_int) c_int;
 
-/// setenv(NAME, VALUE): for the configuration that HAProxy is reading.
+/// setenv(NAME, VALUE): set a variable for the configuration that HAProxy is parsing.
 fn luaSetenv(lua: *Lua) callconv(.c) c_int {
-    return api.giveTruth(lua, setenv(@ptrCast(api.text(lua, 1).ptr), @ptrCast(api.text(lua, 2).ptr), 1) == 0); // Lua ends its texts with a zero
+    return api.pushBoolean(lua, setenv(@ptrCast(api.toString(lua, 1).ptr), @ptrCast(api.toString(lua, 2).ptr), 1) == 0); // Lua strings end in NUL
 }
 
-/// limit(VERDICT, AT_ONCE, IN_10S, IN_1M): the limit that the request would break, if any.
+/// limit(DECISION, CONCURRENT, UNITS_10S, UNITS_1M): the limit that the request would exceed, if any.
 fn luaLimit(lua: *Lua) callconv(.c) c_int {
-    const used: [3]i64 = .{ api.number(lua, 2), api.number(lua, 3), api.number(lua, 4) };
-    const found = verdicts.Limits.of(api.text(lua, 1)).broken(used) orelse return 0;
-    return api.giveText(lua, found);
+    const used: [3]i64 = .{ api.toInteger(lua, 2), api.toInteger(lua, 3), api.toInteger(lua, 4) };
+    const found = decisions.Limits.of(api.toString(lua, 1)).exceeded(used) orelse return 0;
+    return api.pushString(lua, found);
 }
 
-/// turn(VERDICT, IN_10S): see `verdicts.turn`.
-fn luaTurn(lua: *Lua) callconv(.c) c_int {
-    const counted = verdicts.cut(api.text(lua, 1), .account).len > 0;
-    return api.giveNumber(lua, verdicts.turn(if (counted) api.number(lua, 2) else null));
+/// queue_delay(DECISION, UNITS_10S): see `decisions.queueDelay`.
+fn luaQueueDelay(lua: *Lua) callconv(.c) c_int {
+    const counted = decisions.extract(api.toString(lua, 1), .account).len > 0;
+    return api.pushInteger(lua, decisions.queueDelay(if (counted) api.toInteger(lua, 2) else null));
 }
 
-/// cut(VERDICT, PART): see `verdicts.Part`.
+/// cut(DECISION, PART): see `decisions.Part`.
 fn luaCut(lua: *Lua) callconv(.c) c_int {
-    const part = std.meta.stringToEnum(verdicts.Part, api.text(lua, 2)) orelse return 0;
-    const found = verdicts.cut(api.text(lua, 1), part);
+    const part = std.meta.stringToEnum(decisions.Part, api.toString(lua, 2)) orelse return 0;
+    const found = decisions.extract(api.toString(lua, 1), part);
     if (found.len == 0) return 0;
-    return api.giveText(lua, found);
+    return api.pushString(lua, found);
 }
 
-/// faults(): how many judgements have failed since some thread last asked.
-fn luaFaults(lua: *Lua) callconv(.c) c_int {
-    return api.giveNumber(lua, @intCast(guard.faults.swap(0, .monotonic)));
+/// panics(): the number of panics since the last call on any thread.
+fn luaPanics(lua: *Lua) callconv(.c) c_int {
+    return api.pushInteger(lua, @intCast(guard.panics.swap(0, .monotonic)));
 }
 
 /// The module: a table of functions.
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
-    const own = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "turn", luaTurn }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "faults", luaFaults } };
-    inline for (own ++ pools.functions ++ answering.functions) |each| api.addFunction(lua, each[0], each[1]);
+    const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
+    inline for (functions ++ pools.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
     return 1;
 }
 
-// ---- HAProxy's own converters
+// ---- Native converters
 
 pub const Buffer = extern struct { size: usize, area: ?[*]u8, data: usize, head: usize };
 pub const Sample = extern struct {
@@ -80,8 +81,8 @@ const Converter = extern struct {
     process: ?*const fn (?*const anyopaque, *Sample, ?*anyopaque) callconv(.c) c_int,
     arguments: u64 = 0,
     check: ?*anyopaque = null,
-    takes: c_uint,
-    gives: c_uint,
+    in_type: c_uint,
+    out_type: c_uint,
     private: ?*anyopaque = null,
 };
 pub const Fetch = extern struct {
@@ -89,12 +90,12 @@ pub const Fetch = extern struct {
     process: ?*const fn (?*const anyopaque, *Sample, [*:0]const u8, ?*anyopaque) callconv(.c) c_int,
     arguments: u64,
     check: ?*anyopaque,
-    gives: c_ulong,
+    out_type: c_ulong,
     uses: c_uint,
     valid: c_uint,
     private: ?*anyopaque,
 
-    /// What HAProxy says of the request that `sample` belongs to.
+    /// Run this fetch on the request that `sample` belongs to; the result replaces the sample.
     pub fn of(self: *const Fetch, sample: *Sample) bool {
         return self.process.?(&no_arguments, sample, self.keyword.?, self.private) != 0;
     }
@@ -107,59 +108,59 @@ const find_sample_fetch = api.symbol(*const fn ([*]const u8, c_int) callconv(.c)
 const find_http_meth = api.symbol(*const fn ([*]const u8, c_int) callconv(.c) u8, "find_http_meth");
 
 var native = false;
-var text_type: c_int = 0;
+var string_type: c_int = 0;
 var number_type: c_int = 0;
 var fetches: struct { body: *const Fetch, size: *const Fetch, headers: *const Fetch, target: *const Fetch, method: *const Fetch, client: *const Fetch } = undefined;
-/// The account's requests at once, and its units in 10 s and in 1 m.
+/// The account's concurrent requests, and its units in 10 s and in 1 m.
 var counters: [3]*const Fetch = undefined;
-/// The id of the server that the account had last.
-pub var nearest: *const Fetch = undefined;
+/// The id of the server that the account last used.
+pub var last_server: *const Fetch = undefined;
 const verbs = [_][]const u8{ "GET", "POST", "OPTIONS", "HEAD", "PUT", "DELETE", "TRACE", "CONNECT" };
 var verb_numbers: [verbs.len]u8 = undefined;
 
-pub fn fetch(name: []const u8) error{Unknown}!*const Fetch {
+pub fn findFetch(name: []const u8) error{Unknown}!*const Fetch {
     const found = (find_sample_fetch orelse return error.Unknown)(name.ptr, @intCast(name.len)) orelse return error.Unknown;
-    const named = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
-    return if (named and found.process != null and found.arguments == 0 and found.check == null) found else error.Unknown;
+    const matches = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
+    return if (matches and found.process != null and found.arguments == 0 and found.check == null) found else error.Unknown;
 }
 
-/// The same for one that may say of which table.
-fn tracked(name: []const u8) error{Unknown}!*const Fetch {
+/// Like `findFetch`, for a fetch with an optional stick table argument.
+fn findTableFetch(name: []const u8) error{Unknown}!*const Fetch {
     const found = (find_sample_fetch orelse return error.Unknown)(name.ptr, @intCast(name.len)) orelse return error.Unknown;
-    const named = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
-    return if (named and found.process != null) found else error.Unknown;
+    const matches = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
+    return if (matches and found.process != null) found else error.Unknown;
 }
 
-fn converter(name: []const u8) error{Unknown}!*const Converter {
+fn findConverter(name: []const u8) error{Unknown}!*const Converter {
     const found = (find_sample_conv orelse return error.Unknown)(name.ptr, @intCast(name.len)) orelse return error.Unknown;
-    const named = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
-    return if (named and found.process != null and found.arguments == 0 and found.check == null) found else error.Unknown;
+    const matches = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
+    return if (matches and found.process != null and found.arguments == 0 and found.check == null) found else error.Unknown;
 }
 
-/// Looks at entries that HAProxy has side by side, and has it convert a text.
-fn prove() error{Unknown}!void {
-    fetches = .{ .body = try fetch("req.body"), .size = try fetch("req.body_size"), .headers = try fetch("req.hdrs"), .target = try fetch("pathq"), .method = try fetch("method"), .client = try fetch("src") };
-    for (&counters, [_][]const u8{ "sc1_conn_cur", "sc1_gpc0_rate", "sc2_gpc0_rate" }) |*counter, name| counter.* = try tracked(name);
-    nearest = try tracked("sc1_get_gpt0");
-    const apart = @intFromPtr(fetches.size) -% @intFromPtr(fetches.body); // req.body_len stands between them
-    if (apart < 2 * @sizeOf(Fetch) or apart > 4 * @sizeOf(Fetch) or apart % 16 != 0) return error.Unknown;
-    const next: *const Fetch = @ptrFromInt(@intFromPtr(fetches.body) + apart / 2);
+/// Verify the struct layouts by inspecting adjacent keyword entries and running two built-in converters.
+fn verifyLayout() error{Unknown}!void {
+    fetches = .{ .body = try findFetch("req.body"), .size = try findFetch("req.body_size"), .headers = try findFetch("req.hdrs"), .target = try findFetch("pathq"), .method = try findFetch("method"), .client = try findFetch("src") };
+    for (&counters, [_][]const u8{ "sc1_conn_cur", "sc1_gpc0_rate", "sc2_gpc0_rate" }) |*counter, name| counter.* = try findTableFetch(name);
+    last_server = try findTableFetch("sc1_get_gpt0");
+    const distance = @intFromPtr(fetches.size) -% @intFromPtr(fetches.body); // req.body_len lies between them
+    if (distance < 2 * @sizeOf(Fetch) or distance > 4 * @sizeOf(Fetch) or distance % 16 != 0) return error.Unknown;
+    const next: *const Fetch = @ptrFromInt(@intFromPtr(fetches.body) + distance / 2);
     if (!std.mem.eql(u8, std.mem.span(next.keyword orelse return error.Unknown), "req.body_len")) return error.Unknown;
-    if (next.gives != fetches.size.gives or next.uses != fetches.body.uses or next.valid != fetches.body.valid) return error.Unknown;
+    if (next.out_type != fetches.size.out_type or next.uses != fetches.body.uses or next.valid != fetches.body.valid) return error.Unknown;
 
-    const length = try converter("length");
-    const upper = try converter("upper");
-    if (length.takes != upper.takes or upper.takes != upper.gives or length.gives == length.takes) return error.Unknown;
-    if (fetches.size.gives != length.gives) return error.Unknown;
-    text_type = @intCast(upper.gives);
-    number_type = @intCast(length.gives);
-    // A number, an address of any kind, one of IPv4, one of IPv6, a text.
-    const address = fetches.client.gives -% @as(c_uint, @intCast(number_type));
-    if (text_type != number_type + 4 or (address != 1 and address != 2)) return error.Unknown; // 2.8 says that it is IPv4
-    var room: [64]u64 = @splat(0);
-    const sample: *Sample = @ptrCast(&room);
+    const length = try findConverter("length");
+    const upper = try findConverter("upper");
+    if (length.in_type != upper.in_type or upper.in_type != upper.out_type or length.out_type == length.in_type) return error.Unknown;
+    if (fetches.size.out_type != length.out_type) return error.Unknown;
+    string_type = @intCast(upper.out_type);
+    number_type = @intCast(length.out_type);
+    // The order of sample types: integer, any address, IPv4, IPv6, string.
+    const address = fetches.client.out_type -% @as(c_uint, @intCast(number_type));
+    if (string_type != number_type + 4 or (address != 1 and address != 2)) return error.Unknown; // 2.8 declares it as IPv4
+    var buffer: [64]u64 = @splat(0);
+    const sample: *Sample = @ptrCast(&buffer);
     var word = "nodegate".*;
-    sample.* = .{ .flags = 0, .type = text_type, .value = .{ .text = .{ .size = word.len + 1, .area = &word, .data = word.len, .head = 0 } } };
+    sample.* = .{ .flags = 0, .type = string_type, .value = .{ .text = .{ .size = word.len + 1, .area = &word, .data = word.len, .head = 0 } } };
     if (upper.process.?(&no_arguments, sample, upper.private) != 1 or !std.mem.eql(u8, sample.bytes(), "NODEGATE")) return error.Unknown;
     if (length.process.?(&no_arguments, sample, length.private) != 1) return error.Unknown;
     if (sample.value.number != word.len or sample.type != number_type) return error.Unknown;
@@ -170,36 +171,36 @@ fn prove() error{Unknown}!void {
 }
 
 fn register() void {
-    prove() catch return;
-    add("nodegate_guard", judge, 0) catch return;
-    add("nodegate_limit", findLimit, 0) catch return;
-    add("nodegate_turn", findTurn, 0) catch return;
-    add("lua.nodegate_time", writeTime, 0) catch return;
-    inline for (comptime std.enums.values(verdicts.Part)) |part| {
-        add("lua.nodegate_" ++ @tagName(part), if (part.isNumber()) cutNumber else cut, @backingInt(part)) catch return;
+    verifyLayout() catch return;
+    addConverter("nodegate_guard", validate, 0) catch return;
+    addConverter("nodegate_limit", exceededLimit, 0) catch return;
+    addConverter("nodegate_turn", queueDelay, 0) catch return;
+    addConverter("lua.nodegate_time", formatTime, 0) catch return;
+    inline for (comptime std.enums.values(decisions.Part)) |part| {
+        addConverter("lua.nodegate_" ++ @tagName(part), if (part.isNumber()) cutNumber else cut, @backingInt(part)) catch return;
     }
-    answering.register() catch return;
+    cache_binding.register() catch return;
     native = true;
 }
 
-/// HAProxy keeps a list of its own for each; what follows the entry are zeros, which end the list, however long entries are.
-pub fn add(keyword: [:0]const u8, process: @FieldType(Converter, "process"), private: usize) !void {
+/// Each converter gets its own keyword list. The zeros after the entry end the list, whatever size entries have.
+pub fn addConverter(keyword: [:0]const u8, process: @FieldType(Converter, "process"), private: usize) !void {
     const List = extern struct { next: [2]?*anyopaque = .{ null, null }, first: Converter };
-    const room = try memory.alignedAlloc(u8, .of(List), 4096);
-    @memset(room, 0);
-    const list: *List = @ptrCast(room.ptr);
-    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .takes = @intCast(if (process == &writeTime) number_type else text_type), .gives = @intCast(if (process == &cutNumber or process == &findTurn) number_type else text_type), .private = @ptrFromInt(private) } };
+    const buffer = try allocator.alignedAlloc(u8, .of(List), 4096);
+    @memset(buffer, 0);
+    const list: *List = @ptrCast(buffer.ptr);
+    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime) number_type else string_type), .out_type = @intCast(if (process == &cutNumber or process == &queueDelay) number_type else string_type), .private = @ptrFromInt(private) } };
     sample_register_convs.?(list);
-    if (try converter(keyword) != &list.first) return error.Unknown;
+    if (try findConverter(keyword) != &list.first) return error.Unknown;
 }
 
-/// From a pool's name to the verdict on the request in hand.
-fn judge(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+/// Converter: pool name to the decision on the current request.
+fn validate(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     var name: [256]u8 = undefined;
-    const given = sample.bytes();
-    const pool = name[0..@min(name.len, given.len)];
-    @memcpy(pool, given[0..pool.len]);
-    var request: judging.Request = .{ .verb = "", .target = "", .headers = "", .body = "", .size = 0 };
+    const input = sample.bytes();
+    const pool = name[0..@min(name.len, input.len)];
+    @memcpy(pool, input[0..pool.len]);
+    var request: validation.Request = .{ .verb = "", .target = "", .headers = "", .body = "", .size = 0 };
     if (fetches.size.of(sample)) request.size = @intCast(@max(0, sample.value.number));
     if (fetches.method.of(sample)) request.verb = for (verbs, verb_numbers) |verb, known| {
         if (sample.value.method.known == known) break verb;
@@ -208,37 +209,37 @@ fn judge(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_i
         break :other if (found.area) |area| area[0..found.data] else "";
     };
     if (fetches.client.of(sample)) {
-        if (sample.type == number_type + 2) request.peer = .ofV4(sample.value.v4);
-        if (sample.type == number_type + 3) request.peer = .ofV6(sample.value.v6);
+        if (sample.type == number_type + 2) request.peer = .fromV4(sample.value.v4);
+        if (sample.type == number_type + 3) request.peer = .fromV6(sample.value.v6);
     }
     // The body first: reading it may move what else is there.
     if (fetches.body.of(sample)) request.body = sample.bytes();
     if (fetches.target.of(sample)) request.target = sample.bytes();
     if (fetches.headers.of(sample)) request.headers = sample.bytes();
-    give(sample, pools.verdict(pool, request));
+    setString(sample, pools.validate(pool, request));
     return 1;
 }
 
-pub fn give(sample: *Sample, said: []const u8) void {
+pub fn setString(sample: *Sample, string: []const u8) void {
     sample.flags = 0;
-    sample.type = text_type;
-    sample.value = .{ .text = .{ .size = pools.longest, .area = @constCast(said.ptr), .data = said.len, .head = 0 } };
+    sample.type = string_type;
+    sample.value = .{ .text = .{ .size = pools.max_decision_bytes, .area = @constCast(string.ptr), .data = string.len, .head = 0 } };
 }
 
-/// The second that was written last.
+/// The most recently formatted second.
 threadlocal var last: struct { second: u64 = 0, text: [24]u8 = "1970-01-01T00:00:00.000Z".* } = .{};
 
-/// From ms since the epoch to the time in UTC, such as 2026-12-23T19:30:45.123Z.
-fn writeTime(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+/// Converter: ms since the epoch to a UTC timestamp such as 2026-12-23T19:30:45.123Z.
+fn formatTime(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const ms: u64 = @intCast(@max(0, sample.value.number));
-    if (ms / 1000 != last.second) writeSecond(ms / 1000);
+    if (ms / 1000 != last.second) formatSecond(ms / 1000);
     last.text[20..23].* = policies.fixed(3, @intCast(ms % 1000));
-    give(sample, &last.text);
+    setString(sample, &last.text);
     return 1;
 }
 
-fn writeSecond(seconds: u64) void {
-    // Years that begin in March have their odd day at the end.
+fn formatSecond(seconds: u64) void {
+    // Counting years from March puts the leap day last.
     const days = seconds / 86_400 + 719_468;
     const era, const in_era = .{ days / 146_097, days % 146_097 };
     const years = (in_era - in_era / 1460 + in_era / 36_524 - in_era / 146_096) / 365;
@@ -248,51 +249,51 @@ fn writeSecond(seconds: u64) void {
     const year = era * 400 + years + @intFromBool(month < 3);
     const parts = [_]u64{ year, month, in_year - (153 * from_march + 2) / 5 + 1, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60 };
     const ends = [_]usize{ 4, 7, 10, 13, 16, 19 };
-    var place: usize = 0;
+    var start: usize = 0;
     last = .{ .second = seconds, .text = "0000-00-00T00:00:00.000Z".* };
     for (parts, ends) |part, end| {
         var rest = part;
         var at = end;
-        while (at > place and rest > 0) : (rest /= 10) {
+        while (at > start and rest > 0) : (rest /= 10) {
             at -= 1;
             last.text[at] = '0' + @as(u8, @intCast(rest % 10));
         }
-        place = end + 1;
+        start = end + 1;
     }
 }
 
-/// From a verdict to the limit that the request would break, if any.
-fn findLimit(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const limits = verdicts.Limits.of(sample.bytes());
+/// Converter: decision to the limit that the request would exceed, if any.
+fn exceededLimit(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const limits = decisions.Limits.of(sample.bytes());
     var used: [counters.len]i64 = @splat(0);
     for (counters, &used) |counter, *count| if (counter.of(sample)) {
         count.* = sample.value.number;
     };
-    give(sample, limits.broken(used) orelse return 0);
+    setString(sample, limits.exceeded(used) orelse return 0);
     return 1;
 }
 
-/// From a verdict to the ms that the request stands back in queues.
-fn findTurn(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const counted = verdicts.cut(sample.bytes(), .account).len > 0 and counters[1].of(sample);
-    sample.value = .{ .number = verdicts.turn(if (counted) sample.value.number else null) };
+/// Converter: decision to the request's queue delay in ms.
+fn queueDelay(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const counted = decisions.extract(sample.bytes(), .account).len > 0 and counters[1].of(sample);
+    sample.value = .{ .number = decisions.queueDelay(if (counted) sample.value.number else null) };
     sample.type = number_type;
     return 1;
 }
 
-/// A part of a verdict; `private` says which.
+/// Converter: decision to the part that `private` selects.
 fn cut(_: ?*const anyopaque, sample: *Sample, private: ?*anyopaque) callconv(.c) c_int {
     const line = sample.bytes();
-    const found = verdicts.cut(line, @fromBackingInt(@intCast(@intFromPtr(private))));
+    const found = decisions.extract(line, @fromBackingInt(@intCast(@intFromPtr(private))));
     sample.value.text.area = @constCast(found.ptr);
     sample.value.text.data = found.len;
     sample.value.text.size = 0;
     return @intFromBool(found.len > 0);
 }
 
-/// The same as a number.
+/// Like `cut`, for a numeric part.
 fn cutNumber(_: ?*const anyopaque, sample: *Sample, private: ?*anyopaque) callconv(.c) c_int {
-    const found = verdicts.numberOfPart(sample.bytes(), @fromBackingInt(@intCast(@intFromPtr(private)))) orelse return 0;
+    const found = decisions.numberPart(sample.bytes(), @fromBackingInt(@intCast(@intFromPtr(private)))) orelse return 0;
     sample.type = number_type;
     sample.value = .{ .number = found };
     return 1;

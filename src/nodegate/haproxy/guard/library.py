@@ -1,4 +1,4 @@
-"""The native guard for Python. Calls release the interpreter's lock, so that threads judge side by side."""
+"""Python bindings for the native guard. Calls release the GIL, so threads validate in parallel."""
 
 from __future__ import annotations
 
@@ -8,27 +8,26 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from pathlib import Path
 
-from nodegate.common.model import Heights, Past
+from nodegate.common.model import Heights, Retention
+from nodegate.haproxy.guard.decision import BatchCall, Decision, parse_batch
 
 FILE = Path(__file__).with_name(f"libguard-{platform.machine()}.so")
-"""Made when nodegate is built (`scripts/build_guard.py`)."""
+"""Built with nodegate (`scripts/build_guard.py`)."""
 
-LONGEST = 16_384
-"""Bytes of a verdict at most."""
+MAX_DECISION_BYTES = 16_384
 
-LONGEST_CALLS = 1000 * 4096
-"""Bytes of those on the calls of a batch."""
+MAX_BATCH_DECISION_BYTES = 1000 * 4096
 
 
 class GuardUnavailable(Exception):
-    """The library is missing, or made for another machine."""
+    """The library is missing, or built for another architecture."""
 
 
 class InvalidPolicy(Exception):
-    """The texts are no whole policy."""
+    """The program is not a complete policy."""
 
 
-class _Text(ctypes.Structure):
+class _Slice(ctypes.Structure):
     _fields_ = (("start", ctypes.c_char_p), ("length", ctypes.c_size_t))
 
 
@@ -46,21 +45,21 @@ class _Heights(ctypes.Structure):
     )
 
 
-class _Asked(ctypes.Structure):
+class _Request(ctypes.Structure):
     _fields_ = (
-        ("verb", _Text),
-        ("target", _Text),
-        ("headers", _Text),
-        ("body", _Text),
+        ("verb", _Slice),
+        ("target", _Slice),
+        ("headers", _Slice),
+        ("body", _Slice),
         ("size", ctypes.c_int64),
-        ("peer", _Text),
+        ("peer", _Slice),
         ("heights", _Heights),
     )
 
 
 @cache
 def content() -> bytes:
-    """The library as a file. Raises GuardUnavailable."""
+    """The bytes of the library file. Raises GuardUnavailable."""
     try:
         return FILE.read_bytes()
     except OSError as error:
@@ -74,31 +73,31 @@ def _library() -> ctypes.CDLL:
     except OSError as error:
         raise GuardUnavailable(f"the guard cannot be loaded: {error}; install nodegate again") from error
     library.guard_load.restype = ctypes.c_void_p
-    library.guard_load.argtypes = [_Text, _Text]
+    library.guard_load.argtypes = [_Slice, _Slice]
     library.guard_free.restype = None
     library.guard_free.argtypes = [ctypes.c_void_p]
-    for judge in (library.guard_judge, library.guard_body, library.guard_calls):
-        judge.restype = ctypes.c_size_t
-        judge.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Asked), ctypes.c_char_p, ctypes.c_size_t]
+    for function in (library.guard_judge, library.guard_body, library.guard_calls):
+        function.restype = ctypes.c_size_t
+        function.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Request), ctypes.c_char_p, ctypes.c_size_t]
     return library
 
 
 class Guard:
-    """A policy that is ready to judge requests, in any number of threads at once."""
+    """A loaded policy that validates requests. Thread-safe."""
 
-    def __init__(self, name: str, texts: Iterable[str]) -> None:
-        """`texts` are those that `guard_entries` makes, in order. Raises InvalidPolicy, GuardUnavailable."""
+    def __init__(self, name: str, parts: Iterable[str]) -> None:
+        """`parts` are the JSON strings from `guard_entries`, in order. Raises InvalidPolicy, GuardUnavailable."""
         self._policy: int | None = None
         self._library = _library()
-        self._policy = self._library.guard_load(_text(name.encode()), _text("\n".join(texts).encode()))
+        self._policy = self._library.guard_load(_slice(name.encode()), _slice("\n".join(parts).encode()))
         if self._policy is None:
-            raise InvalidPolicy(f"the policy {name} is not complete")
+            raise InvalidPolicy(f"the policy {name} is incomplete")
 
     def __del__(self) -> None:
         if self._policy is not None:
             self._library.guard_free(self._policy)
 
-    def judge(
+    def validate(
         self,
         method: str,
         target: bytes,
@@ -108,42 +107,45 @@ class Guard:
         heights: Heights | None = None,
         size: int | None = None,
         peer: str = "",
-    ) -> str:
-        """The verdict on a request, as `verdict.read` takes it. `size` is that of the body as far as it is known, where
-        `body` may be only what has come of it. `peer` is the address of the connection; without it no network is looked at."""
-        asked = _asked(headers, body, heights, peer)
-        asked.verb, asked.target = _text(method.encode()), _text(target)
-        asked.size = -1 if size is None else size
-        return self._ask(self._library.guard_judge, asked, LONGEST)
+    ) -> Decision:
+        """Validate a request. `size` is the body's size as far as it is known; `body` may be only its beginning.
+        `peer` is the connection's address; without it the network rules are skipped."""
+        request = _request(headers, body, heights, peer)
+        request.verb, request.target = _slice(method.encode()), _slice(target)
+        request.size = -1 if size is None else size
+        return Decision.parse(self._invoke(self._library.guard_judge, request, MAX_DECISION_BYTES))
 
-    def judge_body(self, body: bytes, *, heights: Heights | None = None) -> str:
-        """The verdict on a request of which the body alone is known."""
-        return self._ask(self._library.guard_body, _asked((), body, heights, ""), LONGEST)
+    def validate_body(self, body: bytes, *, heights: Heights | None = None) -> Decision:
+        return Decision.parse(
+            self._invoke(self._library.guard_body, _request((), body, heights, ""), MAX_DECISION_BYTES)
+        )
 
-    def calls(
+    def validate_calls(
         self,
         headers: Sequence[tuple[str, bytes]],
         body: bytes,
         *,
         heights: Heights | None = None,
         peer: str = "",
-    ) -> str:
-        """The verdicts on the calls of a body, each by itself, as `verdict.read_calls` takes them."""
-        return self._ask(self._library.guard_calls, _asked(headers, body, heights, peer), LONGEST_CALLS)
+    ) -> tuple[BatchCall, ...]:
+        request = _request(headers, body, heights, peer)
+        return parse_batch(self._invoke(self._library.guard_calls, request, MAX_BATCH_DECISION_BYTES), body)
 
-    def _ask(self, judge: Callable[..., int], asked: _Asked, most: int) -> str:
-        out = ctypes.create_string_buffer(most)
-        length = judge(self._policy, ctypes.byref(asked), out, most)
+    def _invoke(self, function: Callable[..., int], request: _Request, max_bytes: int) -> str:
+        out = ctypes.create_string_buffer(max_bytes)
+        length = function(self._policy, ctypes.byref(request), out, max_bytes)
         return ctypes.string_at(out, length).decode()
 
 
-def _asked(headers: Sequence[tuple[str, bytes]], body: bytes, heights: Heights | None, peer: str) -> _Asked:
+def _request(
+    headers: Sequence[tuple[str, bytes]], body: bytes, heights: Heights | None, peer: str
+) -> _Request:
     known = heights or Heights()
     block = b"".join(b"%s: %s\r\n" % (name.lower().encode(), value) for name, value in headers) + b"\r\n"
-    return _Asked(
-        headers=_text(block),
-        body=_text(body),
-        peer=_text(peer.encode()),
+    return _Request(
+        headers=_slice(block),
+        body=_slice(body),
+        peer=_slice(peer.encode()),
         heights=_Heights(
             _height(known.head),
             _past(known.state),
@@ -154,13 +156,13 @@ def _asked(headers: Sequence[tuple[str, bytes]], body: bytes, heights: Heights |
     )
 
 
-def _text(data: bytes) -> _Text:
-    return _Text(data, len(data))
+def _slice(data: bytes) -> _Slice:
+    return _Slice(data, len(data))
 
 
-def _height(known: int | None) -> int:
-    return -1 if known is None else known
+def _height(height: int | None) -> int:
+    return -1 if height is None else height
 
 
-def _past(past: Past) -> _Past:
+def _past(past: Retention) -> _Past:
     return _Past(past.old, past.first)

@@ -1,4 +1,4 @@
-//! Lua's interface for C, as HAProxy has it.
+//! Bindings to the Lua C API that HAProxy exports.
 
 pub const Lua = opaque {};
 pub const Function = *const fn (*Lua) callconv(.c) c_int;
@@ -17,30 +17,30 @@ const lua_pushcclosure = symbol(*const fn (*Lua, Function, c_int) callconv(.c) v
 const lua_createtable = symbol(*const fn (*Lua, c_int, c_int) callconv(.c) void, "lua_createtable");
 const lua_setfield = symbol(*const fn (*Lua, c_int, [*:0]const u8) callconv(.c) void, "lua_setfield");
 
-pub fn text(lua: *Lua, place: c_int) []const u8 {
+pub fn toString(lua: *Lua, index: c_int) []const u8 {
     var length: usize = 0;
-    return if (lua_tolstring.?(lua, place, &length)) |start| start[0..length] else "";
+    return if (lua_tolstring.?(lua, index, &length)) |start| start[0..length] else "";
 }
 
-pub fn number(lua: *Lua, place: c_int) i64 {
-    return lua_tointegerx.?(lua, place, null);
+pub fn toInteger(lua: *Lua, index: c_int) i64 {
+    return lua_tointegerx.?(lua, index, null);
 }
 
-pub fn truth(lua: *Lua, place: c_int) bool {
-    return lua_toboolean.?(lua, place) != 0;
+pub fn toBoolean(lua: *Lua, index: c_int) bool {
+    return lua_toboolean.?(lua, index) != 0;
 }
 
-pub fn giveText(lua: *Lua, value: []const u8) c_int {
+pub fn pushString(lua: *Lua, value: []const u8) c_int {
     _ = lua_pushlstring.?(lua, value.ptr, value.len);
     return 1;
 }
 
-pub fn giveNumber(lua: *Lua, value: i64) c_int {
+pub fn pushInteger(lua: *Lua, value: i64) c_int {
     lua_pushinteger.?(lua, value);
     return 1;
 }
 
-pub fn giveTruth(lua: *Lua, value: bool) c_int {
+pub fn pushBoolean(lua: *Lua, value: bool) c_int {
     lua_pushboolean.?(lua, @intFromBool(value));
     return 1;
 }
@@ -49,7 +49,7 @@ pub fn createTable(lua: *Lua) void {
     lua_createtable.?(lua, 0, 8);
 }
 
-/// Put a function into the table on top.
+/// Add a function to the table on top of the stack.
 pub fn addFunction(lua: *Lua, name: [*:0]const u8, function: Function) void {
     lua_pushcclosure.?(lua, function, 0);
     lua_setfield.?(lua, -2, name);

@@ -1,163 +1,162 @@
-//! What HAProxy's threads know of pools: their policies, and how far they are.
+//! Per-pool state inside HAProxy: the active policy and the block heights.
 
 const std = @import("std");
-const answering = @import("answering.zig");
+const cache_binding = @import("cache/binding.zig");
 const api = @import("lua.zig");
 const guard = @import("guard.zig");
-const judging = @import("judge.zig");
+const validation = @import("validator.zig");
 const Lua = api.Lua;
-const memory = std.heap.page_allocator;
+const allocator = std.heap.page_allocator;
 
-/// Bytes of a verdict at most.
-pub const longest = 16_384;
-threadlocal var answer: [longest]u8 = undefined;
+pub const max_decision_bytes = 16_384;
+threadlocal var decision_buffer: [max_decision_bytes]u8 = undefined;
 
-/// What all threads know of a pool. Its heights are written by one thread at a time.
+/// Pool state shared by all threads. `heights` is protected by a seqlock, with one writer at a time.
 const Pool = struct {
     policy: u32,
-    heights: judging.Heights = .{},
-    writes: std.atomic.Value(u32) = .init(0),
+    heights: validation.Heights = .{},
+    sequence: std.atomic.Value(u32) = .init(0),
 
-    fn present(self: *Pool) judging.Heights {
+    fn readHeights(self: *Pool) validation.Heights {
         while (true) {
-            const before = self.writes.load(.acquire);
-            const found = @as(*volatile judging.Heights, &self.heights).*;
-            if (before % 2 == 0 and self.writes.load(.acquire) == before) return found;
+            const miss_line = self.sequence.load(.acquire);
+            const found = @as(*volatile validation.Heights, &self.heights).*;
+            if (miss_line % 2 == 0 and self.sequence.load(.acquire) == miss_line) return found;
             std.atomic.spinLoopHint();
         }
     }
 };
 
-const most_policies = 1024;
+const max_policies = 1024;
 var pools: std.StringHashMapUnmanaged(Pool) = .empty;
 var names: std.StringArrayHashMapUnmanaged(void) = .empty;
-/// The policies of the start, by the place of their name, until a thread has taken over another one.
-var initial: [most_policies]?*guard.Loaded = @splat(null);
-threadlocal var own: [most_policies]?*guard.Loaded = @splat(null);
-var writing: std.atomic.Value(bool) = .init(false);
+/// The policies loaded at startup, by index in `names`. A thread uses them until it loads a newer version.
+var initial: [max_policies]?*guard.LoadedPolicy = @splat(null);
+threadlocal var per_thread: [max_policies]?*guard.LoadedPolicy = @splat(null);
+var write_lock: std.atomic.Value(bool) = .init(false);
 
-const no_policy = guard.refusedBy("the gateway has no valid policy for this kind of node");
+const no_policy = guard.policyRefusal("the gateway has no valid policy for this kind of node");
 
-/// The policy that this thread obeys for a pool.
-pub fn policyOf(pool: []const u8) ?*const guard.Loaded {
-    return obeyed(pools.getPtr(pool) orelse return null);
+/// This thread's active policy for a pool.
+pub fn policyOf(pool: []const u8) ?*const guard.LoadedPolicy {
+    return activePolicy(pools.getPtr(pool) orelse return null);
 }
 
-fn obeyed(pool: *const Pool) ?*const guard.Loaded {
-    return own[pool.policy] orelse initial[pool.policy];
+fn activePolicy(pool: *const Pool) ?*const guard.LoadedPolicy {
+    return per_thread[pool.policy] orelse initial[pool.policy];
 }
 
-pub fn verdict(pool: []const u8, asked: judging.Request) []const u8 {
+pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     const found = pools.getPtr(pool) orelse return no_policy;
-    const loaded = obeyed(found) orelse return no_policy;
-    var request = asked;
+    const loaded = activePolicy(found) orelse return no_policy;
+    var request = base;
     request.pool = pool;
-    request.is_new = answering.isNew;
-    request.wrote = answering.noteWriter;
-    return guard.verdict(loaded, found.present(), request, &answer);
+    request.is_new = cache_binding.isNew;
+    request.on_write = cache_binding.addWriter;
+    return guard.validate(loaded, found.readHeights(), request, &decision_buffer);
 }
 
-/// pools("POOL=POLICY,…"): whether they can be taken; only the first call at the start counts.
+/// pools("POOL=POLICY,…"): register the pools; false if the list is invalid. Only the first call has an effect.
 fn luaPools(lua: *Lua) callconv(.c) c_int {
-    if (pools.count() == 0) notePools(api.text(lua, 1)) catch return api.giveTruth(lua, false);
-    return api.giveTruth(lua, true);
+    if (pools.count() == 0) registerPools(api.toString(lua, 1)) catch return api.pushBoolean(lua, false);
+    return api.pushBoolean(lua, true);
 }
 
-fn notePools(words: []const u8) !void {
-    var each = std.mem.tokenizeScalar(u8, words, ',');
-    while (each.next()) |word| {
-        const equals = std.mem.indexOfScalar(u8, word, '=') orelse return error.Invalid;
-        const policy = try names.getOrPut(memory, try memory.dupe(u8, word[equals + 1 ..]));
-        if (policy.index == most_policies) return error.Invalid;
-        try pools.put(memory, try memory.dupe(u8, word[0..equals]), .{ .policy = @intCast(policy.index) });
+fn registerPools(list: []const u8) !void {
+    var each = std.mem.tokenizeScalar(u8, list, ',');
+    while (each.next()) |pair| {
+        const equals = std.mem.indexOfScalar(u8, pair, '=') orelse return error.Invalid;
+        const policy = try names.getOrPut(allocator, try allocator.dupe(u8, pair[equals + 1 ..]));
+        if (policy.index == max_policies) return error.Invalid;
+        try pools.put(allocator, try allocator.dupe(u8, pair[0..equals]), .{ .policy = @intCast(policy.index) });
     }
 }
 
-/// take(POLICY, TEXTS, IS_START): whether the policy is whole; this thread obeys it from now on, at the start all do.
-fn luaTake(lua: *Lua) callconv(.c) c_int {
-    const place = names.getIndex(api.text(lua, 1)) orelse return api.giveTruth(lua, false);
-    const at_start = api.number(lua, 3) != 0;
-    if (at_start and initial[place] != null) return api.giveTruth(lua, true);
-    const loaded = guard.load(api.text(lua, 1), api.text(lua, 2)) orelse return api.giveTruth(lua, false);
+/// load(POLICY, SOURCE, AT_START): activate a policy on this thread, or on all at startup; false if it is invalid.
+fn luaLoad(lua: *Lua) callconv(.c) c_int {
+    const index = names.getIndex(api.toString(lua, 1)) orelse return api.pushBoolean(lua, false);
+    const at_start = api.toInteger(lua, 3) != 0;
+    if (at_start and initial[index] != null) return api.pushBoolean(lua, true);
+    const loaded = guard.load(api.toString(lua, 1), api.toString(lua, 2)) orelse return api.pushBoolean(lua, false);
     if (at_start) {
-        initial[place] = loaded;
+        initial[index] = loaded;
     } else {
-        if (own[place]) |old| guard.guard_free(old);
-        own[place] = loaded;
+        if (per_thread[index]) |old| guard.guard_free(old);
+        per_thread[index] = loaded;
     }
-    return api.giveTruth(lua, true);
+    return api.pushBoolean(lua, true);
 }
 
-/// heights(POOL, TEXT): whether there is such a pool. The text has the numbers of `judging.Heights`, parted by `|`.
-fn luaHeights(lua: *Lua) callconv(.c) c_int {
-    const pool = pools.getPtr(api.text(lua, 1)) orelse return api.giveTruth(lua, false);
+/// set_heights(POOL, HEIGHTS): false for an unknown pool. HEIGHTS is the fields of `Heights`, separated by `|`.
+fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
+    const pool = pools.getPtr(api.toString(lua, 1)) orelse return api.pushBoolean(lua, false);
     var numbers: [8]i64 = .{ -1, 0, 0, 0, 0, 0, 0, -1 };
-    var fields = std.mem.splitScalar(u8, api.text(lua, 2), '|');
-    for (&numbers) |*each| each.* = std.fmt.parseInt(i64, fields.next() orelse break, 10) catch return api.giveTruth(lua, false);
-    while (writing.swap(true, .acquire)) std.atomic.spinLoopHint();
-    _ = pool.writes.fetchAdd(1, .acq_rel);
-    @as(*volatile judging.Heights, &pool.heights).* = .{
+    var fields = std.mem.splitScalar(u8, api.toString(lua, 2), '|');
+    for (&numbers) |*each| each.* = std.fmt.parseInt(i64, fields.next() orelse break, 10) catch return api.pushBoolean(lua, false);
+    while (write_lock.swap(true, .acquire)) std.atomic.spinLoopHint();
+    _ = pool.sequence.fetchAdd(1, .acq_rel);
+    @as(*volatile validation.Heights, &pool.heights).* = .{
         .head = numbers[0],
         .state = .{ .old = numbers[1], .first = numbers[2] },
         .blocks = .{ .old = numbers[3], .first = numbers[4] },
         .receipts = .{ .old = numbers[5], .first = numbers[6] },
         .final = numbers[7],
     };
-    _ = pool.writes.fetchAdd(1, .acq_rel);
-    writing.store(false, .release);
-    return api.giveTruth(lua, true);
+    _ = pool.sequence.fetchAdd(1, .acq_rel);
+    write_lock.store(false, .release);
+    return api.pushBoolean(lua, true);
 }
 
-/// form(POOL): how the requests of its policy are written; nothing where there is none.
+/// form(POOL): the request format of its policy, or nil without a policy.
 fn luaForm(lua: *Lua) callconv(.c) c_int {
-    const loaded = policyOf(api.text(lua, 1)) orelse return 0;
+    const loaded = policyOf(api.toString(lua, 1)) orelse return 0;
     const name = @tagName(loaded.policy.form);
-    return api.giveText(lua, name);
+    return api.pushString(lua, name);
 }
 
-/// head(POOL): its newest block, if that is known.
+/// head(POOL): its newest block, or nil if unknown.
 fn luaHead(lua: *Lua) callconv(.c) c_int {
-    const pool = pools.getPtr(api.text(lua, 1)) orelse return 0;
-    const head = pool.present().head;
+    const pool = pools.getPtr(api.toString(lua, 1)) orelse return 0;
+    const head = pool.readHeights().head;
     if (head < 0) return 0;
-    return api.giveNumber(lua, head);
+    return api.pushInteger(lua, head);
 }
 
-/// heights_of(POOL): as `heights` takes them.
-fn luaHeightsOf(lua: *Lua) callconv(.c) c_int {
-    const known: judging.Heights = if (pools.getPtr(api.text(lua, 1))) |pool| pool.present() else .{};
-    var room: [8 * 21]u8 = undefined;
-    const said = std.fmt.bufPrint(&room, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
-        known.head, known.state.old, known.state.first, known.blocks.old, known.blocks.first, known.receipts.old, known.receipts.first, known.final,
+/// get_heights(POOL): the heights in the format of `set_heights`.
+fn luaGetHeights(lua: *Lua) callconv(.c) c_int {
+    const heights: validation.Heights = if (pools.getPtr(api.toString(lua, 1))) |pool| pool.readHeights() else .{};
+    var buffer: [8 * 21]u8 = undefined;
+    const result = std.fmt.bufPrint(&buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
+        heights.head, heights.state.old, heights.state.first, heights.blocks.old, heights.blocks.first, heights.receipts.old, heights.receipts.first, heights.final,
     }) catch return 0;
-    return api.giveText(lua, said);
+    return api.pushString(lua, result);
 }
 
-/// judge(POOL, METHOD, TARGET, HEADERS, BODY, SIZE, CLIENT): the verdict.
-fn luaJudge(lua: *Lua) callconv(.c) c_int {
-    const said = verdict(api.text(lua, 1), .{
-        .verb = api.text(lua, 2),
-        .target = api.text(lua, 3),
-        .headers = api.text(lua, 4),
-        .body = api.text(lua, 5),
-        .size = @intCast(@max(0, api.number(lua, 6))),
-        .peer = .parse(api.text(lua, 7)),
+/// validate(POOL, METHOD, TARGET, HEADERS, BODY, SIZE, CLIENT): the decision.
+fn luaValidate(lua: *Lua) callconv(.c) c_int {
+    const result = validate(api.toString(lua, 1), .{
+        .verb = api.toString(lua, 2),
+        .target = api.toString(lua, 3),
+        .headers = api.toString(lua, 4),
+        .body = api.toString(lua, 5),
+        .size = @intCast(@max(0, api.toInteger(lua, 6))),
+        .peer = .parse(api.toString(lua, 7)),
     });
-    return api.giveText(lua, said);
+    return api.pushString(lua, result);
 }
 
-/// The same for a batch of 1000 calls.
-const most_calls = 1000 * 4096;
+/// Buffer size for the decisions on a batch of 1000 calls.
+const max_calls_bytes = 1000 * 4096;
 
-/// calls(POOL, BODY): the verdicts on the calls of a body, as `batches.calls` writes them; whoever asks.
+/// calls(POOL, BODY): a decision per call, in the format of `batches.calls`. The client is not identified.
 fn luaCalls(lua: *Lua) callconv(.c) c_int {
-    const found = pools.getPtr(api.text(lua, 1)) orelse return 0;
-    const loaded = obeyed(found) orelse return 0;
-    const room = memory.rawAlloc(most_calls, .@"1", @returnAddress()) orelse return 0;
-    defer memory.rawFree(room[0..most_calls], .@"1", @returnAddress());
-    const said = guard.calls(loaded, found.present(), .{ .body = api.text(lua, 2), .pool = api.text(lua, 1), .is_new = answering.isNew }, room[0..most_calls]);
-    return api.giveText(lua, said);
+    const found = pools.getPtr(api.toString(lua, 1)) orelse return 0;
+    const loaded = activePolicy(found) orelse return 0;
+    const buffer = allocator.rawAlloc(max_calls_bytes, .@"1", @returnAddress()) orelse return 0;
+    defer allocator.rawFree(buffer[0..max_calls_bytes], .@"1", @returnAddress());
+    const result = guard.calls(loaded, found.readHeights(), .{ .body = api.toString(lua, 2), .pool = api.toString(lua, 1), .is_new = cache_binding.isNew }, buffer[0..max_calls_bytes]);
+    return api.pushString(lua, result);
 }
 
-/// For Lua, beside those that need no pool.
-pub const functions = .{ .{ "pools", luaPools }, .{ "take", luaTake }, .{ "heights", luaHeights }, .{ "heights_of", luaHeightsOf }, .{ "form", luaForm }, .{ "head", luaHead }, .{ "judge", luaJudge }, .{ "calls", luaCalls } };
+/// The Lua functions that depend on a pool.
+pub const functions = .{ .{ "pools", luaPools }, .{ "load", luaLoad }, .{ "set_heights", luaSetHeights }, .{ "get_heights", luaGetHeights }, .{ "form", luaForm }, .{ "head", luaHead }, .{ "validate", luaValidate }, .{ "calls", luaCalls } };

@@ -1,4 +1,4 @@
-"""What HAProxy reports of itself, read into values. Odd bytes raise Malformed, never anything else."""
+"""Parsers for HAProxy's status reports. Unexpected input raises Malformed, never another error."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from operator import itemgetter
 from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Server, ServerState, ServerTraffic
 from nodegate.haproxy.config.backend.server_names import server_name
-from nodegate.haproxy.config.backend.servers import read_traits
+from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.config.frontend import acme, registration
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
-from nodegate.haproxy.protocol.wire import accepted
+from nodegate.haproxy.protocol.wire import check_reply
 
 Key = tuple[str, str]
 
 _DRAIN = 0x08 | 0x10  # forced, inherited (HAProxy's SRV_ADMF_FDRAIN, SRV_ADMF_IDRAIN)
 _MAINT = 0x01 | 0x02 | 0x20 | 0x40
-"""Forced, inherited, by DNS, by name. Not 0x04: it says that the configuration file disabled the server, which stays
-said when the server is made ready; the file sets 0x01 with it."""
-_NO_NODES = (
+"""Forced, inherited, by DNS, by name. Not 0x04 (disabled in the configuration file), which stays set after the server
+is made ready; the file sets 0x01 along with it."""
+_NON_NODE_BACKENDS = (
     registration.BACKEND,
     acme.BACKEND,
     subscriptions.BACKEND,
@@ -32,10 +32,10 @@ _NO_NODES = (
     grpc.BACKEND,
     rewriting.BACKEND,
 )
-"""What the names of backends begin with whose servers are no nodes."""
+"""Name prefixes of the backends whose servers are not nodes."""
 _STOPPED = 0
 _UNIX = "-"
-"""What stands for the address of a UNIX socket. Servers of nodes have one only where requests are rewritten."""
+"""The address reported for a UNIX socket. A node's server has one only if its requests are rewritten."""
 _SERVER_ROW = "2"
 _STATE_COLUMNS = (
     "be_name", "srv_name", "srv_addr", "srv_port", "srv_op_state", "srv_admin_state", "srv_uweight", "srv_check_addr",
@@ -59,9 +59,8 @@ _SUCCESS = re.compile(r"Success=(?P<done>[01])")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Info:
-    """What `show info` tells of a worker: process id, uptime in seconds, the operator's description, whether it is on
-    its way out, how many lines of the access log found no room in the pipe, and how many connections there are of how
-    many that it takes."""
+    """A worker's `show info`. `uptime` is in seconds, `description` is the operator's, and `dropped_logs` counts
+    access log lines lost to a full pipe."""
 
     pid: int
     uptime: float
@@ -75,16 +74,16 @@ class Info:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Processes:
-    """What `show proc` tells of a master: its process id, and those of its present and replaced workers."""
+    """A master's `show proc`: the process ids of the master, its current workers and its old workers."""
 
     master: int
     workers: tuple[int, ...]
     old_workers: tuple[int, ...]
 
 
-def read_info(reply: str) -> Info:
-    """The reply to `show info`. Raises Malformed when a field is missing or not a number."""
-    fields = dict(line.partition(": ")[::2] for line in accepted(reply).splitlines())
+def parse_info(reply: str) -> Info:
+    """Parse the reply to `show info`. Raises Malformed if a field is missing or not a number."""
+    fields = dict(line.partition(": ")[::2] for line in check_reply(reply).splitlines())
     try:
         return Info(
             pid=int(fields["Pid"]),
@@ -100,11 +99,11 @@ def read_info(reply: str) -> Info:
         raise Malformed(f"HAProxy's `show info` cannot be understood: {error}") from error
 
 
-def read_processes(reply: str) -> Processes:
-    """The reply to the master's `show proc`. Raises Malformed when there is no master in it."""
+def parse_processes(reply: str) -> Processes:
+    """Parse the reply to the master's `show proc`. Raises Malformed if it lists no master."""
     found: dict[str, list[int]] = {"master": [], "workers": [], "old workers": []}
     section = "master"
-    for line in accepted(reply).splitlines():
+    for line in check_reply(reply).splitlines():
         if line.startswith("# "):
             section = line.removeprefix("# ").strip()
         elif (cells := line.split()) and cells[0].isascii() and cells[0].isdigit():
@@ -116,9 +115,8 @@ def read_processes(reply: str) -> Processes:
     )
 
 
-def read_reload(reply: str) -> str:
-    """What HAProxy said while it loaded. Raises Refused with these words when the old worker stayed, and
-    Malformed when the reply says neither."""
+def parse_reload(reply: str) -> str:
+    """A reload's messages. Raises Refused with them if it failed (the old worker remains), Malformed without a result."""
     match = _SUCCESS.search(reply)
     if match is None:
         raise Malformed(f"HAProxy's reply to `reload` cannot be understood: {reply[:200]!r}")
@@ -128,10 +126,10 @@ def read_reload(reply: str) -> str:
     return text
 
 
-def read_map(reply: str) -> dict[str, str]:
+def parse_map(reply: str) -> dict[str, str]:
     """The entries of a map, from `show map NAME`. Raises Malformed, or Refused when there is no such map."""
     entries: dict[str, str] = {}
-    for line in accepted(reply).splitlines():
+    for line in check_reply(reply).splitlines():
         cells = line.split(" ", 2)
         if len(cells) != 3 or not cells[0].startswith("0x"):
             raise Malformed(f"HAProxy's map has a line that cannot be understood: {line[:200]!r}")
@@ -139,20 +137,20 @@ def read_map(reply: str) -> dict[str, str]:
     return entries
 
 
-def read_servers(state: str, stat: str) -> tuple[dict[Key, Server], dict[Key, ServerTraffic]]:
+def parse_servers(state: str, stat: str) -> tuple[dict[Key, Server], dict[Key, ServerTraffic]]:
     """All servers and their counters, from the replies to `show servers state` and `show stat`.
 
-    A server that is in one of them only (added or deleted in between) is left out: the next look will
-    see it, and so are those that are no nodes. Raises Malformed when a column is missing or a value is not what it must be.
+    A server that is in only one reply (added or deleted in between) is omitted until the next poll. Servers that are
+    not nodes are always omitted. Raises Malformed for a missing column or an invalid value.
 
-    A node that is called anew has two servers until the former one is gone. HAProxy lists them by age; the former one
-    gets a key that is no node's.
+    A node whose server was renamed has two servers until the old one is deleted. HAProxy lists them oldest first; the
+    old one gets a key that matches no node.
     """
     rows = {(row[0], row[1]): row[2:] for row in stat_rows(stat)}
     servers: dict[Key, Server] = {}
     traffic: dict[Key, ServerTraffic] = {}
     for backend, name, *cells in _state_rows(state):
-        if (row := rows.get((backend, name))) is None or backend.startswith(_NO_NODES):
+        if (row := rows.get((backend, name))) is None or backend.startswith(_NON_NODE_BACKENDS):
             continue
         current, limit, total, connect_errors, response_errors, redispatches, backup, cookie = row
         try:
@@ -164,11 +162,11 @@ def read_servers(state: str, stat: str) -> tuple[dict[Key, Server], dict[Key, Se
             servers[key] = server
             traffic[key] = _traffic(total, (connect_errors, response_errors, redispatches), current)
         except ValueError as error:
-            raise Malformed(f"HAProxy's report of server {backend}/{name} is odd: {error}") from error
+            raise Malformed(f"cannot parse HAProxy's report of server {backend}/{name}: {error}") from error
     return servers, traffic
 
 
-def read_ids(state: str, servers: Mapping[Key, Server]) -> dict[int, Server]:
+def parse_server_ids(state: str, servers: Mapping[Key, Server]) -> dict[int, Server]:
     """One of `servers` for each numeric id, from the reply to `show servers state`. Raises Malformed."""
     known = {(server.backend, server_name(server)): server for server in servers.values()}
     try:
@@ -178,26 +176,26 @@ def read_ids(state: str, servers: Mapping[Key, Server]) -> dict[int, Server]:
             if (backend, name) in known
         }
     except ValueError as error:
-        raise Malformed(f"HAProxy's `show servers state` is odd: {error}") from error
+        raise Malformed(f"cannot parse HAProxy's `show servers state`: {error}") from error
 
 
-def read_sessions(stat: str) -> int:
-    """How many requests all servers carry now, from the reply to `show stat`. Raises Malformed."""
+def parse_sessions(stat: str) -> int:
+    """The requests in flight on all servers, from the reply to `show stat`. Raises Malformed."""
     try:
         return sum(_count(row[2]) for row in stat_rows(stat))
     except ValueError as error:
-        raise Malformed(f"HAProxy's `show stat` is odd: {error}") from error
+        raise Malformed(f"cannot parse HAProxy's `show stat`: {error}") from error
 
 
-def read_failures(stat: str) -> dict[tuple[str, str], int]:
-    """The failed tries of each server that had some, by backend and name. Raises Malformed."""
-    # HAProxy counts a failure as an error only where no other try follows.
+def parse_failures(stat: str) -> dict[tuple[str, str], int]:
+    """Failed attempts by backend and server name, for servers that have any. Raises Malformed."""
+    # HAProxy counts a failure as an error only if no retry follows.
     rows = stat_rows(stat, ("type", "pxname", "svname", "econ", "wretr", "wredis"))
     return {(backend, name): count for backend, name, *counts in rows if (count := sum(map(_count, counts)))}
 
 
-# Read every second, and most servers say what they said before: an old value is cheaper than a new one. A cache that does
-# not hold all servers is of no use, because they come in turn: this one has room for 10,000 nodes with their lanes.
+# Polled every second, and most rows are unchanged, so reusing values is cheaper. Rows are read in a cycle, so an LRU
+# cache helps only if it holds them all: this one fits 10,000 nodes with their lanes.
 @lru_cache(maxsize=65_536)
 def _server(
     backend: str, name: str, cells: tuple[str, ...], cookie: str, limit: str, current: str, backup: str
@@ -205,7 +203,7 @@ def _server(
     address, port, operational, administrative, weight, node_address, node_port = cells
     if rewritten := address == _UNIX:
         address, port = node_address, node_port
-    tls, verify, sni, node_id = read_traits(cookie)
+    tls, verify, sni, node_id = parse_traits(cookie)
     state = _administrative(int(administrative))
     return Server(
         backend=backend,
@@ -230,7 +228,7 @@ def _server(
 def _traffic(total: str, errors: tuple[str, ...], current: str) -> ServerTraffic:
     return ServerTraffic(
         requests=_count(total),
-        errors=sum(map(_count, errors)),  # those that another server made good count too
+        errors=sum(map(_count, errors)),  # includes those that a retry recovered
         sessions=_count(current),
     )
 
@@ -242,7 +240,7 @@ def _administrative(bits: int) -> ServerState:
 
 
 def _state_rows(reply: str, columns: Sequence[str] = _STATE_COLUMNS) -> Iterator[tuple[str, ...]]:
-    version, header, *lines = [*accepted(reply).split("\n"), "", ""]
+    version, header, *lines = [*check_reply(reply).split("\n"), "", ""]
     if version != "1":
         raise Malformed("HAProxy's `show servers state` is not of version 1")
     names = header.removeprefix("# ").split(" ")
@@ -250,20 +248,19 @@ def _state_rows(reply: str, columns: Sequence[str] = _STATE_COLUMNS) -> Iterator
     for line in filter(None, lines):
         cells = line.split(" ")
         if len(cells) != len(names):
-            raise Malformed(f"HAProxy's `show servers state` has an odd line: {line[:200]!r}")
+            raise Malformed(f"HAProxy's `show servers state` has a malformed line: {line[:200]!r}")
         yield pick(cells)
 
 
 def stat_rows(reply: str, columns: Sequence[str] = _STAT_COLUMNS) -> Iterator[tuple[str, ...]]:
-    """The wanted columns of each server in the reply to `show stat`, without the first one, `type`, which says that it is
-    one. Raises Malformed."""
-    header, *lines = accepted(reply).split("\n")
+    """The given columns of `show stat` server rows. The first must be `type`, and is not returned. Raises Malformed."""
+    header, *lines = check_reply(reply).split("\n")
     positions = _positions("show stat", header.removeprefix("# ").split(","), columns)
     pick, last = itemgetter(*positions), max(positions) + 1
     for line in filter(None, lines):
         cells = _csv_cells(line) if '"' in line else line.split(",", last)
         if len(cells) <= last:
-            raise Malformed(f"HAProxy's `show stat` has an odd line: {line[:200]!r}")
+            raise Malformed(f"HAProxy's `show stat` has a malformed line: {line[:200]!r}")
         kind, *row = pick(cells)
         if kind == _SERVER_ROW:
             yield tuple(row)
@@ -283,5 +280,5 @@ def _positions(command: str, header: Sequence[str], wanted: Sequence[str]) -> tu
 
 
 def _count(text: str) -> int:
-    """A number that is left out when it does not apply."""
+    """Parse a counter that is empty when it does not apply."""
     return int(text) if text else 0

@@ -1,6 +1,6 @@
-"""Finds nodes that have requests and give no answers, from HAProxy's counters. No I/O here.
+"""Detection of hung nodes from HAProxy's counters: requests in flight, but no responses. No I/O.
 
-It is a suspicion only: one heavy call looks the same. Whoever asks must ask the node itself before it is taken out.
+The result is only a suspicion, since one heavy call looks the same. Callers must probe a node before removing it.
 """
 
 from __future__ import annotations
@@ -10,64 +10,66 @@ from dataclasses import dataclass
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.lanes import BACKEND_PREFIX, UPGRADE_LANE
-from nodegate.haproxy.config.backend.servers import read_traits
+from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.protocol.reports import stat_rows
 
 SHOW_SERVERS = "show stat -1 4 -1"
 
-_ANSWERS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
-_COLUMNS = ("type", "pxname", "svname", "scur", "stot", "cookie", *_ANSWERS)
+_RESPONSE_COLUMNS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
+_COLUMNS = ("type", "pxname", "svname", "scur", "stot", "cookie", *_RESPONSE_COLUMNS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Work:
-    """What a node had to do since HAProxy's start: requests, answers that have begun, and requests under way now."""
+class NodeActivity:
+    """A node's requests and started responses since HAProxy started, and its requests now in flight."""
 
     requests: int = 0
-    answers: int = 0
-    under_way: int = 0
+    responses: int = 0
+    in_flight: int = 0
 
 
-def read_work(reply: str) -> dict[str, Work]:
-    """The work of each node in all lanes, by node id, from the reply to `SHOW_SERVERS`. Raises Malformed.
+def parse_activity(reply: str) -> dict[str, NodeActivity]:
+    """Parse the reply to `SHOW_SERVERS` into counters by node id, summed over lanes. Raises Malformed.
 
-    WebSockets with a lane of their own are left out: they are under way for hours.
+    The WebSocket lane is excluded, because its requests stay in flight for hours.
     """
     found: dict[str, list[int]] = {}
-    for backend, name, under_way, requests, cookie, *answers in stat_rows(reply, _COLUMNS):
+    for backend, name, in_flight, requests, cookie, *responses in stat_rows(reply, _COLUMNS):
         if not backend.startswith(BACKEND_PREFIX) or backend.endswith(f":{UPGRADE_LANE}"):
             continue
-        node = read_traits(cookie).node_id or name
-        work = found.setdefault(node, [0, 0, 0])
+        node = parse_traits(cookie).node_id or name
+        counters = found.setdefault(node, [0, 0, 0])
         try:
-            work[0] += int(requests)
-            work[1] += sum(map(int, filter(None, answers)))
-            work[2] += int(under_way)
+            counters[0] += int(requests)
+            counters[1] += sum(map(int, filter(None, responses)))
+            counters[2] += int(in_flight)
         except ValueError as error:
-            raise Malformed(f"HAProxy's report of server {backend}/{name} is odd: {error}") from error
+            raise Malformed(f"cannot parse HAProxy's report of server {backend}/{name}: {error}") from error
     return {
-        node: Work(requests=requests, answers=answers, under_way=under_way)
-        for node, (requests, answers, under_way) in found.items()
+        node: NodeActivity(requests=requests, responses=responses, in_flight=in_flight)
+        for node, (requests, responses, in_flight) in found.items()
     }
 
 
-def silent_nodes(before: Mapping[str, Work], now: Mapping[str, Work], known: Mapping[str, int]) -> list[str]:
-    """The nodes that had requests at both looks and have begun no answer in between.
+def silent_nodes(
+    before: Mapping[str, NodeActivity], now: Mapping[str, NodeActivity], known: Mapping[str, int]
+) -> list[str]:
+    """The nodes that had requests in flight in both samples and started no response in between.
 
-    `known` are those whose silence was looked into, by how many requests they had had by then: without a newer one
-    there is nothing new to ask.
+    `known` maps nodes that were already probed to their request count at that time; they are skipped until it changes.
     """
     return [
         node
-        for node, work in now.items()
-        if work.under_way
+        for node, counters in now.items()
+        if counters.in_flight
         and (earlier := before.get(node)) is not None
-        and earlier.under_way
-        and earlier.answers == work.answers
+        and earlier.in_flight
+        and earlier.responses == counters.responses
         and earlier.requests != known.get(node)
     ]
 
 
-def answered(before: Mapping[str, Work], now: Mapping[str, Work], node_id: str) -> int:
-    """How many answers the node has begun between the two looks."""
-    return now.get(node_id, Work()).answers - before.get(node_id, Work()).answers
+def responses_between(
+    before: Mapping[str, NodeActivity], now: Mapping[str, NodeActivity], node_id: str
+) -> int:
+    return now.get(node_id, NodeActivity()).responses - before.get(node_id, NodeActivity()).responses

@@ -1,1 +1,1 @@
-"""The running HAProxy: started, changed, watched and asked."""
+"""The running HAProxy: starting, reloading, changing, monitoring and querying it."""

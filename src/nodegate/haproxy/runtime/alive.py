@@ -1,4 +1,4 @@
-"""Whether processes run, and waiting for what tells nobody that it has happened."""
+"""Process helpers: liveness, lookup, signals, and polling for a condition."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-_POLL = 0.02
+_POLL_INTERVAL = 0.02
 
 
 def alive(pid: int) -> bool:
-    """Whether the process exists; a child that ended is reaped."""
+    """Whether the process exists. Reaps it if it is a child that has exited."""
     with suppress(ChildProcessError):
         if os.waitpid(pid, os.WNOHANG)[0] == pid:
             return False
     return Path(f"/proc/{pid}").exists()
 
 
-def find_processes(program: str | tuple[str, ...], place: Path) -> list[int]:
-    """The processes with one argument that ends in `program`, and another that is the file or directory `place`. This finds
-    also one that does not respond, or that an earlier nodegate started. Blocks."""
+def find_processes(program: str | tuple[str, ...], path: Path) -> list[int]:
+    """Find processes that have one argument ending in `program` and another that is `path`, including those that do not
+    respond or that an earlier nodegate started. Blocks."""
     found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError):  # it has ended, or belongs to another user
-            words = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
-            # By way of its root directory: in a container, the same path is another gateway's.
-            paths = (f"/proc/{pid}/root{word}" for word in words if word.startswith("/"))
-            if any(word.endswith(program) for word in words) and any(
-                map(place.samefile, filter(os.path.exists, paths))
+            arguments = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
+            # Resolve through its root directory: in a container, the same path belongs to another gateway.
+            paths = (f"/proc/{pid}/root{word}" for word in arguments if word.startswith("/"))
+            if any(word.endswith(program) for word in arguments) and any(
+                map(path.samefile, filter(os.path.exists, paths))
             ):
                 found.append(int(pid))
     return found
@@ -53,16 +53,15 @@ async def end_processes(pids: Sequence[int], signals: Iterable[signal.Signals], 
 
 
 async def gone(pids: Iterable[int]) -> bool:
-    """Whether none of the processes exists any more."""
     return not any(map(alive, pids))
 
 
 async def until(condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-    """Ask until `condition` holds; False when it did not within `seconds`."""
+    """Poll until `condition` holds. Returns False if it did not within `seconds`."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     while not await condition():
         if loop.time() > deadline:
             return False
-        await asyncio.sleep(_POLL)
+        await asyncio.sleep(_POLL_INTERVAL)
     return True

@@ -1,4 +1,4 @@
-"""The answers that HAProxy has cached: kept up to date, listed, and deleted."""
+"""The response cache in the running HAProxy: invalidation, listing and purging."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nodegate.haproxy.config.firewall.generations import Generations, SeenPool
+from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot
 from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.protocol.wire import accepted
+from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoredAnswer:
-    """One answer to a call of `method`, with the bytes of question and answer."""
+class CacheEntry:
+    """A cache entry for a call of `method`. `size` is the bytes of request and response together."""
 
     pool: str
     method: str
@@ -22,39 +22,37 @@ class StoredAnswer:
 
 
 class Cache:
-    """That of the HAProxy behind `runtime`. A new process begins with an empty one."""
+    """The cache of the HAProxy behind `runtime`. A new process starts with an empty one."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
         self._generations = Generations(since=int(time.time()))
-        self._told: tuple[int | None, Mapping[str, tuple[int, ...]]] = (None, {})
+        self._sent: tuple[int | None, Mapping[str, tuple[int, ...]]] = (None, {})
 
-    async def update(self, process: int | None, pools: Mapping[str, SeenPool]) -> None:
-        """Tell HAProxy's `process` how far the pools are, as `HaproxyDriver.set_pools`. Raises Refused,
-        Unavailable."""
-        self._generations = self._generations.seen(pools)
+    async def update(self, process: int | None, pools: Mapping[str, PoolSnapshot]) -> None:
+        """Send the pools' generations and heads to HAProxy's `process` if they changed. Raises Refused, Unavailable."""
+        self._generations = self._generations.updated(pools)
         numbers = self._generations.numbers()
-        if (process, numbers) == self._told:
+        if (process, numbers) == self._sent:
             return
         for reply in await self._runtime.send(
-            [wire.tell_pool(pool, *each) for pool, each in numbers.items()]
+            [wire.set_cache_state(pool, *each) for pool, each in numbers.items()]
         ):
-            accepted(reply)
-        self._told = (process, numbers)
+            check_reply(reply)
+        self._sent = (process, numbers)
 
-    async def stored(self) -> tuple[StoredAnswer, ...]:
-        """The answers that are there now; those that hold no longer are among them for a while. Raises Unavailable when
-        HAProxy does not answer, Refused when it has no cache."""
-        (reply,) = await self._runtime.send([wire.SHOW_ANSWERS])
+    async def stored(self) -> tuple[CacheEntry, ...]:
+        """The entries, briefly including invalid ones. Raises Unavailable, or Refused if HAProxy has no cache."""
+        (reply,) = await self._runtime.send([wire.SHOW_CACHE])
         found = []
-        for line in accepted(reply).splitlines():
+        for line in check_reply(reply).splitlines():
             pool, _, rest = line.partition(" ")
             method, _, size = rest.rpartition(" ")  # a method's name may have spaces
-            found.append(StoredAnswer(pool=pool, method=method, size=int(size)))
+            found.append(CacheEntry(pool=pool, method=method, size=int(size)))
         return tuple(found)
 
     async def purge(self, method: str | None = None, text: str | None = None) -> int:
-        """Delete the answers to calls of `method` that hold `text`, such as an address; without both all answers, also
-        those that are on their way. Returns how many there were. Raises as `stored`."""
-        (reply,) = await self._runtime.send([wire.forget_answers(method or "", text or "")])
-        return int(accepted(reply))
+        """Delete the entries for calls of `method` that contain `text`, such as an address. With neither, delete all,
+        including responses in flight. Returns how many were deleted. Raises as `stored`."""
+        (reply,) = await self._runtime.send([wire.purge_cache_entries(method or "", text or "")])
+        return int(check_reply(reply))

@@ -1,4 +1,4 @@
-"""Certificates on disk: the system's authorities, the one that HAProxy serves with, and one that stands in for it."""
+"""Certificate files: the system's CA bundle, the listener's certificate, and a self-signed placeholder."""
 
 from __future__ import annotations
 
@@ -11,32 +11,30 @@ from pathlib import Path
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.systemfile.pem import read_chain
-from nodegate.common.systemfile.text import Unusable
+from nodegate.common.systemfile.text import UnusableFile
 
 
-def system_authorities() -> Path | None:
-    """The PEM file of the authorities that the system trusts, None when it has none. HAProxy's own word for it
-    (`@system-ca`) asks OpenSSL, and that of the wheel names a directory of the machine it was built on."""
+def system_ca_bundle() -> Path | None:
+    """The system's CA bundle, None if there is none. HAProxy's `@system-ca` is not used: it relies on OpenSSL, and the
+    wheel's OpenSSL points to a directory on its build machine."""
     cafile: str | None = ssl.get_default_verify_paths().cafile  # None when there is no such file
     return None if cafile is None else Path(cafile)
 
 
 def read_certificate(path: Path) -> str:
-    """The text of the PEM file at `path`, a certificate chain with its key. Raises BadDocument, naming the setting,
-    when it cannot be read or does not hold both."""
+    """Read a PEM chain and its key. Raises BadDocument, naming the setting, if unreadable or incomplete."""
     try:
         return read_chain(path)
-    except Unusable as error:
+    except UnusableFile as error:
         raise error.of(path, "gateway.tls_certificate") from error
 
 
-STANDS_IN = "# Nobody trusts this certificate. It stands in until there is one.\n"
-"""What the text of `make_stand_in` begins with."""
+PLACEHOLDER_HEADER = "# Nobody trusts this certificate. It stands in until there is one.\n"
+"""The first line of a placeholder certificate. It is compared with existing files, so it must not change."""
 
 
-def make_stand_in() -> str:
-    """A certificate with its key that lets HAProxy start before an ACME server has given the first one: it is asked
-    through HAProxy. Raises Unavailable without the program `openssl`."""
+def make_placeholder() -> str:
+    """Self-signed, so that HAProxy can start for the first ACME challenge. Raises Unavailable without `openssl`."""
     command = [
         "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
         "-days", "3650", "-subj", "/CN=no certificate yet", "-keyout", "-", "-out", "-",
@@ -45,20 +43,20 @@ def make_stand_in() -> str:
         done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=30)
     except (OSError, subprocess.SubprocessError) as error:
         raise Unavailable(
-            "gateway.tls_certificate is missing, and openssl, which makes one that stands in for it, does not work: "
+            "gateway.tls_certificate is missing, and openssl failed to create a placeholder certificate: "
             f"{error}"
         ) from error
-    return STANDS_IN + done.stdout
+    return PLACEHOLDER_HEADER + done.stdout
 
 
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 _VALIDITY = re.compile(rb"(?:\x17\x0d|\x18\x0f)\d{12,14}Z(?:\x17\x0d|\x18\x0f)(\d{12,14})Z")
-"""When a certificate begins, and when it ends (RFC 5280, 4.1.2.5): nothing before that in it has two times in a row.
-The standard library reads them only off a live connection."""
+"""A certificate's notBefore and notAfter (RFC 5280, 4.1.2.5), which are its first two consecutive times. The standard
+library can read them only from a live connection."""
 
 
-def certificate_ends(text: str) -> Instant | None:
-    """When the first certificate of that chain to end does; None for a text that holds none."""
+def certificate_expiry(text: str) -> Instant | None:
+    """The earliest expiry in a PEM chain, None if it holds no certificate."""
     ends = []
     for pem in _PEM.findall(text):
         try:
@@ -66,7 +64,7 @@ def certificate_ends(text: str) -> Instant | None:
             if found is None:
                 return None
             digits = found[1].decode()
-            if len(digits) == 12:  # two digits of the year: RFC 5280 lets them mean 1950 to 2049
+            if len(digits) == 12:  # a two-digit year means 1950 to 2049 (RFC 5280)
                 digits = ("19" if digits[:2] >= "50" else "20") + digits
             moment = datetime.strptime(digits, "%Y%m%d%H%M%S").replace(tzinfo=UTC)
         except ValueError:

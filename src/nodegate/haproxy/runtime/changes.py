@@ -1,4 +1,4 @@
-"""Servers and maps that are changed while HAProxy runs: as commands, many in one conversation, none for too long."""
+"""Run-time changes to servers and maps, sent over the runtime socket in batches and within a time budget."""
 
 from __future__ import annotations
 
@@ -23,16 +23,15 @@ Key = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
-class Order:
-    """A change and the commands that carry it out; `fault` when there are none because it is unsafe."""
+class ChangeCommands:
+    """A change and the commands that apply it. An unsafe change has an `error` instead."""
 
     change: Change
     commands: tuple[str, ...] = ()
-    fault: str | None = None
+    error: str | None = None
 
 
 CREATING = frozenset({ChangeKind.ADD, ChangeKind.SET_HOST})
-"""Changes that make a new server."""
 
 _SIMPLE: Mapping[ChangeKind, Callable[[Server], tuple[str, ...]]] = {
     ChangeKind.SET_ADDRESS: wire.set_address,
@@ -43,24 +42,24 @@ _SIMPLE: Mapping[ChangeKind, Callable[[Server], tuple[str, ...]]] = {
 }
 
 
-def order(change: Change, transports: Transports, ids: Mapping[str, int]) -> Order:
-    """What to tell HAProxy for a change of a server. `ids` has the numeric id of each that is added, by name."""
+def commands_for(change: Change, transports: Transports, ids: Mapping[str, int]) -> ChangeCommands:
+    """The commands for a server change. `ids` has the numeric ids of added servers, by name."""
     server = change.server
     if server is None:
-        return Order(change=change, fault=f"{change.kind.value}: no server is named")
+        return ChangeCommands(change=change, error=f"{change.kind.value}: no server is named")
     try:
         if change.kind in CREATING:
             commands = wire.add_server(server, transports.get(server.backend, Transport()), ids[server.name])
-            return Order(change=change, commands=commands)
-        return Order(change=change, commands=_SIMPLE[change.kind](server))
+            return ChangeCommands(change=change, commands=commands)
+        return ChangeCommands(change=change, commands=_SIMPLE[change.kind](server))
     except Unsafe as error:
-        return Order(change=change, fault=sentence(change, str(error)))
+        return ChangeCommands(change=change, error=format_error(change, str(error)))
 
 
-def in_old_shape(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -> tuple[Plan, Routing]:
-    """A plan and its outcome for an HAProxy that did not take the new shape. Whether a pool's nodes get their own names
-    belongs to the shape: where that was to change, servers are called as those that run. So do the policies: their maps stay, because
-    lanes that HAProxy does not have would lead nowhere."""
+def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -> tuple[Plan, Routing]:
+    """Adapt a plan and its result to an HAProxy that rejected the new static config. Per-node Host headers are part of it,
+    so servers keep their current naming. So are policies: their maps stay unchanged, because they could name lanes that
+    HAProxy does not have."""
     unnamed = {server.backend for server in running.values() if server.host is None}
 
     def named(server: Server) -> Server:
@@ -86,18 +85,18 @@ def in_old_shape(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -> 
 def latest_failures(
     known: Mapping[Key, tuple[int, float]], counts: Mapping[Key, int], now: float
 ) -> dict[Key, tuple[int, float]]:
-    """By server: how many connections have failed, and when the last one did or was first seen. `counts` are those of now."""
+    """By server: the count of failed connections, and when that count was first seen. `counts` are the current ones."""
     return {
-        place: known[place] if place in known and known[place][0] == count else (count, now)
-        for place, count in counts.items()
+        key: known[key] if key in known and known[key][0] == count else (count, now)
+        for key, count in counts.items()
     }
 
 
-def staying(changes: Sequence[Change], places: Set[Key]) -> list[Change]:
-    """`changes` without what deletes the servers at `places` or makes new ones of their names: they are only taken out."""
+def defer_deletions(changes: Sequence[Change], keys: Set[Key]) -> list[Change]:
+    """Turn deletions of the servers `keys` into maintenance, and drop their other changes, such as re-creation."""
     kept = []
     for change in changes:
-        if change.server is None or place_of(change.server) not in places:
+        if change.server is None or haproxy_key(change.server) not in keys:
             kept.append(change)
         elif change.kind is ChangeKind.DELETE:
             out = replace(change.server, state=ServerState.MAINT)
@@ -105,54 +104,54 @@ def staying(changes: Sequence[Change], places: Set[Key]) -> list[Change]:
     return kept
 
 
-def outcome(asked: Order, replies: Sequence[str]) -> str | None:
-    """None when HAProxy did it all; else one sentence with its first refusal, which explains the others."""
-    if asked.fault is not None:
-        return asked.fault
+def first_error(sent: ChangeCommands, replies: Sequence[str]) -> str | None:
+    """None on success, otherwise a message with HAProxy's first error, which explains the others."""
+    if sent.error is not None:
+        return sent.error
     for reply in replies:
         try:
-            wire.accepted(reply)
+            wire.check_reply(reply)
         except Refused as error:
-            if asked.change.kind is ChangeKind.DELETE:
-                return sentence(asked.change, f"{error} It is tried again until its connections are gone.")
-            return sentence(asked.change, str(error))
+            if sent.change.kind is ChangeKind.DELETE:
+                return format_error(
+                    sent.change, f"{error} It will be retried until its connections have closed."
+                )
+            return format_error(sent.change, str(error))
     return None
 
 
-def sentence(change: Change, text: str) -> str:
-    """A refusal, with what was to be done: `add main/node-1: …`."""
+def format_error(change: Change, text: str) -> str:
+    """Prefix an error with the change that caused it: `add main/node-1: …`."""
     subject = f" {change.server.backend}/{change.server.name}" if change.server else ""
     subject = f" {change.map_name}" if change.map_name else subject
     return f"{change.kind.value}{subject}: {text}"
 
 
-def place_of(server: Server) -> Key:
-    """The backend and the name that HAProxy knows the server by."""
+def haproxy_key(server: Server) -> Key:
     return server.backend, server_name(server)
 
 
 def key_of(server: Server) -> Key:
-    """The server's key in a Routing."""
     return server.backend, server.name
 
 
-CONVERSATION = 500
-"""Changes of servers that share one conversation with HAProxy."""
+BATCH_SIZE = 500
+"""Server changes per connection to the runtime socket."""
 
 ADD_BUDGET = 5.0
-"""Seconds that a pass may spend on adding servers. HAProxy stops all its threads for each one, which takes
-most time just when the machine is short of it."""
+"""Seconds that a reconciliation may spend adding servers. HAProxy pauses all its threads for each one, which is slowest
+when the machine is overloaded."""
 
-IDLE_CLOSE = 0.1
-"""Seconds in which HAProxy closes a server's idle connections; a delete is tried once more after them."""
+IDLE_CLOSE_DELAY = 0.1
+"""Seconds that HAProxy needs to close a server's idle connections. A failed delete is retried after this delay."""
 
-REFUSED_FOR = 2.0
-"""Seconds between a failed connection to a server and its deletion. For as long the request may still be with the server,
-though HAProxy counts it no more, and crashes when that is gone."""
+DELETE_DELAY = 2.0
+"""Seconds between a failed connection to a server and its deletion. Until then a request may still refer to the server
+without being counted, and HAProxy crashes if the server is gone."""
 
 
 class ServerChanges:
-    """Carries changes of servers out over the runtime socket. `ids` are those that run, by their numeric ids."""
+    """Applies server changes over the runtime socket. `ids` holds the running servers by numeric id."""
 
     def __init__(self, runtime: RuntimeSocket, alias_key: Callable[[], str | None] = lambda: None) -> None:
         self._runtime = runtime
@@ -160,63 +159,60 @@ class ServerChanges:
         self.ids: Mapping[int, Server] = {}
         self._failures: dict[Key, tuple[int, float]] = {}
 
-    async def carry_out(
-        self, changes: Sequence[Change], transports: Transports, failed: set[Key]
-    ) -> list[str]:
-        """Carry the changes out; returns the refusals and adds what was not added to `failed`. Servers that could not
-        be added within `ADD_BUDGET` are left to the next pass, which finds them missing."""
+    async def apply(self, changes: Sequence[Change], transports: Transports, failed: set[Key]) -> list[str]:
+        """Apply the changes, return the errors, and record servers that were not added in `failed`. Servers that do not
+        fit into `ADD_BUDGET` are left for the next reconciliation."""
         changes = await self._without_early_deletions(changes)
         added = {server.name: server for server in _servers(changes, CREATING)}
         ids = server_ids(added, self._holders(added)) if added else {}
         self.ids = {**self.ids, **{number: added[name] for name, number in ids.items()}}
-        orders = [order(change, transports, ids) for change in changes]
-        await self._name_nodes(orders)
+        orders = [commands_for(change, transports, ids) for change in changes]
+        await self._update_node_map(orders)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + ADD_BUDGET
-        refused: list[tuple[Order, str]] = []
+        refused: list[tuple[ChangeCommands, str]] = []
         left = 0
-        for start in range(0, len(orders), CONVERSATION):
-            chunk = orders[start : start + CONVERSATION]
+        for start in range(0, len(orders), BATCH_SIZE):
+            chunk = orders[start : start + BATCH_SIZE]
             if loop.time() > deadline:
                 others = [item for item in chunk if item.change.kind not in CREATING]
                 left += len(chunk) - len(others)
                 chunk = others
-            refused += await self._ask(chunk)
+            refused += await self._send(chunk)
         if left:
-            log.info("%d servers more are to be added; the next pass goes on", left)
+            log.info("%d more servers will be added in the next reconciliation", left)
         if again := [item for item, _ in refused if item.change.kind is ChangeKind.DELETE]:
-            # Maintenance closes the idle connections of a server, but not before the next turn.
-            await asyncio.sleep(IDLE_CLOSE)
-            refused = [pair for pair in refused if pair[0] not in again] + await self._ask(again)
+            # Maintenance closes a server's idle connections, but only in HAProxy's next loop iteration.
+            await asyncio.sleep(IDLE_CLOSE_DELAY)
+            refused = [pair for pair in refused if pair[0] not in again] + await self._send(again)
         failed.update(map(key_of, _servers((item.change for item, _ in refused), CREATING)))
-        return [words for _, words in refused]
+        return [message for _, message in refused]
 
     async def _without_early_deletions(self, changes: Sequence[Change]) -> Sequence[Change]:
-        """A server whose connections failed lately is only taken out; the next pass finds it there and deletes it."""
-        leaving = set(map(place_of, _servers(changes, {ChangeKind.DELETE})))
+        """Put servers with recent connection failures into maintenance. A later reconciliation deletes them."""
+        leaving = set(map(haproxy_key, _servers(changes, {ChangeKind.DELETE})))
         if not leaving:
             return changes
         (reply,) = await self._runtime.send([SHOW_SERVERS])
         now = asyncio.get_running_loop().time()
-        counts = {place: count for place, count in reports.read_failures(reply).items() if place in leaving}
+        counts = {key: count for key, count in reports.parse_failures(reply).items() if key in leaving}
         self._failures = latest_failures(self._failures, counts, now)
-        early = {place for place, (_, since) in self._failures.items() if now - since < REFUSED_FOR}
-        return staying(changes, early) if early else changes
+        early = {key for key, (_, since) in self._failures.items() if now - since < DELETE_DELAY}
+        return defer_deletions(changes, early) if early else changes
 
-    async def _name_nodes(self, orders: Sequence[Order]) -> None:
-        """Tell HAProxy whose the new servers are, before they are there. Where no pool needs it, it has no such map."""
-        new = _servers((item.change for item in orders if item.fault is None), CREATING)
+    async def _update_node_map(self, orders: Sequence[ChangeCommands]) -> None:
+        """Add new servers to the node map before creating them. The map does not exist if no pool needs it."""
+        new = _servers((item.change for item in orders if item.error is None), CREATING)
         if not new:
             return
         (reply,) = await self._runtime.send([wire.show_map(NODES)])
         if not wire.is_refusal(reply) and (
-            commands := wire.name_nodes(new, reports.read_map(reply), self._alias_key())
+            commands := wire.name_nodes(new, reports.parse_map(reply), self._alias_key())
         ):
             await self._runtime.send(commands)
 
     def _holders(self, added: Mapping[str, Server]) -> dict[int, str]:
-        """The names of the nodes that have each numeric id. A node that is called anew cannot have its own once more as
-        long as its former server is there."""
+        """The node that holds each numeric id. A node whose server is renamed cannot reuse its id while the old one exists."""
         return {
             number: name
             if (new := added.get(name)) is None or new.host == runs.host
@@ -225,42 +221,39 @@ class ServerChanges:
             for name in (runs.name,)
         }
 
-    async def _ask(self, orders: Sequence[Order]) -> list[tuple[Order, str]]:
-        """Have the orders carried out in one conversation; returns the refused ones with the reason."""
+    async def _send(self, orders: Sequence[ChangeCommands]) -> list[tuple[ChangeCommands, str]]:
+        """Send the commands over one connection. Returns the refused changes with their errors."""
         replies = iter(await self._runtime.send([line for item in orders for line in item.commands]))
-        outcomes = [(item, outcome(item, [next(replies) for _ in item.commands])) for item in orders]
-        return [(item, words) for item, words in outcomes if words is not None]
+        outcomes = [(item, first_error(item, [next(replies) for _ in item.commands])) for item in orders]
+        return [(item, message) for item, message in outcomes if message is not None]
 
 
 def _servers(changes: Iterable[Change], kinds: Set[ChangeKind]) -> list[Server]:
-    """Those that changes of these kinds are about."""
     return [change.server for change in changes if change.kind in kinds and change.server is not None]
 
 
-HEIGHTS_EVERY = 3.0
-"""Seconds between two updates of the heads that the guard measures open ranges by."""
+HEIGHTS_INTERVAL = 3.0
+"""Seconds between updates of the heads by which the guard measures open-ended block ranges."""
 
 
 class MapChanges:
-    """Reads and changes maps over the runtime socket, each in one transaction, and tells the guard of the pools'
-    heads."""
+    """Reads maps and replaces each atomically over the runtime socket, and sends the pools' heads to the guard."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
         self._read: dict[str, tuple[str, dict[str, str]]] = {}
         self._heights: Mapping[str, Heights] = {}
         self._heights_at = 0.0
-        self._told: int | None = None
+        self._pid: int | None = None
 
     def read(self, name: str, reply: str) -> Mapping[str, str]:
-        """The entries of map `name` from the reply to `show map`; the same reply is not read again, as maps of
-        thousands of lines hardly ever change. Raises Malformed, or Refused when there is no such map."""
+        """Parse `show map`; cached, as large maps rarely change. Raises Malformed, or Refused for an unknown map."""
         if name not in self._read or self._read[name][0] != reply:
-            self._read[name] = reply, reports.read_map(reply)
+            self._read[name] = reply, reports.parse_map(reply)
         return self._read[name][1]
 
-    async def carry_out(self, changes: Iterable[Change]) -> list[str]:
-        """Carry the changes out; returns the refusals. Raises Unavailable when HAProxy is lost."""
+    async def apply(self, changes: Iterable[Change]) -> list[str]:
+        """Apply the changes and return the errors. Raises Unavailable if HAProxy is unreachable."""
         refused: list[str] = []
         for change in changes:
             name, entries = change.map_name, change.entries
@@ -270,21 +263,21 @@ class MapChanges:
                 (prepared,) = await self._runtime.send([wire.prepare_map(name)])
                 commands = wire.fill_map(name, wire.map_version(prepared), entries)
                 for reply in await self._runtime.send(commands):
-                    wire.accepted(reply)
+                    wire.check_reply(reply)
             except (Refused, Unsafe, Malformed) as error:
-                refused.append(sentence(change, str(error)))
+                refused.append(format_error(change, str(error)))
         return refused
 
     async def set_heights(self, heights: Mapping[str, Heights], pid: int | None) -> None:
-        """Tell the guard of the HAProxy with this process id how far the pools are, at most every `HEIGHTS_EVERY` seconds;
-        a new one knows nothing. Raises Refused with HAProxy's words, Unavailable when it is lost."""
+        """Send the pools' heights to the guard, at most every `HEIGHTS_INTERVAL` seconds, and at once to a new process
+        `pid`. Raises Refused with HAProxy's message, Unavailable if it is unreachable."""
         now = asyncio.get_running_loop().time()
-        if pid != self._told:
-            self._heights, self._heights_at, self._told = {}, 0.0, pid
+        if pid != self._pid:
+            self._heights, self._heights_at, self._pid = {}, 0.0, pid
         changed = [pool for pool, height in heights.items() if self._heights.get(pool) != height]
         if not changed or now < self._heights_at:
             return
-        self._heights_at = now + HEIGHTS_EVERY
-        for reply in await self._runtime.send([wire.tell_heights(pool, heights[pool]) for pool in changed]):
-            wire.accepted(reply)
+        self._heights_at = now + HEIGHTS_INTERVAL
+        for reply in await self._runtime.send([wire.set_heights(pool, heights[pool]) for pool in changed]):
+            wire.check_reply(reply)
         self._heights = dict(heights)

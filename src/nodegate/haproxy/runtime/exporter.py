@@ -1,4 +1,4 @@
-"""HAProxy's Prometheus exporter, and the policy that its threads say they obey: both over HTTP on a socket."""
+"""Reads HAProxy's Prometheus exporter and its threads' policy versions, both over HTTP on a Unix socket."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from nodegate.common.model import Server
 from nodegate.haproxy.config.backend.server_names import server_name
 
 METRICS_TIMEOUT = 10.0
-ASKED_THREADS = 6
-"""Connections asked for the policy they obey, each of which any thread may take."""
+VERSION_CHECKS = 6
+"""Connections on which the policy version is checked. Any thread may accept each one."""
 
 METRICS_BY_SERVER = 1000
 """Up to this many servers HAProxy's exporter reports each one; beyond, only its pools."""
@@ -24,14 +24,12 @@ _SERVER = re.compile(rb'(?<=[{,])proxy="([^"]*)",server="([^"]*)"')
 
 
 class Exporter:
-    """Asks on the Unix socket at `path`."""
-
     def __init__(self, path: Path) -> None:
         self._path = str(path)
 
     async def metrics(self, servers: Collection[Server]) -> bytes:
-        """The exporter's text, where HAProxy has these `servers`: up to `METRICS_BY_SERVER` of them are reported
-        each, by its node's id; more would be tens of megabytes. Raises Unavailable when HAProxy does not answer."""
+        """The exporter's output. Up to `METRICS_BY_SERVER` of the `servers` are reported individually, by node id; more
+        would take tens of megabytes. Raises Unavailable if HAProxy does not respond."""
         scopes = ("*",) if len(servers) <= METRICS_BY_SERVER else ("global", "frontend", "backend")
         query = "&".join(f"scope={scope}" for scope in scopes)
         try:
@@ -40,16 +38,16 @@ class Exporter:
                 session.get(f"http://haproxy/metrics?{query}") as response,
             ):
                 if response.status != 200:
-                    raise Unavailable(f"HAProxy's exporter answers with status {response.status}")
+                    raise Unavailable(f"HAProxy's exporter returned status {response.status}")
                 return await asyncio.to_thread(by_node, await response.read(), servers)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Unavailable(f"HAProxy's exporter does not answer: {str(error) or 'too slow'}") from error
+            raise Unavailable(f"HAProxy's exporter does not respond: {str(error) or 'timeout'}") from error
 
     async def obeys(self, policy: str, version: str) -> bool:
-        """Whether HAProxy's threads obey this version of the policy of this name."""
+        """Whether HAProxy's threads enforce this version of the policy."""
         try:
             async with self._session(force_close=True) as session:
-                for _ in range(ASKED_THREADS):
+                for _ in range(VERSION_CHECKS):
                     async with session.get(f"http://haproxy/policy/{policy}") as response:
                         if response.status != 200 or await response.text() != version:
                             return False
@@ -65,7 +63,6 @@ class Exporter:
 
 
 def by_node(text: bytes, servers: Collection[Server]) -> bytes:
-    """The exporter's text with the ids of nodes in place of their servers' names."""
     ids = {
         f'proxy="{server.backend}",server="{server_name(server)}"'.encode(): (
             f'proxy="{server.backend}",server="{server.name}"'.encode()

@@ -1,4 +1,4 @@
-"""HAProxy's counters of methods, rules and clients, and its bans, which outlive a reload, a crash, `nodegate down` and a reboot."""
+"""HAProxy's method, rule and client counters, and its bans, which survive reloads, crashes, `nodegate down` and reboots."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nodegate.common.errors import Malformed, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.haproxy.config.firewall.counters import BANS, CLIENTS_1M
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime import tables
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -24,42 +24,41 @@ from nodegate.haproxy.runtime.tables import Ban, Tables
 
 log = logging.getLogger("nodegate.dataplane")
 
-REST = 20.0
-"""Times as long as a write took, nothing is written again: 100,000 bans that change all the time are 8 MB each time."""
+WRITE_BACKOFF_FACTOR = 20.0
+"""After a write, wait this many times its duration: 100,000 constantly changing bans are 8 MB per write."""
 
 _BANS = TypeAdapter(dict[str, tuple[Ban, ...]])
 
 
 class BanFile:
-    """Who is banned, by client, in memory and in `file`. `fault` says why that is not current, None when it is."""
+    """The bans by client, in memory and in `file`. `fault` is the reason why the file is out of date, or None."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._bans: dict[str, Ban] | None = None
         self._stale = False
-        self._rests_until = 0.0
+        self._next_write = 0.0
         self.fault: str | None = None
 
     async def load(self, *, automatic_only: bool) -> None:
-        """Read the file, once; with `automatic_only` without the bans of operators. A damaged file is put aside."""
+        """Read the file once, without manual bans if `automatic_only`. A damaged file is moved aside."""
         if self._bans is not None:
             return
         try:
             text = await asyncio.to_thread(read_private, self._file)
             bans = _BANS.validate_json(text or '{"bans": []}')["bans"]
         except (Unavailable, ValueError, KeyError) as error:
-            log.error("%s cannot be understood, its bans are lost: %s", self._file, error)
+            log.error("%s cannot be parsed, its bans are lost: %s", self._file, error)
             with suppress(OSError):
                 log.error("it is kept as %s", set_aside(self._file))
             bans = ()
         self._bans = {ban.client: ban for ban in bans if ban.automatic or not automatic_only}
 
     def bans(self, now: Instant) -> tuple[Ban, ...]:
-        """Those that are not over."""
         return tuple(ban for ban in (self._bans or {}).values() if ban.until > now)
 
     def with_nodes(self, bans: Collection[Ban], now: Instant) -> tuple[Ban, ...]:
-        """The bans as HAProxy knows them, with the nodes that asked for them."""
+        """Add to HAProxy's bans the nodes that requested them."""
         nodes = {ban.client: ban.node for ban in self.bans(now) if ban.node is not None}
         return tuple(
             replace(ban, node=nodes[ban.client]) if ban.client in nodes and not ban.automatic else ban
@@ -76,17 +75,17 @@ class BanFile:
             self._stale = True
 
     def learn(self, bans: Collection[Ban], lifted: Collection[str]) -> None:
-        """Take over what HAProxy says. What it does not know stays: it may have been started anew."""
+        """Merge HAProxy's bans. Those that it lacks are kept, because it may have been restarted."""
         for ban in bans:
             self.put(ban)
         for client in lifted:
             self.drop(client)
 
     async def save(self, now: Instant, *, at_once: bool = False) -> None:
-        """Write down what has changed, unless the last write was too dear; `fault` tells of a disk that fails."""
+        """Write any changes, unless backing off after the last write. A disk failure sets `fault`."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        if not self._stale or (began < self._rests_until and not at_once):
+        if not self._stale or (began < self._next_write and not at_once):
             return
         self._stale = False
         bans = self.bans(now)
@@ -102,54 +101,53 @@ class BanFile:
             self.fault = f"bans would be lost with HAProxy: {error}"
         else:
             self.fault = None
-        self._rests_until = loop.time() + REST * (loop.time() - began)
+        self._next_write = loop.time() + WRITE_BACKOFF_FACTOR * (loop.time() - began)
 
 
 class HaproxyFirewall:
-    """Reads and sets over the runtime socket. `guarded` says which pools are under a policy now. Bans are written
-    down in `file`, for a HAProxy that was started anew. With `shared` those of operators come from elsewhere after a
-    start: one that was lifted in the meantime must not come back."""
+    """Reads counters and sets bans over the runtime socket. `guarded` returns the pools under a policy. Bans are persisted
+    in `file` for a restarted HAProxy. With `shared`, manual bans are restored from the cluster instead, so that one lifted
+    in the meantime does not return."""
 
-    def __init__(self, runtime: RuntimeSocket, guarded: Callable[[], Guarded], file: BanFile) -> None:
+    def __init__(self, runtime: RuntimeSocket, guarded: Callable[[], GuardedPools], file: BanFile) -> None:
         self._runtime = runtime
         self._guarded = guarded
         self.file = file
         self._changes = 0
-        self._upheld_by: int | None = None
+        self._restored_pid: int | None = None
         self.shared = False
 
-    async def uphold(self, pid: int) -> None:
-        """Refuse again whom HAProxy has forgotten, once for each of its processes `pid`. Raises Unavailable when it
-        does not answer, Refused when it has no tables yet."""
-        if pid == self._upheld_by or not self._guarded().used:
+    async def restore_bans(self, pid: int) -> None:
+        """Restore lost bans, once per HAProxy `pid`. Raises Unavailable, or Refused if it has no tables yet."""
+        if pid == self._restored_pid or not self._guarded().used:
             return
         await self.file.load(automatic_only=self.shared)
         if bans := self.file.bans(Instant(time.time())):
             (reply,) = await self._runtime.send([wire.show_table(BANS)])
             known = tables.read_counter(reply, "gpt0")
-            lost = [_order(ban) for ban in bans if ban.client not in known]
+            lost = [_ban_command(ban) for ban in bans if ban.client not in known]
             for reply in await self._runtime.send(lost):
-                wire.accepted(reply)
-        self._upheld_by = pid
+                wire.check_reply(reply)
+        self._restored_pid = pid
 
     async def tables(self) -> Tables:
-        """HAProxy's counters. Raises Unavailable when HAProxy does not answer."""
+        """HAProxy's counters. Raises Unavailable if HAProxy does not respond."""
         return await self._read(tables.ALL)
 
     async def refusals(self) -> Tables:
-        """Rules and bans alone, which costs little however many clients there are. Raises as `tables`."""
+        """Only rules and bans, which is cheap regardless of the number of clients. Raises as `tables`."""
         return await self._read(tables.REFUSALS)
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Refuse a client for some seconds, because `node` asked for it (None: an operator did). Raises Malformed for
-        what is no address, Refused when no policy is in force, Unavailable when HAProxy does not answer."""
+        """Ban a client at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused if
+        no policy is active, Unavailable if HAProxy does not respond."""
         key = tables.client_key(client)
         if not self._guarded().used:
             raise Refused("no pool has a policy, so nobody can be banned")
         now = Instant(time.time())
         found = Ban(client=key, until=Instant(int(now + seconds)), automatic=False, node=node)
-        for reply in await self._runtime.send([_order(found)]):
-            wire.accepted(reply)
+        for reply in await self._runtime.send([_ban_command(found)]):
+            wire.check_reply(reply)
         self._changes += 1
         await self.file.load(automatic_only=self.shared)
         self.file.put(found)
@@ -161,15 +159,15 @@ class HaproxyFirewall:
         key = tables.client_key(client)
         if all(ban.client != key for ban in (await self.tables()).bans):
             return False
-        # Its refusals are forgotten too, else the next one within the minute would ban anew.
+        # Clear its refusals too, or the next one within the minute would ban it again.
         sharing = self._guarded().sharing
-        accounts = [f"{policy.name}|{key}{sharing.own_mark}" for policy in self._guarded().used]
-        # Other gateways hear of what is set, never of what is cleared.
+        accounts = [f"{policy.name}|{key}{sharing.own_suffix}" for policy in self._guarded().used]
+        # Peers replicate updates, but not deletions.
         lift = wire.set_table(BANS, key, {"gpt0": 0, "gpc0": 0})
         forget = [lift if sharing.listen else wire.clear_table(BANS, key)]
         forget += [wire.clear_table(CLIENTS_1M, account) for account in accounts]
         replies = await self._runtime.send(forget)
-        wire.accepted(replies[0])
+        wire.check_reply(replies[0])
         self._changes += 1
         self.file.drop(key)
         await self.file.save(Instant(time.time()), at_once=True)
@@ -185,12 +183,11 @@ class HaproxyFirewall:
         except (Malformed, Refused) as error:
             raise Unavailable(str(error)) from error
         found = replace(found, bans=self.file.with_nodes(found.bans, now))
-        if changes == self._changes:  # else it may be older than what an operator has just said
+        if changes == self._changes:  # otherwise the read may predate an operator's change
             self.file.learn(found.bans, found.lifted)
             await self.file.save(now)
         return found
 
 
-def _order(ban: Ban) -> str:
-    """The command that puts the ban in force."""
+def _ban_command(ban: Ban) -> str:
     return wire.set_table(BANS, ban.client, {"gpt0": int(ban.until), "gpc0": int(ban.automatic)})

@@ -1,8 +1,8 @@
-"""HAProxy's listening sockets, held by nodegate too: while a HAProxy that died is replaced, clients wait in the
-kernel's queue instead of being refused.
+"""Holds copies of HAProxy's listening sockets, so that clients wait in the kernel's accept queue instead of being refused
+while a dead HAProxy is replaced.
 
-HAProxy hands its listeners to whoever asks for them on its runtime socket, and a new one asks whom `-x` names, as at
-a reload; here nodegate stands between the two."""
+HAProxy passes its listeners on request over its runtime socket, and a new process fetches them from the socket named by
+`-x`, as in a reload. nodegate acts as the intermediary."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from nodegate.common.errors import Conflict
 log = logging.getLogger("nodegate.dataplane")
 
 REQUEST = b"_getsocks\n"
-PATIENCE = 2.0
-"""Seconds for one step of a conversation. HAProxy's thread waits in it, one second at most."""
-MOST = 252
-"""Sockets that HAProxy sends and takes in one message."""
+TRANSFER_TIMEOUT = 2.0
+"""Seconds for one step of the transfer. HAProxy's thread blocks during it, for at most one second."""
+MAX_SOCKETS = 252
+"""Sockets per message that HAProxy sends and accepts."""
 _COUNT = struct.Struct("i")
 _NO_NAMES = b"\0\0" + _COUNT.pack(0)
-"""What HAProxy says of a socket in no other network namespace and bound to no interface."""
+"""HAProxy's record for a socket without a network namespace or a bound interface."""
 
-Places = frozenset[tuple[str, int]]
+Addresses = frozenset[tuple[str, int]]
 """IP addresses with their ports."""
 
 
 class Listeners:
-    """Copies of the sockets on which HAProxy takes clients, offered to the next one on the Unix socket `offer`."""
+    """Copies of HAProxy's client listeners, offered to its successor on the Unix socket `offer`."""
 
     def __init__(self, runtime: Path, offer: Path) -> None:
         self._runtime = runtime
@@ -44,17 +44,16 @@ class Listeners:
         self._offering: asyncio.Task[None] | None = None
 
     @property
-    def places(self) -> Places:
+    def addresses(self) -> Addresses:
         """Addresses and ports that clients can connect to, whether HAProxy runs or not."""
-        return _places(self._held)
+        return _addresses(self._held)
 
     async def hold(self) -> bool:
-        """Take copies of those that HAProxy has now, and let go of older ones: what HAProxy does not listen on any
-        more must not take clients. Where HAProxy gives none, a crash is as it would be without. False when it was too
-        busy to answer: then it is to be asked again."""
+        """Copy HAProxy's current listeners and close older copies, which must no longer accept clients. If HAProxy passes
+        none, clients are refused after a crash. Returns False if it was too busy to respond: call again then."""
         in_time = True
         try:
-            found = await asyncio.to_thread(taken, self._runtime)
+            found = await asyncio.to_thread(fetch_listeners, self._runtime)
         except (OSError, struct.error) as error:
             log.info("HAProxy's listeners are not held: %s", error)
             found, in_time = [], not isinstance(error, TimeoutError)
@@ -65,7 +64,7 @@ class Listeners:
         return in_time
 
     def release(self) -> None:
-        """Let go of all: where no HAProxy listens, clients are refused again."""
+        """Close all copies. Unless HAProxy listens, clients are refused again."""
         if self._offering is not None:
             self._offering.cancel()
             self._offering = None
@@ -84,32 +83,32 @@ class Listeners:
             while True:
                 client, _ = await loop.sock_accept(server)
                 with client, suppress(OSError, TimeoutError):
-                    async with asyncio.timeout(PATIENCE):
+                    async with asyncio.timeout(TRANSFER_TIMEOUT):
                         if await loop.sock_recv(client, len(REQUEST)) != REQUEST:
                             continue
-                        handles = [held.fileno() for held in self._held[:MOST]]
+                        handles = [held.fileno() for held in self._held[:MAX_SOCKETS]]
                         await loop.sock_sendall(client, _COUNT.pack(len(handles)))
                         if handles:
                             socket.send_fds(client, [_NO_NAMES * len(handles)], handles)
                             await loop.sock_recv(client, _COUNT.size)
 
 
-def taken(owner: Path) -> list[socket.socket]:
-    """Copies of the sockets on which clients are taken, from the HAProxy that listens on `owner`, or from whom offers
-    its. Blocks; raises OSError or struct.error when nobody is there or gives none."""
+def fetch_listeners(owner: Path) -> list[socket.socket]:
+    """Fetch copies of the client listeners from `owner`, the socket of HAProxy or of a process that offers them. Blocks.
+    Raises OSError or struct.error if nothing listens there or the transfer fails."""
     handles: list[int] = []
-    with socket.socket(socket.AF_UNIX) as conversation:
-        conversation.settimeout(PATIENCE)
-        conversation.connect(str(owner))
-        conversation.sendall(REQUEST)
-        (count,) = _COUNT.unpack(conversation.recv(_COUNT.size, socket.MSG_WAITALL))
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(TRANSFER_TIMEOUT)
+        connection.connect(str(owner))
+        connection.sendall(REQUEST)
+        (count,) = _COUNT.unpack(connection.recv(_COUNT.size, socket.MSG_WAITALL))
         while len(handles) < count:
-            data, more, _, _ = socket.recv_fds(conversation, 65_536, MOST + 1)
+            data, more, _, _ = socket.recv_fds(connection, 65_536, MAX_SOCKETS + 1)
             if not data:
                 break
-            conversation.sendall(_COUNT.pack(0))
+            connection.sendall(_COUNT.pack(0))
             for handle in more:
-                os.set_inheritable(handle, False)  # `recv_fds` leaves its flags out
+                os.set_inheritable(handle, False)  # `recv_fds` ignores its flags
             handles += more
     found = [socket.socket(fileno=handle) for handle in handles]
     kept = [each for each in found if _reusable(each)]
@@ -117,24 +116,24 @@ def taken(owner: Path) -> list[socket.socket]:
     return kept
 
 
-def offered(offer: Path) -> Places:
-    """The addresses of the listeners that another process offers there, none where nobody does. Blocks."""
+def offered_addresses(offer: Path) -> Addresses:
+    """The addresses of the listeners that another process offers on `offer`, if any. Blocks."""
     try:
-        sockets = taken(offer)
+        sockets = fetch_listeners(offer)
     except (OSError, struct.error):
         return frozenset()
-    places = _places(sockets)
+    addresses = _addresses(sockets)
     _close(sockets)
-    return places
+    return addresses
 
 
-def _places(sockets: Iterable[socket.socket]) -> Places:
+def _addresses(sockets: Iterable[socket.socket]) -> Addresses:
     return frozenset((name[0], name[1]) for name in (each.getsockname() for each in sockets))
 
 
 def _reusable(listener: socket.socket) -> bool:
-    """Whether a new HAProxy would take this socket up. The runtime socket and its like must fall silent with HAProxy.
-    An IPv6 socket on one address counts as "IPv6 only" to the kernel, and HAProxy opens another one beside it."""
+    """Whether a new HAProxy would reuse this socket. Unix sockets must close when HAProxy dies. The kernel marks an IPv6
+    socket on a single address as "IPv6 only", and HAProxy then opens a second one instead."""
     if listener.family == socket.AF_INET6:
         return not listener.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     return listener.family == socket.AF_INET
@@ -145,10 +144,10 @@ def _close(sockets: list[socket.socket]) -> None:
         each.close()
 
 
-PORT_PATIENCE = 2.0
+BIND_TIMEOUT = 2.0
 """Seconds to wait for an address that a dying HAProxy may still hold."""
 
-_POLL = 0.02
+_POLL_INTERVAL = 0.02
 LISTEN_ERRORS = {
     errno.EADDRINUSE: "is in use by another program: stop it, or choose another address",
     errno.EACCES: "needs privileges: choose a port above 1023, or give HAProxy the right to bind it",
@@ -157,27 +156,26 @@ LISTEN_ERRORS = {
 
 
 async def wait_for_addresses(
-    listen: Iterable[str], held: Places = frozenset(), *, with_its_rights: bool = True
+    listen: Iterable[str], held: Addresses = frozenset(), *, same_privileges: bool = True
 ) -> None:
-    """Return when all addresses can be bound, or are `held` for HAProxy. Raises Conflict, naming the address, when
-    one cannot. Without `with_its_rights` HAProxy may bind ports that this process may not: what needs rights is left
-    to it.
+    """Wait until all addresses can be bound or are `held` for HAProxy. Raises Conflict, naming the address, otherwise.
+    Without `same_privileges`, HAProxy may bind ports that this process cannot, so permission errors are ignored.
 
-    HAProxies of one user share a port without a word (SO_REUSEPORT), so this must be asked before."""
+    HAProxies of one user silently share a port (SO_REUSEPORT), so this must be checked in advance."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + PORT_PATIENCE
-    for place in listen:
-        while (error := await loop.run_in_executor(None, _bind_error, place, held)) is not None:
-            if error.errno == errno.EACCES and not with_its_rights:
+    deadline = loop.time() + BIND_TIMEOUT
+    for address in listen:
+        while (error := await loop.run_in_executor(None, _bind_error, address, held)) is not None:
+            if error.errno == errno.EACCES and not same_privileges:
                 break
             if error.errno != errno.EADDRINUSE or loop.time() > deadline:
-                words = LISTEN_ERRORS.get(error.errno or 0) or f"cannot be bound: {error.strerror}"
-                raise Conflict(f"gateway.listen: {place} {words}") from error
-            await asyncio.sleep(_POLL)
+                reason = LISTEN_ERRORS.get(error.errno or 0) or f"cannot be bound: {error.strerror}"
+                raise Conflict(f"gateway.listen: {address} {reason}") from error
+            await asyncio.sleep(_POLL_INTERVAL)
 
 
-def _bind_error(place: str, held: Places) -> OSError | None:
-    host, port = split_host_port(place)
+def _bind_error(listen: str, held: Addresses) -> OSError | None:
+    host, port = split_host_port(listen)
     try:
         found = socket.getaddrinfo(
             None if host == "*" else host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE

@@ -1,8 +1,8 @@
-"""The access log: the pipe through which HAProxy writes it, the program at its other end, and its rotation.
+"""The access log's pipe, its writer process, and log rotation.
 
-HAProxy takes away the append mode of a file that it is given, so that nobody could ever shorten it. `logwriter`
-appends for it, outlives nodegate, and ends with the last worker: workers inherit the pipe, and so does a master that
-starts itself anew. The pipe has a name, so that a writer that was killed can be replaced while HAProxy runs."""
+HAProxy clears the append flag of a file that it is given, so the file could never be truncated. Instead it writes to a
+pipe, and `logwriter` appends. The writer outlives nodegate and exits with the last worker: workers inherit the pipe, as does
+a master that re-executes itself. The pipe is named, so that a killed writer can be replaced while HAProxy runs."""
 
 from __future__ import annotations
 
@@ -25,13 +25,12 @@ from nodegate.haproxy.runtime.alive import alive, find_processes, send_signal
 from nodegate.haproxy.runtime.watchdog import HangDetector
 
 PIPE_BYTES = 1_048_576
-"""Lines of the access log under way; HAProxy drops those that do not fit rather than wait."""
+"""The pipe's capacity. HAProxy drops lines that do not fit instead of waiting."""
 
 
-def attached(paths: Paths) -> tuple[int, int]:
-    """Start the writer of the access log, which counts what a full disk costs; returns the pipe's end for HAProxy and
-    the writer's process id, a child of this process."""
-    with _lock(paths.lost_lines):  # an AccessLog may look between the two steps
+def start_child_writer(paths: Paths) -> tuple[int, int]:
+    """Start the log writer as a child of this process. Returns HAProxy's end of the pipe and the writer's pid."""
+    with _lock(paths.lost_lines):  # an AccessLog may check between the two steps
         reader, lines = _new_pipe(paths.log_pipe)
         try:
             return lines, _spawn_writer(reader, paths)
@@ -42,9 +41,8 @@ def attached(paths: Paths) -> tuple[int, int]:
             os.close(reader)
 
 
-def detached(paths: Paths) -> int:
-    """Start a writer that is nobody's child, so that the HAProxy which this process becomes does not have to
-    wonder about its end; returns the pipe's end for HAProxy."""
+def start_detached_writer(paths: Paths) -> int:
+    """Start the writer as an orphan, so that HAProxy has no unknown child after exec. Returns its end of the pipe."""
     with _lock(paths.lost_lines):
         reader, lines = _new_pipe(paths.log_pipe)
         if (child := os.fork()) == 0:
@@ -58,7 +56,7 @@ def detached(paths: Paths) -> int:
 
 
 def is_held(lost: Path) -> bool | None:
-    """Whether a writer runs that holds its count of lost lines; None where there is no count. Blocks."""
+    """Whether a writer holds the lock on the lost-lines file; None if there is no such file. Blocks."""
     try:
         with lost.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -69,23 +67,22 @@ def is_held(lost: Path) -> bool | None:
     return False
 
 
-def _new_pipe(place: Path) -> tuple[int, int]:
-    """Both ends of a new pipe of that name. A disk that has no room for the name does not keep HAProxy from starting."""
+def _new_pipe(path: Path) -> tuple[int, int]:
+    """Create a named pipe and return both ends. On a full disk, use an anonymous one so that HAProxy can still start."""
     try:
-        place.unlink(missing_ok=True)
-        os.mkfifo(place, 0o600)
-        reader = _reading_end(place)
-        lines = os.open(place, os.O_WRONLY | os.O_CLOEXEC)
+        path.unlink(missing_ok=True)
+        os.mkfifo(path, 0o600)
+        reader = _reading_end(path)
+        lines = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     except OSError:
         reader, lines = os.pipe()
     fcntl.fcntl(lines, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     return reader, lines
 
 
-def _reading_end(place: Path) -> int:
-    reader = os.open(
-        place, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
-    )  # else it waits for somebody who writes
+def _reading_end(path: Path) -> int:
+    # Without O_NONBLOCK, this would wait for a writer.
+    reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     os.set_blocking(reader, True)
     return reader
 
@@ -100,7 +97,7 @@ def _spawn_writer(reader: int, paths: Paths) -> int:
 
 @contextmanager
 def _lock(lost: Path) -> Iterator[int | None]:
-    """What a writer holds from its first moment on, to be known by. None where the disk has no room for it."""
+    """The lock that marks a writer as running from the moment it is spawned. None if the disk is full."""
     try:
         handle = os.open(lost, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError:
@@ -113,15 +110,15 @@ def _lock(lost: Path) -> Iterator[int | None]:
         os.close(handle)
 
 
-KEPT = 3
-"""Older logs that are kept, as NAME.1 (the newest) to NAME.3."""
+MAX_ROTATED_LOGS = 3
+"""Rotated logs that are kept, as NAME.1 (the newest) to NAME.3."""
 
-RECENT = 60.0
-"""Seconds for which a lost line is told."""
+LOSS_REPORT_SECONDS = 60.0
+"""Seconds for which a lost line is reported."""
 
 
 class AccessLog:
-    """The log and its writer; the log is put aside at `limit` bytes. `faults` says what is wrong now."""
+    """Supervises the log writer, and rotates the log at `limit` bytes. `faults` lists the current problems."""
 
     def __init__(self, paths: Paths, limit: int) -> None:
         self._paths = paths
@@ -136,20 +133,19 @@ class AccessLog:
         self.faults: tuple[str, ...] = ()
 
     def look(self) -> bool:
-        """Put the log aside when it is due, and see whether all lines find room. True when its writer was started
-        again. Blocks."""
+        """Rotate the log if it is due, and check for lost lines. Returns True if the writer was restarted. Blocks."""
         faults, restarted = [], False
         try:
-            restarted = self._keep_writer()
+            restarted = self._ensure_writer()
             rotate(self._log, self._limit, self._lost)
         except Unavailable as error:
             faults.append(str(error))
         except OSError as error:
             faults.append(f"lines of {self._log} are lost: its writer cannot be started: {error.strerror}")
         now = time.time()
-        if self._lost_lines() and now - self._lost.stat().st_mtime < RECENT:
-            faults.append(f"lines of {self._log} are lost: the disk does not take them")
-        if now - self._dropped_at < RECENT:
+        if self._lost_lines() and now - self._lost.stat().st_mtime < LOSS_REPORT_SECONDS:
+            faults.append(f"lines of {self._log} are lost: writing to the disk fails")
+        if now - self._dropped_at < LOSS_REPORT_SECONDS:
             faults.append(
                 f"lines of {self._log} are lost: its writer does not keep up with HAProxy, or hangs"
             )
@@ -157,17 +153,17 @@ class AccessLog:
         return restarted
 
     def dropped(self, worker: int, lines: int) -> None:
-        """Note how many lines this process of HAProxy could not hand to the writer so far."""
+        """Record how many lines this HAProxy worker has dropped so far."""
         if lines > self._dropped.get(worker, lines):
             self._dropped_at = time.time()
         self._dropped[worker] = lines
 
     def lost_lines(self) -> int:
-        """How many lines the disk, or the writer, has not taken so far. Blocks."""
+        """The total of lines lost to the disk or to a slow writer. Blocks."""
         return self._lost_lines() + sum(self._dropped.values())
 
-    def _keep_writer(self) -> bool:
-        """Start the writer again if HAProxy has none; True when that was necessary. Raises OSError."""
+    def _ensure_writer(self) -> bool:
+        """Restart the writer if HAProxy has none, and return True if so. Raises OSError."""
         self._hold_pipe()
         if self._reader < 0:
             return False
@@ -185,7 +181,7 @@ class AccessLog:
         return True
 
     def _kill_frozen_writer(self) -> None:
-        """Kill a writer that leaves lines in the pipe and does not run. They stay there for the next one."""
+        """Kill a writer that leaves lines in the pipe and does not run. The lines stay there for the next one."""
         written = [file.stat().st_mtime_ns for file in (self._log, self._lost) if file.exists()]
         progressed, self._written = written != self._written, written
         if progressed or not self._pipe_has(select.POLLIN):
@@ -197,8 +193,7 @@ class AccessLog:
             self._hang = None
 
     def _hold_pipe(self) -> None:
-        """Hold the pipe of the HAProxy that runs now, each of which has a new one: lines wait there for the next
-        writer."""
+        """Keep the current HAProxy's pipe open, so that lines wait there for the next writer. Each HAProxy has a new one."""
         with suppress(OSError):
             if os.path.samestat(os.stat(self._paths.log_pipe), os.fstat(self._reader)):
                 return
@@ -222,9 +217,9 @@ class AccessLog:
 
 
 def rotate(log: Path, limit: int, lost: Path) -> bool:
-    """Put `log` aside once it has more than `limit` bytes; True when it was. No line is lost: whoever writes it opens
-    the new file. A writer that an earlier release started does not, which shows in its not holding `lost`; for it the
-    log is copied and emptied. Raises Unavailable when the disk fails: all logs are then as they were."""
+    """Rotate `log` if it exceeds `limit` bytes, and return True if so. No line is lost, because the writer reopens the file.
+    A writer from an earlier release does not, and holds no lock on `lost`; then the log is copied and truncated. Raises
+    Unavailable on a disk failure, and leaves all logs unchanged."""
     draft = log.with_name(f"{log.name}.new")
     try:
         if not log.exists() or log.stat().st_size <= limit:
@@ -233,7 +228,7 @@ def rotate(log: Path, limit: int, lost: Path) -> bool:
         if not follows:
             shutil.copyfile(log, draft)
             draft.chmod(0o600)
-        for number in range(KEPT, 1, -1):
+        for number in range(MAX_ROTATED_LOGS, 1, -1):
             older = _numbered(log, number - 1)
             if older.exists():
                 older.replace(_numbered(log, number))
@@ -246,7 +241,7 @@ def rotate(log: Path, limit: int, lost: Path) -> bool:
     except OSError as error:
         with suppress(OSError):
             draft.unlink(missing_ok=True)
-        raise Unavailable(f"{log} cannot be put aside: {error.strerror}") from error
+        raise Unavailable(f"{log} cannot be rotated: {error.strerror}") from error
     return True
 
 

@@ -1,8 +1,7 @@
 """A small program that appends HAProxy's lines to the access log: `logwriter.py LOG LOST`
 
-It imports nothing of nodegate, because it has to outlive it; it ends with the last worker. HAProxy's notices of its
-coming and going, which come through the same pipe, are left out. A full disk costs whole lines; LOST holds how many
-so far."""
+It imports nothing from nodegate, because it must outlive it; it exits with the last worker. HAProxy's start and stop
+notices, which use the same pipe, are dropped. A full disk loses whole lines, which are counted in LOST."""
 
 from __future__ import annotations
 
@@ -11,37 +10,36 @@ import os
 import sys
 import time
 
-PAUSE = 0.02
-"""Seconds between two reads while lines come. A reader that waits for each line is woken for each line, and
-the waking costs HAProxy more than the writing. The pipe holds what 50,000 requests a second leave in this time."""
+READ_INTERVAL = 0.02
+"""Seconds between reads while lines arrive. Waking the reader for every line would cost HAProxy more than writing it. The
+pipe holds the lines of this interval at 50,000 requests per second."""
 
-CHUNK = 1_048_576
+CHUNK_BYTES = 1_048_576
 """Bytes read at once: a whole pipe."""
 
 DIGITS = 20
-"""Length of the number in LOST: it is always written over, which a full disk takes."""
+"""The fixed width of the number in LOST. It is overwritten in place, which works on a full disk."""
 
 
-def kept(lines: bytes) -> bytes:
-    """The lines that are JSON objects, each with its end. `lines` is whole lines."""
+def json_lines(lines: bytes) -> bytes:
+    """Keep only the lines that are JSON objects, with their newlines. `lines` must be complete lines."""
     return b"".join(line for line in lines.splitlines(keepends=True) if line.startswith(b"{"))
 
 
 class Log:
-    """The file at `path`, opened anew whenever it was renamed, and the count of lost lines in the file `lost`."""
+    """The file at `path`, reopened after it is renamed, and the count of lost lines in the file `lost`."""
 
     def __init__(self, path: str, lost: str) -> None:
         self._path = path
         self._handle = -1
-        self._lost = _opened(lost)
+        self._lost = _try_open(lost)
         if self._lost >= 0:
-            fcntl.flock(self._lost, fcntl.LOCK_SH)  # whoever renames the log sees that somebody opens it anew
+            fcntl.flock(self._lost, fcntl.LOCK_SH)  # shows the rotation that this writer reopens the log
         self._count(0)
         self._follow()
 
     def append(self, lines: bytes) -> None:
-        """Write all of `lines`, which are whole. What the disk does not take is lost and counted, a line as a whole;
-        the next lines may find room again."""
+        """Write complete `lines`. Those that do not fit on the disk are dropped whole and counted; later ones may fit."""
         self._follow()
         written = 0
         try:
@@ -59,7 +57,7 @@ class Log:
                 return
         except OSError:
             pass  # it was renamed a moment ago, or never opened
-        new = _opened(self._path, os.O_APPEND)
+        new = _try_open(self._path, os.O_APPEND)
         if new >= 0:
             if self._handle >= 0:
                 os.close(self._handle)
@@ -69,27 +67,27 @@ class Log:
         try:
             before = os.pread(self._lost, DIGITS, 0)
             if before.isdigit() and not more:
-                return  # when the file was changed last tells when lines were lost last
+                return  # the file's mtime must stay the time of the last loss
             total = (int(before) if before.isdigit() else 0) + more
             os.pwrite(self._lost, b"%0*d\n" % (DIGITS, total), 0)
         except OSError:
-            return  # the disk was full before there was room for the number
+            return  # the disk filled up before the number was first written
 
 
-def _opened(path: str, flags: int = 0) -> int:
-    """-1 when the disk is full; it may have room again later."""
+def _try_open(path: str, flags: int = 0) -> int:
+    """Open the file, or return -1 if the disk is full. A later attempt may succeed."""
     try:
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | flags, 0o600)
     except OSError:
         return -1
 
 
-def copy(pipe: int, log: Log, pause: float = PAUSE) -> None:
-    """Append the pipe's lines to the log until nobody can write into the pipe any more."""
+def copy(pipe: int, log: Log, pause: float = READ_INTERVAL) -> None:
+    """Append the pipe's lines to the log until all its writers have closed it."""
     rest = b""
-    while chunk := os.read(pipe, CHUNK):
+    while chunk := os.read(pipe, CHUNK_BYTES):
         whole, end, rest = (rest + chunk).rpartition(b"\n")
-        log.append(kept(whole + end))
+        log.append(json_lines(whole + end))
         time.sleep(pause)
 
 

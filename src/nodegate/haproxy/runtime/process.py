@@ -1,5 +1,5 @@
-"""HAProxy as a process: validate, start, adopt, reload, stop. It runs in a session of its own, with its output in a
-file, so that neither a signal to nodegate nor a closed terminal reaches it."""
+"""The HAProxy process: validate, start, reload, stop. It runs in its own session with its output in a file, so that neither
+a signal to nodegate nor a closed terminal affects it."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive, end_processes, gone, send_signal, until
 from nodegate.haproxy.runtime.binary import Binary
-from nodegate.haproxy.runtime.listeners import LISTEN_ERRORS, Listeners, offered, wait_for_addresses
+from nodegate.haproxy.runtime.listeners import LISTEN_ERRORS, Listeners, offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 START_TIMEOUT = 30.0
-"""Seconds until a started HAProxy answers; 10,000 servers take 2 on a busy machine."""
+"""Seconds for a started HAProxy to respond. With 10,000 servers it takes 2 on a busy machine."""
 
 VALIDATE_TIMEOUT = 120.0
 """Seconds for `haproxy -c`. No change is applied meanwhile, so a check that hangs must end."""
@@ -33,19 +33,19 @@ VALIDATE_TIMEOUT = 120.0
 TERM_TIMEOUT = 5.0
 """Seconds between SIGTERM and SIGKILL."""
 
-LEAVING = 3.0
-"""Seconds that idle connections stay after the last request: a client may be about to use one, and would see it cut."""
+IDLE_GRACE = 3.0
+"""Seconds that idle connections stay open after the last request, because a client may be about to use one."""
 
 LOG_LIMIT = 5_000_000
-"""Bytes of HAProxy's own log after which it is put aside at the next start."""
+"""Bytes of HAProxy's own log above which it is rotated at the next start."""
 
 SOCKET_PATH_LIMIT = 97
 """Longest path of a UNIX socket that HAProxy can bind: the kernel's 108 bytes less its own suffix."""
 
-NEW_SELF = 1.0
-"""Seconds in which a master may cut conversations: it starts itself anew after each change of workers."""
+REEXEC_TIMEOUT = 1.0
+"""Seconds during which the master may drop connections: it re-executes itself after each change of workers."""
 
-_POLL = 0.02
+_POLL_INTERVAL = 0.02
 _ALERT = re.compile(r"^\[ALERT\]\s+\(\d+\) : (?P<text>.*)$", re.MULTILINE)
 _NOISE = re.compile(r"^config : (?:Error\(s\) found in|Fatal errors found in).*$|^haproxy version is.*$")
 _IN_USE = re.compile(r"\(Address already in use\)(?: for)? \[(?P<place>[^\]]+(?:\]:\d+)?)\]")
@@ -56,7 +56,7 @@ _HINTS = {
 
 
 class HaproxyProcess:
-    """One HAProxy, found again by the sockets in `paths.directory`, whoever started it."""
+    """One HAProxy, identified by the sockets in `paths.directory` regardless of who started it."""
 
     def __init__(self, binary: Binary, paths: Paths) -> None:
         self.binary = binary
@@ -67,7 +67,7 @@ class HaproxyProcess:
         self._children: tuple[int, ...] = ()
 
     async def validate(self, file: Path) -> None:
-        """Let HAProxy read the configuration `file`. Raises Unsafe with HAProxy's own words, Unavailable when it hangs."""
+        """Have HAProxy check the configuration `file`. Raises Unsafe with its message, Unavailable if it hangs."""
         process = await asyncio.create_subprocess_exec(
             self.binary.path, "-c", "-f", file,
             env=self.binary.full_environment(),
@@ -87,7 +87,7 @@ class HaproxyProcess:
             process.kill()
             raise
         if process.returncode != 0:
-            raise Unsafe(f"HAProxy does not take {file}: {in_words(output.decode(errors='replace'))}")
+            raise Unsafe(f"HAProxy rejected {file}: {summarize_errors(output.decode(errors='replace'))}")
 
     async def processes(self) -> reports.Processes | None:
         """Master and workers, None when there is no master. Raises Unavailable when one hangs."""
@@ -95,37 +95,36 @@ class HaproxyProcess:
         deadline: float | None = None
         while True:
             try:
-                return reports.read_processes(await self.master.ask(wire.SHOW_PROCESSES))
+                return reports.parse_processes(await self.master.ask(wire.SHOW_PROCESSES))
             except (Unavailable, Malformed) as error:
                 cause = error.__cause__
                 if isinstance(cause, FileNotFoundError | ConnectionRefusedError):
                     return None
-                if deadline is None:  # from the first cut on: a busy master may let one wait before it
-                    deadline = loop.time() + NEW_SELF
+                if deadline is None:  # counted from the first drop, which a busy master may delay
+                    deadline = loop.time() + REEXEC_TIMEOUT
                 if isinstance(cause, TimeoutError) or loop.time() > deadline:
-                    raise Unavailable(f"HAProxy's master does not answer: {error}") from error
-            await asyncio.sleep(_POLL)
+                    raise Unavailable(f"HAProxy's master does not respond: {error}") from error
+            await asyncio.sleep(_POLL_INTERVAL)
 
     async def start(self, listen: Iterable[str]) -> int:
-        """Start HAProxy on `paths.config` and wait until it answers; returns the master's process id. `listen` are
-        the addresses it will bind. Raises Conflict when one is taken, Unsafe when HAProxy does not take the
-        configuration, Unavailable when it does not come up."""
+        """Start HAProxy on `paths.config`, wait until it responds, and return the master's pid. Raises Conflict if an address
+        in `listen` is in use, Unsafe if HAProxy rejects the configuration, Unavailable if it does not come up."""
         for path in (self.paths.runtime_socket, self.paths.master_socket, self.paths.exporter_socket):
             if len(os.fsencode(path)) > SOCKET_PATH_LIMIT:
                 raise Unsafe(f"{path} is too long for a UNIX socket: choose a shorter --state directory")
         await self.validate(self.paths.config)
-        await wait_for_addresses(listen, self.listeners.places)
-        inherits = bool(self.listeners.places)
-        offset = _put_aside(self.paths.log)
+        await wait_for_addresses(listen, self.listeners.addresses)
+        inherits = bool(self.listeners.addresses)
+        offset = _rotate(self.paths.log)
         await gone(self._children)  # reaps those that died
         pid = self._spawn(inherits=inherits)
 
         async def settled() -> bool:
-            return not alive(pid) or (await self.answers() and await self.processes() is not None)
+            return not alive(pid) or (await self.responds() and await self.processes() is not None)
 
         try:
             if not await until(settled, START_TIMEOUT):
-                raise Unavailable(f"HAProxy does not answer {START_TIMEOUT:g} s after its start")
+                raise Unavailable(f"HAProxy does not respond {START_TIMEOUT:g} s after its start")
             if not alive(pid):
                 raise self._failure(offset)
         except BaseException:
@@ -134,19 +133,19 @@ class HaproxyProcess:
         return pid
 
     async def reload(self) -> None:
-        """Replace the worker by one with the present `paths.config`, without a gap. Raises Refused with HAProxy's words when it did not take it: the old worker serves on."""
+        """Reload `paths.config` seamlessly. Raises Refused with HAProxy's message; the old worker then keeps serving."""
         try:
-            reports.read_reload(await self.master.ask(wire.RELOAD))
+            reports.parse_reload(await self.master.ask(wire.RELOAD))
         except Refused as error:
-            raise Refused(in_words(str(error))) from error
+            raise Refused(summarize_errors(str(error))) from error
         except Malformed as error:
             raise Unavailable(str(error)) from error
-        if not await until(self.answers, START_TIMEOUT):
-            raise Unavailable(f"HAProxy does not answer {START_TIMEOUT:g} s after a reload")
+        if not await until(self.responds, START_TIMEOUT):
+            raise Unavailable(f"HAProxy does not respond {START_TIMEOUT:g} s after a reload")
 
     async def stop(self, grace: float) -> bool:
-        """End HAProxy: requests under way have `grace` seconds, then they are cut. Clients that keep their
-        connections are told to leave with their next answer, and have a moment for that. False when none ran."""
+        """Stop HAProxy, cutting in-flight requests after `grace` seconds. Keep-alive clients get a moment to receive
+        `Connection: close` with their next response. Returns False if none was running."""
         self.listeners.release()
         found = await self.processes()
         if found is None:
@@ -159,7 +158,7 @@ class HaproxyProcess:
 
         send_signal([found.master], signal.SIGUSR1)
         await until(idle, grace)
-        await until(partial(gone, pids), min(grace, LEAVING))
+        await until(partial(gone, pids), min(grace, IDLE_GRACE))
         await end_processes(pids, [signal.SIGTERM, signal.SIGKILL], TERM_TIMEOUT)
 
         async def written() -> bool:
@@ -169,25 +168,25 @@ class HaproxyProcess:
         return True
 
     async def _busy(self, workers: Iterable[int]) -> bool:
-        """Whether requests are under way. One who cannot be asked is taken to be busy."""
+        """Whether requests are in flight. A worker that cannot be queried counts as busy."""
         try:
-            replies = [await self.master.ask(wire.ask_worker(pid, wire.SHOW_STAT)) for pid in workers]
-            return any(reports.read_sessions(reply) > 0 for reply in replies)
+            replies = [await self.master.ask(wire.worker_command(pid, wire.SHOW_STAT)) for pid in workers]
+            return any(reports.parse_sessions(reply) > 0 for reply in replies)
         except (Unavailable, Malformed):
             return True
 
-    async def answers(self) -> bool:
-        """Whether a worker that means to stay listens on the runtime socket."""
+    async def responds(self) -> bool:
+        """Whether a worker that is not stopping responds on the runtime socket."""
         try:
             (reply,) = await self.runtime.send([wire.SHOW_INFO])
-            return not reports.read_info(reply).stopping
+            return not reports.parse_info(reply).stopping
         except (Unavailable, Malformed, Refused):
             return False
 
     def become(self) -> NoReturn:
-        """Replace this process by HAProxy's master, on `paths.config`. Its words go where this process's go."""
-        inherits = bool(offered(self.paths.listeners_socket))
-        os.dup2(logpipe.detached(self.paths), DESCRIPTOR)
+        """Replace this process with HAProxy's master, on `paths.config`. It inherits standard output and error."""
+        inherits = bool(offered_addresses(self.paths.listeners_socket))
+        os.dup2(logpipe.start_detached_writer(self.paths), DESCRIPTOR)
         os.execve(self.binary.path, self._command(inherits=inherits), self.binary.full_environment())  # noqa: S606 -- no shell is meant
 
     def _command(self, *, inherits: bool) -> list[str]:
@@ -197,7 +196,7 @@ class HaproxyProcess:
         return [str(self.binary.path), "-W", "-S", master, *inherited, "-f", str(self.paths.config)]
 
     def _spawn(self, *, inherits: bool) -> int:
-        lines, writer = logpipe.attached(self.paths)
+        lines, writer = logpipe.start_child_writer(self.paths)
         self._children = (writer,)
         try:
             # Only the three standard descriptors can be assigned, so the shell moves the access log's pipe into place.
@@ -215,20 +214,20 @@ class HaproxyProcess:
         output = self.paths.log.read_bytes()[offset:].decode(errors="replace")
         if (taken := _IN_USE.search(output)) is not None:
             return Conflict(f"{taken['place']} {LISTEN_ERRORS[errno.EADDRINUSE]}")
-        words = in_words(output)
-        hint = next((hint for text, hint in _HINTS.items() if text in words), f"see {self.paths.log}")
-        return Unavailable(f"HAProxy ended at its start: {words}: {hint}")
+        errors = summarize_errors(output)
+        hint = next((hint for text, hint in _HINTS.items() if text in errors), f"see {self.paths.log}")
+        return Unavailable(f"HAProxy exited at startup: {errors}: {hint}")
 
 
-def in_words(output: str) -> str:
-    """The faults in HAProxy's output, in one line; all of the output when it names none."""
+def summarize_errors(output: str) -> str:
+    """The errors in HAProxy's output on one line, or the whole output if it has none."""
     alerts = [match["text"].strip() for match in _ALERT.finditer(output)]
-    faults = [text for text in alerts if not _NOISE.match(text)]
-    return "; ".join(faults) or " ".join(output.split()) or "it said nothing"
+    errors = [text for text in alerts if not _NOISE.match(text)]
+    return "; ".join(errors) or " ".join(output.split()) or "no output"
 
 
-def _put_aside(log: Path) -> int:
-    """Rename a log that has grown large; returns where new lines will begin."""
+def _rotate(log: Path) -> int:
+    """Rotate the log if it is large. Returns the offset at which new lines will start."""
     size = log.stat().st_size if log.exists() else 0
     if size <= LOG_LIMIT:
         return size

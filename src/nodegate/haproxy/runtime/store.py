@@ -1,4 +1,4 @@
-"""The files from which HAProxy starts: configuration, maps, certificate; always a whole that was accepted."""
+"""The files from which HAProxy starts (configuration, maps, certificate), always kept as a consistent, accepted set."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
-from nodegate.haproxy.config.paths import MAPS, NODES, SILENT, Paths
+from nodegate.haproxy.config.paths import HUNG_SERVERS, MAPS, NODES, Paths
 from nodegate.haproxy.config.providers import key_mask
-from nodegate.haproxy.config.rendering import nodes_in
+from nodegate.haproxy.config.rendering import parse_node_map
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
 from nodegate.haproxy.guard import library
@@ -24,9 +24,8 @@ Lines = Mapping[str, Sequence[str]]
 
 
 class Store:
-    """Reads and writes the files in `paths.directory`. Methods block; they raise Unavailable when the disk
-    fails, and then nothing has changed. `users` are those of each authentication scheme. With
-    `aliases` nodes have some."""
+    """Reads and writes the files in `paths.directory`. Methods block. On a disk failure they raise Unavailable and change
+    nothing. `users` are those of each authentication scheme; `aliases` turns on node aliases."""
 
     def __init__(self, paths: Paths, users: Users = (), *, aliases: bool = False) -> None:
         self.paths = paths
@@ -35,11 +34,11 @@ class Store:
         self._users = users
 
     def prepare(self) -> None:
-        """Make the directories."""
+        """Create the directories, and write the Lua files and the guard's library."""
         make_private(self.paths.directory)
         make_private(self.paths.map_file(MAPS[0]).parent)
-        write_text(self.paths.map_file(SILENT), "")
-        # It is that of the servers of before, but for their quotas.
+        write_text(self.paths.map_file(HUNG_SERVERS), "")
+        # Keep the previous servers' entries, but update their quotas.
         self._put_map(SECRETS, _entries(read_text(self.paths.map_file(SECRETS))))
         write_text(self.paths.directory / program.file_name(), program.source())
         write_text(self.paths.directory / key_mask.file_name(), key_mask.source())
@@ -49,7 +48,7 @@ class Store:
             write_text(self.paths.directory / access.program_name(self._users), access.program(self._users))
 
     def alias_key(self) -> str | None:
-        """The key of nodes' aliases, None where they have none. It stays, so that a node keeps its alias."""
+        """The secret for node aliases, None if they are off. It is persisted, so that aliases never change."""
         if self.aliases and self._alias_key is None:
             self._alias_key = read_text(self.paths.alias_key)
             if self._alias_key is None:
@@ -65,12 +64,12 @@ class Store:
         return read_text(self.paths.config)
 
     def candidates(
-        self, text: str, maps: Mapping[str, Mapping[str, str]], *, as_it_was: bool
+        self, text: str, maps: Mapping[str, Mapping[str, str]], *, unchanged: bool
     ) -> Iterable[str]:
-        """The configurations to start from, the best first: the present one (with its `maps`, and in the shape of
-        `text`, unless `as_it_was`), `text` without servers, and the last one that HAProxy took."""
+        """The configurations to try at a start, best first: the current one (unless `unchanged`, its servers merged into
+        `text`, with `maps`), `text` without servers, and the last one that HAProxy accepted."""
         last = self.config()
-        if not as_it_was or last is None:
+        if not unchanged or last is None:
             self.put_maps(maps)
             last = insert_servers(text, {} if last is None else split_servers(last)[1])
         return dict.fromkeys(filter(None, (last, text, read_text(self.paths.good_config))))
@@ -88,19 +87,18 @@ class Store:
         self.paths.new_config.unlink(missing_ok=True)
 
     def approve(self) -> None:
-        """Remember the present configuration as one that HAProxy took."""
         text = self.config()
         if text is not None:
             write_text(self.paths.good_config, text)
 
     def forget(self) -> None:
-        """Forget the configuration: HAProxy was stopped in order, its servers will not be current again."""
+        """Delete the configuration after a graceful stop, because its servers will be stale."""
         for file in (self.paths.config, self.paths.good_config, self.paths.new_config):
             file.unlink(missing_ok=True)
 
-    def put_servers(self, lines: Lines, skeleton: Callable[[], str]) -> None:
-        """Give the present configuration these servers; without a present one, `skeleton` gives the rest."""
-        text = self.config() or skeleton()
+    def put_servers(self, lines: Lines, render_static: Callable[[], str]) -> None:
+        """Replace the servers in the current configuration. If there is none, `render_static` supplies the rest."""
+        text = self.config() or render_static()
         self.put(insert_servers(split_servers(text)[0], lines), lines)
 
     def put_maps(self, maps: Mapping[str, Mapping[str, str]]) -> None:
@@ -109,13 +107,13 @@ class Store:
             self._put_map(name, maps.get(name, {}))
 
     def _put_nodes(self, servers: Lines) -> None:
-        """The map of the servers that a configuration has: it must be there whenever HAProxy reads that."""
-        self._put_map(NODES, nodes_in(servers, self.alias_key()))
+        """Write a configuration's node map, which must exist whenever HAProxy reads that configuration."""
+        self._put_map(NODES, parse_node_map(servers, self.alias_key()))
 
     def _put_map(self, name: str, entries: Mapping[str, str]) -> None:
         if name == SECRETS:
-            # The quotas of the running process include what it has counted. A new one begins at 0, and would send as much
-            # again until nodegate tells it better.
+            # The running process's quotas include the calls that it has counted. A new one counts from 0, and would spend
+            # that much again until nodegate corrects it.
             left = _entries(read_text(self.paths.quotas))
             entries = {
                 key: min(value, left[key], key=int) if key in left else value
@@ -125,13 +123,12 @@ class Store:
 
 
 def _entries(text: str | None) -> dict[str, str]:
-    """The entries of a map's file."""
     cells = (line.partition(" ") for line in (text or "").splitlines())
     return {key: value for key, _, value in cells if key and value}
 
 
 def write_text(path: Path, text: str) -> None:
-    """Replace `path` with `text`; nothing is written when it says the same already. Raises as `write_private`."""
+    """Replace `path` with `text`, unless it is unchanged. Raises as `write_private`."""
     if read_text(path) != text:
         write_private(path, text)
 
@@ -142,8 +139,8 @@ def read_text(path: Path) -> str | None:
 
 
 def make_private(directory: Path) -> None:
-    """Make `directory` for this user only. Raises Unavailable when that is impossible."""
+    """Create `directory`, accessible only to this user. Raises Unavailable on failure."""
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise Unavailable(f"{directory} cannot be made: {error.strerror}") from error
+        raise Unavailable(f"{directory} cannot be created: {error.strerror}") from error

@@ -1,4 +1,4 @@
-"""HAProxy's counters as values: methods, rules, clients and bans. No I/O here."""
+"""Parses HAProxy's stick tables into values: methods, rules, clients and bans. No I/O."""
 
 from __future__ import annotations
 
@@ -7,24 +7,23 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from nodegate.common.addresses import counted_as
+from nodegate.common.addresses import limit_key_of
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
 from nodegate.haproxy.config.firewall.counters import BANS, CLIENTS, CLIENTS_1M, METHODS, RULES
-from nodegate.haproxy.config.firewall.policies import OWN
-from nodegate.haproxy.config.firewall.sharing import unmarked
+from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
+from nodegate.haproxy.config.firewall.sharing import strip_suffix
 from nodegate.haproxy.protocol import wire
 
 _ENTRY = re.compile(r"0x[0-9a-f]+: key=(?P<key>\S+) use=\d+ exp=(?P<exp>-?\d+)(?P<rest>.*)")
 _KEY = "key:"
-_OWN = re.compile(rf"^([^/|{OWN}]+){OWN}[^/|]+")
-"""The name of a pool's own policy, which keys begin with."""
+_POOL_POLICY = re.compile(rf"^([^/|{POOL_SEPARATOR}]+){POOL_SEPARATOR}[^/|]+")
+"""Matches the name of a pool-specific policy at the start of a key."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MethodCount:
-    """One method of a kind: admitted requests, those of 10 s, those from the cache, answers 4xx and 5xx, bytes to
-    clients."""
+    """Counters of one method of a kind: admitted requests (total and in 10 s), 4xx, 5xx, bytes sent, and cache hits."""
 
     kind: str
     method: str
@@ -38,7 +37,7 @@ class MethodCount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuleCount:
-    """How often a rule refused, and how often in the last minute."""
+    """Refusals by one rule: total, and in the last minute."""
 
     kind: str
     rule: str
@@ -48,8 +47,8 @@ class RuleCount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientCount:
-    """One client (IPv6 by /64) or API key of a kind: requests in all and in 10 s, under way now, units
-    spent in 10 s and in a minute, refusals in a minute that count towards a ban."""
+    """Counters of one client (IPv6 by /64) or API key of a kind: requests (total, in 10 s, in flight), units spent in 10 s
+    and in a minute, and refusals in a minute that count towards a ban."""
 
     kind: str
     client: str
@@ -64,8 +63,7 @@ class ClientCount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ban:
-    """A client that is refused until then. `node` is the node that asked for it, None when none did: HAProxy does not
-    know it (`nodegate.haproxy.runtime.firewall`)."""
+    """A ban of a client. `node` is the node that requested it, if any; only `runtime.firewall` stores that, not HAProxy."""
 
     client: str
     until: Instant
@@ -85,20 +83,21 @@ class Tables:
 
 
 REFUSALS = (RULES, BANS)
-"""The tables that tell of rules and bans alone: small ones, whatever the number of clients."""
+"""The tables of rules and bans, which stay small regardless of the number of clients."""
 ALL = (*REFUSALS, METHODS, CLIENTS, CLIENTS_1M)
 
 
 def read_tables(replies: Mapping[str, str], now: Instant) -> Tables:
-    """The replies to `show table`, by the table's name. Raises Malformed for what cannot be understood."""
-    # Where several gateways count, each account has an entry for each of them.
+    """Parse the replies to `show table`, by table name. Raises Malformed."""
+    # With shared limits, each account has one entry per gateway.
     counted = {
-        name: _added((unmarked(key), row) for key, row in _entries(reply)) for name, reply in replies.items()
+        name: _summed((strip_suffix(key), row) for key, row in _entries(reply))
+        for name, reply in replies.items()
     }
     bans = counted.pop(BANS)
-    # Pools with a policy of their own count for themselves.
+    # Pool-specific policies have their own counters, which are summed by kind.
     by_kind = {
-        name: _added((_OWN.sub(r"\1", key), row) for key, row in each.items())
+        name: _summed((_POOL_POLICY.sub(r"\1", key), row) for key, row in each.items())
         for name, each in counted.items()
     }
     rows = {name: sorted(each.items()) for name, each in by_kind.items()}
@@ -118,44 +117,43 @@ def read_tables(replies: Mapping[str, str], now: Instant) -> Tables:
 
 def read_counter(reply: str, name: str) -> dict[str, int]:
     """One counter of each key in the reply to `show table`. Raises Malformed."""
-    return {key: _at(row, name) for key, row in _entries(reply)}
+    return {key: _counter(row, name) for key, row in _entries(reply)}
 
 
 def client_key(client: str) -> str:
-    """The key of a client's counters and bans: an IPv4 address, or the first address of an IPv6 client's /64. Raises
-    Malformed for what is neither."""
+    """The key of a client's counters and bans: its IPv4 address, or its /64's first address. Raises Malformed."""
     try:
         network = ipaddress.ip_network(client.strip(), strict=False)
     except ValueError as error:
         raise Malformed(f"{client!r} is not an IP address") from error
     if network.version == 4 and network.prefixlen < 32:
-        raise Malformed(f"{client!r}: clients are counted by address; close networks with client.denied")
-    counted = counted_as(str(network.network_address))
+        raise Malformed(f"{client!r}: clients are counted by address; block networks with client.denied")
+    counted = limit_key_of(str(network.network_address))
     if network.prefixlen < 64 and counted.endswith("/64"):
         raise Malformed(
-            f"{client!r}: IPv6 clients are counted by /64; close larger networks with client.denied"
+            f"{client!r}: IPv6 clients are counted by /64; block larger networks with client.denied"
         )
     return counted.removesuffix("/64")
 
 
 def _entries(reply: str) -> Iterator[tuple[str, dict[str, int]]]:
-    for line in wire.accepted(reply).splitlines():
+    for line in wire.check_reply(reply).splitlines():
         if not line or line.startswith("#"):
             continue
         match = _ENTRY.fullmatch(line.strip())
         if match is None:
-            raise Malformed(f"HAProxy's table has a line that cannot be understood: {line[:200]!r}")
+            raise Malformed(f"cannot parse a line of HAProxy's table: {line[:200]!r}")
         row: dict[str, int] = {}
         for word in match["rest"].split():
             name, _, value = word.partition("=")
             try:
                 row[re.sub(r"\(\d+\)$", "", name)] = int(value)
             except ValueError as error:
-                raise Malformed(f"HAProxy's table has an odd counter: {word!r}") from error
+                raise Malformed(f"HAProxy's table has an invalid counter: {word!r}") from error
         yield match["key"], row
 
 
-def _added(entries: Iterable[tuple[str, dict[str, int]]]) -> dict[str, dict[str, int]]:
+def _summed(entries: Iterable[tuple[str, dict[str, int]]]) -> dict[str, dict[str, int]]:
     rows: dict[str, dict[str, int]] = {}
     for key, row in entries:
         if (known := rows.get(key)) is None:
@@ -171,11 +169,11 @@ def _method(key: str, row: Mapping[str, int]) -> MethodCount:
     return MethodCount(
         kind=kind,
         method=method,
-        requests=_at(row, "http_req_cnt"),
-        rate=_at(row, "http_req_rate"),
-        errors=_at(row, "http_err_cnt"),
-        failures=_at(row, "http_fail_cnt"),
-        bytes_out=_at(row, "bytes_out_cnt"),
+        requests=_counter(row, "http_req_cnt"),
+        rate=_counter(row, "http_req_rate"),
+        errors=_counter(row, "http_err_cnt"),
+        failures=_counter(row, "http_fail_cnt"),
+        bytes_out=_counter(row, "bytes_out_cnt"),
         # An HAProxy that an older nodegate started does not count them.
         cached=row.get("gpc0", 0),
     )
@@ -183,7 +181,7 @@ def _method(key: str, row: Mapping[str, int]) -> MethodCount:
 
 def _rule(key: str, row: Mapping[str, int]) -> RuleCount:
     kind, _, rule = key.partition("/")
-    return RuleCount(kind=kind, rule=rule, refused=_at(row, "gpc0"), rate=_at(row, "gpc0_rate"))
+    return RuleCount(kind=kind, rule=rule, refused=_counter(row, "gpc0"), rate=_counter(row, "gpc0_rate"))
 
 
 def _client(key: str, row: Mapping[str, int], long: Mapping[str, int]) -> ClientCount:
@@ -192,16 +190,16 @@ def _client(key: str, row: Mapping[str, int], long: Mapping[str, int]) -> Client
         kind=kind,
         client=client,
         key=client.removeprefix(_KEY) if client.startswith(_KEY) else None,
-        requests=_at(row, "http_req_cnt"),
-        rate=_at(row, "http_req_rate"),
-        concurrent=_at(row, "conn_cur"),
-        cost_10s=_at(row, "gpc0_rate"),
+        requests=_counter(row, "http_req_cnt"),
+        rate=_counter(row, "http_req_rate"),
+        concurrent=_counter(row, "conn_cur"),
+        cost_10s=_counter(row, "gpc0_rate"),
         cost_1m=long.get("gpc0_rate", 0),
         refusals_1m=long.get("gpc1_rate", 0),
     )
 
 
-def _at(row: Mapping[str, int], name: str) -> int:
+def _counter(row: Mapping[str, int], name: str) -> int:
     try:
         return row[name]
     except KeyError as error:

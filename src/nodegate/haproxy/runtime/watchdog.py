@@ -1,9 +1,9 @@
-"""Detects a HAProxy that hangs, by one request each second.
+"""Watchdog: detects a hung HAProxy by sending it one request per second.
 
-One that is short of CPU answers late, and must not be killed for it: its threads wait for their turn on a CPU
-(runnable), or get it now and then, which the kernel counts. One whose threads have neither run nor wanted to for
-seconds hangs (a debugger, SIGSTOP, a deadlock, a disk). So does one with a thread that computes on and on: whoever
-works for clients asks the kernel for something all the time.
+An HAProxy that is short of CPU responds late, and must not be killed for that: its threads are runnable, or get some CPU
+time, which the kernel counts. It is hung if its threads have neither run nor been runnable for seconds (a debugger,
+SIGSTOP, a deadlock, a disk). It is also hung if a thread spins in user space, because a thread that serves clients makes
+system calls all the time.
 
 `HangDetector` makes the same distinction for the helper processes: the relay and the log writer."""
 
@@ -23,15 +23,15 @@ from pathlib import Path
 
 from nodegate.haproxy.config.paths import Paths
 
-EVERY = 1.0
-"""Seconds from one request to the next; one that has no answer yet holds it up."""
-PATIENCE = 2.0
-"""Seconds that an answer may take before the threads are looked at."""
-MISSES = 2
-"""Requests in a row without an answer before HAProxy may be replaced."""
-LONGEST_COMPUTATION = 1.0
-"""Seconds of CPU that a thread may compute without the kernel. HAProxy's own watchdog has the same measure, but looks twice,
-and then writes down for seconds what all threads did."""
+CHECK_INTERVAL = 1.0
+"""Seconds between requests. A pending request delays the next one."""
+RESPONSE_TIMEOUT = 2.0
+"""Seconds to wait for a response before inspecting the threads."""
+MAX_MISSES = 2
+"""Consecutive requests without a response before HAProxy may be replaced."""
+MAX_SPIN_SECONDS = 1.0
+"""Seconds of CPU that a thread may use without a system call. HAProxy's own watchdog has the same limit, but checks twice
+and then spends seconds dumping all threads."""
 
 FROZEN_SAMPLES = 5
 """Samples in a row, about a second apart, in which a helper process has not run, before it counts as frozen."""
@@ -43,37 +43,34 @@ _SWITCHES = re.compile(r"^(?P<own>non)?voluntary_ctxt_switches:\s+(?P<count>\d+)
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
-class Response(Enum):
-    """What became of one request."""
-
-    ANSWERED = "answered"
+class Liveness(Enum):
+    RESPONDED = "answered"
     LATE = "late"
-    """No answer yet, but the process works, or waits for a CPU."""
-    MOTIONLESS = "does not move"
-    SPINNING = "turns in a loop"
+    """No response yet, but the process is working or waiting for a CPU."""
+    FROZEN = "is frozen"
+    SPINNING = "is stuck in a loop"
     GONE = "gone"
-    """Nobody listens any more."""
+    """Nothing listens any more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thread:
-    """What a thread did so far: ticks of CPU of its own and in the kernel, how often it rested, and was interrupted."""
+    """A thread's counters: CPU ticks in user and kernel mode, and voluntary and involuntary context switches."""
 
-    own: int
+    user: int
     kernel: int
-    rests: int
+    sleeps: int
     interruptions: int
     runnable: bool
     waits_for_disk: bool = False
 
     @property
     def ticks(self) -> int:
-        """All CPU that it has used."""
-        return self.own + self.kernel
+        return self.user + self.kernel
 
     def computes_since(self, before: Thread) -> bool:
-        """Whether it has done nothing but compute."""
-        return (self.kernel, self.rests) == (before.kernel, before.rests)
+        """Whether it has neither entered the kernel nor slept since `before`."""
+        return (self.kernel, self.sleeps) == (before.kernel, before.sleeps)
 
 
 Threads = Mapping[str, Thread]
@@ -81,17 +78,17 @@ Threads = Mapping[str, Thread]
 
 
 def threads_of(pid: int) -> Threads:
-    """What the process's threads have done so far. Blocks."""
+    """Read the counters of the process's threads. Blocks."""
     found = {}
     try:
         for task in os.listdir(f"/proc/{pid}/task"):
-            place = Path(f"/proc/{pid}/task/{task}")
-            # The name before the last parenthesis may hold anything.
-            state, *numbers = (place / "stat").read_text(errors="replace").rpartition(")")[2].split()
-            status = (place / "status").read_text(errors="replace")
-            rests, interruptions = (int(match["count"]) for match in _SWITCHES.finditer(status))
+            directory = Path(f"/proc/{pid}/task/{task}")
+            # The name before the last parenthesis can contain anything.
+            state, *numbers = (directory / "stat").read_text(errors="replace").rpartition(")")[2].split()
+            status = (directory / "status").read_text(errors="replace")
+            sleeps, interruptions = (int(match["count"]) for match in _SWITCHES.finditer(status))
             found[task] = Thread(
-                own=int(numbers[10]), kernel=int(numbers[11]), rests=rests, interruptions=interruptions,
+                user=int(numbers[10]), kernel=int(numbers[11]), sleeps=sleeps, interruptions=interruptions,
                 runnable=state == "R", waits_for_disk=state == "D",
             )  # fmt: skip
     except OSError:
@@ -101,35 +98,35 @@ def threads_of(pid: int) -> Threads:
 
 @dataclass(slots=True)
 class Watched:
-    """The HAProxy that listens on the Unix socket `place`, whose worker is process `pid`."""
+    """The HAProxy that listens on the Unix socket `path`, with the worker `pid`."""
 
-    place: Path
+    path: Path
     pid: int
     _since: dict[str, Thread] = field(default_factory=dict)
-    """What each thread had done when it last did anything but compute."""
+    """Each thread's counters when it last entered the kernel or slept."""
 
-    def check(self, patience: float = PATIENCE) -> Response:
-        """Ask it once. Blocks."""
-        before = self._look()
-        with socket.socket(socket.AF_UNIX) as conversation:
-            conversation.settimeout(patience)
+    def check(self, timeout: float = RESPONSE_TIMEOUT) -> Liveness:
+        """Send one request. Blocks."""
+        before = self._sample()
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(timeout)
             try:
-                conversation.connect(str(self.place))
-                conversation.sendall(REQUEST)
-                return Response.ANSWERED if conversation.recv(1) else Response.LATE
+                connection.connect(str(self.path))
+                connection.sendall(REQUEST)
+                return Liveness.RESPONDED if connection.recv(1) else Liveness.LATE
             except TimeoutError:
                 pass
-            except BlockingIOError:  # its queue is full of requests that it does not take
-                time.sleep(patience)
+            except BlockingIOError:  # its accept queue is full
+                time.sleep(timeout)
             except OSError:
-                return Response.GONE
-        after = self._look()
+                return Liveness.GONE
+        after = self._sample()
         if after and after == before and not any(thread.runnable for thread in after.values()):
-            return Response.MOTIONLESS
-        longest = max((thread.own - self._since[task].own for task, thread in after.items()), default=0)
-        return Response.SPINNING if longest >= LONGEST_COMPUTATION * _TICKS else Response.LATE
+            return Liveness.FROZEN
+        max_ticks = max((thread.user - self._since[task].user for task, thread in after.items()), default=0)
+        return Liveness.SPINNING if max_ticks >= MAX_SPIN_SECONDS * _TICKS else Liveness.LATE
 
-    def _look(self) -> Threads:
+    def _sample(self) -> Threads:
         now, since = threads_of(self.pid), self._since
         self._since = {
             task: since[task] if task in since and thread.computes_since(since[task]) else thread
@@ -150,61 +147,61 @@ class HangDetector:
     _last: Threads = field(default_factory=dict)
     _frozen: int = 0
 
-    def sample(self) -> Response | None:
+    def sample(self) -> Liveness | None:
         """`observe` the threads as they are now. Blocks."""
         return self.observe({task: thread for pid in self.pids for task, thread in threads_of(pid).items()})
 
-    def observe(self, threads: Threads) -> Response | None:
-        """MOTIONLESS or SPINNING once the processes hang, else None."""
+    def observe(self, threads: Threads) -> Liveness | None:
+        """FROZEN or SPINNING once the processes hang, else None."""
         is_idle = bool(threads) and not any(
             thread.runnable or thread.waits_for_disk for thread in threads.values()
         )
         self._frozen = self._frozen + 1 if is_idle and threads == self._last else 0
         self._first, self._last = {**threads, **self._first}, threads
         if self._frozen >= FROZEN_SAMPLES:
-            return Response.MOTIONLESS
+            return Liveness.FROZEN
         used = sum(thread.ticks - self._first[task].ticks for task, thread in threads.items())
-        return Response.SPINNING if used >= MAX_BUSY_CPU * _TICKS else None
+        return Liveness.SPINNING if used >= MAX_BUSY_CPU * _TICKS else None
 
 
-def count_misses(before: int, found: Response) -> tuple[int, bool]:
-    """How many requests in a row have had no answer, and whether HAProxy is to be replaced now, which ends the row."""
-    if found in {Response.ANSWERED, Response.GONE}:
+def count_misses(before: int, found: Liveness) -> tuple[int, bool]:
+    """The number of consecutive misses, and whether to replace HAProxy now, which resets the count."""
+    if found in {Liveness.RESPONDED, Liveness.GONE}:
         return 0, False
-    is_hung = before + 1 >= MISSES and found in {Response.MOTIONLESS, Response.SPINNING}
+    is_hung = before + 1 >= MAX_MISSES and found in {Liveness.FROZEN, Liveness.SPINNING}
     return (0, True) if is_hung else (before + 1, False)
 
 
 async def watch(
     paths: Paths, worker: Callable[[], int | None], gone: Callable[[], None], hangs: Callable[[str], None]
 ) -> None:
-    """Ask for ever. `worker` is HAProxy's process, None before it is known. When HAProxy is `gone`, or `hangs` (with
-    the reason in words) and was killed for it, somebody else has to start it again."""
+    """Check HAProxy forever. `worker` returns its pid, None until known. Calls `gone` if it has exited, and `hangs` with a
+    message before killing it. The caller must restart it."""
     misses, watched = 0, Watched(paths.exporter_socket, 0)
     loop = asyncio.get_running_loop()
     due = loop.time()
     while True:
-        due = max(due + EVERY, loop.time())
+        due = max(due + CHECK_INTERVAL, loop.time())
         await asyncio.sleep(due - loop.time())
         if (pid := worker()) is None:
             continue
         if pid != watched.pid:
             misses, watched = 0, Watched(paths.exporter_socket, pid)
         found = await asyncio.to_thread(watched.check)
-        if found is Response.GONE:
+        if found is Liveness.GONE:
             gone()
         misses, is_hung = count_misses(misses, found)
         if is_hung:
-            hangs(f"process {pid} hangs: it answers nothing and {found.value}; it is replaced")
+            hangs(f"process {pid} hangs: it does not respond and {found.value}; replacing it")
             kill(pid, paths.config)
 
 
 def kill(pid: int, config: Path) -> None:
-    """End a worker that hangs, and its master, which would outlive it if it hangs too. The master is told from a
-    stranger by the configuration `config` that it was started with."""
+    """Kill a hung worker and its master, which would outlive it if it hangs too. The parent counts as the master only if it
+    was started with the configuration `config`."""
     parent = None
     with suppress(OSError):
-        # After the name, which may hold anything: state and parent.
+        # State and parent follow the name, which can contain anything.
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2]
         parent = int(stat.split()[1])
     with suppress(ProcessLookupError):

@@ -28,13 +28,13 @@ Row = TypeVar("Row", bound=View)
 
 
 def _row(row: type[Row], source: object, **others: Any) -> Row:
-    """A row with the members of `source` that have the same names; `others` are those that differ."""
+    """Build a row from the same-named attributes of `source`; `others` are overrides."""
     shared = {name: getattr(source, name) for name in row.model_fields if name not in others}
     return row.model_validate(shared | others)
 
 
 def events_document(events: Iterable[Event], *, last: int) -> EventsDocument:
-    """Events as an answer; who follows them asks next for those after `last`."""
+    """The events response; a follower requests those after `last` next."""
     rows = tuple(_row(EventRow, event, at=iso(event.at) or "") for event in events)
     return EventsDocument(events=rows, last=last)
 
@@ -63,7 +63,7 @@ def _alert_row(alert: Alert, silences: Iterable[Silence], is_muted: bool, now: I
 
 
 def silence_row(silence: Silence, gateway: str = "") -> SilenceRow:
-    """One silence; `gateway` is the other one on which it was made."""
+    """One silence; `gateway` is the peer on which it was created."""
     return _row(SilenceRow, silence, until=iso(silence.until) or "", gateway=gateway)
 
 

@@ -1,10 +1,9 @@
-"""The gateway's condition: one word, and one sentence for each fault. `status`, the dashboard, `/readyz`, the metrics
-and `top` all show what is decided here.
+"""The gateway's condition: one word, plus one sentence per fault. It is the single source for `status`, the dashboard,
+`/readyz`, the metrics and `top`.
 
-A fault is what an alert rule rates a warning or worse. It counts at once, while alerts wait for their hold time. So no
-alert fires while the gateway is `ok`, except for alerts on events, which have no duration. What an operator asked for
-(a drained node, a gateway without nodes) is no fault.
-"""
+A fault is anything that an alert rule rates a warning or worse. It counts immediately, while alerts wait for their hold
+time, so no alert fires while the gateway is `ok`, except for alerts on events, which have no duration. States that an
+operator requested (a drained node, a gateway without nodes) are not faults."""
 
 from __future__ import annotations
 
@@ -18,30 +17,30 @@ from typing import NamedTuple
 from nodegate.common.model import Instant, Snapshot
 from nodegate.common.settings import AlertsSettings
 from nodegate.monitoring.alerting.defaults import rules_of
-from nodegate.monitoring.alerting.facts import Facts
+from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.alerting.signals import NODE_STATES, signals
 from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.telemetry.events import Severity
 
-NAMED = 3
-"""Up to this many faulty nodes of a pool are listed with their reasons; of more, only this many names are given."""
-SHARE = 30.0
-CHEAP = 0.005
-"""Seconds. A condition that took longer to compute is reused for SHARE times that duration."""
+MAX_LISTED_NODES = 3
+"""Up to this many unhealthy nodes of a pool are listed with reasons; beyond that, only this many names are."""
+CACHE_FACTOR = 30.0
+CACHE_THRESHOLD_SECONDS = 0.005
+"""A condition that took more than this many seconds to compute is cached for `CACHE_FACTOR` times as long."""
 
 
 class State(StrEnum):
     """The gateway in one word."""
 
-    STARTING = "starting"  # no pass was applied yet
+    STARTING = "starting"  # the first reconciliation has not finished
     OK = "ok"
     IMPAIRED = "impaired"
 
 
 class Fault(NamedTuple):
-    """A sentence for the operator, and a `summary` for readers who are not logged in, without the names of nodes and
-    without quoting what nodes and other servers answered. `signal` and `subject` say what it is about, where that is known."""
+    """A sentence for the operator, and a `summary` for anonymous readers that neither names nodes nor quotes responses.
+    `signal` and `subject` identify the cause, if known."""
 
     text: str
     summary: str
@@ -51,48 +50,44 @@ class Fault(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Condition:
-    """The gateway's state, and what is wrong with it."""
-
     state: State
     found: tuple[Fault, ...] = ()
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """One sentence for each fault."""
         return tuple(fault.text for fault in self.found)
 
     @property
     def summary(self) -> tuple[str, ...]:
-        """What readers may know who are not logged in."""
+        """The summaries for anonymous readers."""
         return tuple(dict.fromkeys(fault.summary for fault in self.found))
 
 
-def standing_rules(settings: AlertsSettings) -> tuple[Rule, ...]:
-    """The rules that decide what is a fault: the shipped ones, even where they send no alerts, with the operator's
-    changes."""
+def fault_rules(settings: AlertsSettings) -> tuple[Rule, ...]:
+    """The rules that define faults: the shipped ones, even if disabled for alerts, with the operator's overrides."""
     rules = rules_of(settings.model_copy(update={"default_rules": True}))
     return tuple(rule for rule in rules if rule.severity.rank >= Severity.WARNING.rank)
 
 
 def condition_of(
     snapshot: Snapshot,
-    facts: Facts,
+    facts: AlertFacts,
     now: Instant,
     rules: Sequence[Rule],
     *,
     cluster: Iterable[str] = (),
     subscriptions: str | None = None,
 ) -> Condition:
-    """The condition at `now`; `cluster` is what is wrong with the cluster, `subscriptions` with the service for them."""
-    wrong = tuple(_faults(snapshot, facts, now, rules, cluster))
+    """The condition at `now`; `cluster` has the cluster's problems, `subscriptions` the relay's."""
+    faults = tuple(_faults(snapshot, facts, now, rules, cluster))
     if subscriptions is not None:
-        wrong += (Fault(f"subscriptions: {subscriptions}", "subscriptions hang"),)
-    state = State.STARTING if not snapshot.ready else State.IMPAIRED if wrong else State.OK
-    return Condition(state=state, found=wrong)
+        faults += (Fault(f"subscriptions: {subscriptions}", "subscriptions hang"),)
+    state = State.STARTING if not snapshot.ready else State.IMPAIRED if faults else State.OK
+    return Condition(state=state, found=faults)
 
 
 def _faults(
-    snapshot: Snapshot, facts: Facts, now: Instant, rules: Sequence[Rule], cluster: Iterable[str]
+    snapshot: Snapshot, facts: AlertFacts, now: Instant, rules: Sequence[Rule], cluster: Iterable[str]
 ) -> Iterator[Fault]:
     if snapshot.registry_error is not None:
         text = f"registry: {snapshot.registry_error}"
@@ -116,13 +111,13 @@ _REPORTED_ABOVE = frozenset({"registry-lost", "haproxy-lost"})
 
 
 def _faults_of_signals(
-    snapshot: Snapshot, facts: Facts, now: Instant, rules: Sequence[Rule]
+    snapshot: Snapshot, facts: AlertFacts, now: Instant, rules: Sequence[Rule]
 ) -> Iterator[Fault]:
-    """What the rules find, pools first; the nodes of a pool together."""
+    """The faults that match the rules: pools first, then nodes grouped by pool."""
     wanted = frozenset(name for rule in rules for name in rule.on) - _REPORTED_ABOVE
     nodes: dict[tuple[str, str], list[Signal]] = {}
     for signal in signals(snapshot, facts, now, wanted):
-        if not any(rule.meets(signal) for rule in rules):
+        if not any(rule.matches(signal) for rule in rules):
             continue
         if signal.name in NODE_STATES:
             nodes.setdefault((signal.pool or "", signal.name), []).append(signal)
@@ -131,29 +126,33 @@ def _faults_of_signals(
     totals = Counter(node.pool for node in snapshot.nodes)
     for (pool, name), found in sorted(nodes.items()):
         summary = f"{len(found)} of {totals[pool]} nodes of pool {pool} {NODE_STATES[name]}"
-        if len(found) <= NAMED:
+        if len(found) <= MAX_LISTED_NODES:
             yield from (Fault(signal.text, summary, name, signal.subject) for signal in found)
         else:
-            names = ", ".join(signal.subject.removeprefix("node/") for signal in found[:NAMED])
-            yield Fault(f"{summary}: {names} and {len(found) - NAMED} more", summary, name, f"pool/{pool}")
+            names = ", ".join(signal.subject.removeprefix("node/") for signal in found[:MAX_LISTED_NODES])
+            yield Fault(
+                f"{summary}: {names} and {len(found) - MAX_LISTED_NODES} more", summary, name, f"pool/{pool}"
+            )
 
 
-class Conditions:
+class ConditionCache:
     """Caches the latest condition, because computing it for ten thousand nodes is slow."""
 
     def __init__(self) -> None:
         self._latest: Condition | None = None
         self._connections: object = None
-        self._again_at = 0.0
+        self._expires_at = 0.0
 
     def now(self, snapshot: Snapshot, find: Callable[[], Condition]) -> Condition:
-        """What `find` finds, or its last result while that is recent enough. A registry or an HAProxy that is lost or
-        back counts at once: readers see it in the snapshot, too."""
+        """Return the result of `find`, cached while it is recent. Losing or regaining the registry or HAProxy
+        invalidates it immediately, because readers also see that in the snapshot."""
         loss = snapshot.inventory.loss if snapshot.inventory is not None else None
         connections = (snapshot.ready, snapshot.registry_error, snapshot.haproxy_error, loss)
-        if self._latest is None or connections != self._connections or time.monotonic() >= self._again_at:
-            began = time.thread_time()
+        if self._latest is None or connections != self._connections or time.monotonic() >= self._expires_at:
+            started = time.thread_time()
             self._latest, self._connections = find(), connections
-            spent = time.thread_time() - began
-            self._again_at = time.monotonic() + (SHARE * spent if spent > CHEAP else 0.0)
+            spent = time.thread_time() - started
+            self._expires_at = time.monotonic() + (
+                CACHE_FACTOR * spent if spent > CACHE_THRESHOLD_SECONDS else 0.0
+            )
         return self._latest

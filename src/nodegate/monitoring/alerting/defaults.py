@@ -1,9 +1,8 @@
 """The shipped rules, merged with the operator's. Pure.
 
-The numbers are the thresholds that the IRI playbook's monitoring shipped for years (its `alert.rules.yml`), where
-it has one; what it says of the machine (CPU, memory, disk) belongs to the machine's own exporter, see
-docs/metrics.md. Thresholds in milestones and neighbours are for IRI: other chains have other habits.
-"""
+The thresholds are those that the IRI playbook's monitoring shipped for years (its `alert.rules.yml`), where it has one.
+Its host rules (CPU, memory, disk) belong to the host's own exporter, see docs/metrics.md. Thresholds in milestones and
+neighbours apply only to IRI: other chains behave differently."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Seconds
 from nodegate.common.settings import AlertsSettings
-from nodegate.common.settings.alerts import OCCURRENCES
+from nodegate.common.settings.alerts import ALERT_EVENTS
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.telemetry.events import Severity
 
@@ -27,7 +26,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="node-down", on=("node-down", "node-unknown"), hold=_MINUTE, severity=_CRITICAL,
          mutes=("node-lag", "node-lag-critical", "few-neighbours", "many-neighbours", "many-neighbours-critical",
                 "node-still", "node-no-height", "withheld")),
-    # Latest less solid milestone: more than 5 for an hour, more than 10 for an hour.
+    # Latest minus solid milestone: more than 5 for an hour, more than 10 for an hour.
     Rule(name="node-lag", on=("node-lag",), above=5, hold=_HOUR, node_kinds=("iri",)),
     Rule(name="node-lag-critical", on=("node-lag",), above=10, hold=_HOUR, node_kinds=("iri",),
          severity=_CRITICAL, mutes=("node-lag",)),
@@ -74,14 +73,14 @@ DEFAULT_RULES: tuple[Rule, ...] = (
 
 
 _OWN_REPEAT = frozenset({"certificate", "certificate-critical"})
-"""Shipped rules for which `alerts.repeat` does not count: who is told two weeks ahead has time."""
+"""Shipped rules that ignore `alerts.repeat`: a warning two weeks ahead is not urgent."""
 _FIELDS = tuple(field.name for field in fields(Rule))
 _ONLY_FOR_SIGNALS = ("above", "below", "hold")
 """Settings that make sense only for signals, which have a value and a duration."""
 
 
 def rules_of(settings: AlertsSettings, document: Document | None = None) -> tuple[Rule, ...]:
-    """The rules in force; `document` is the file that the settings come from. Raises BadDocument for a new rule
+    """The active rules; `document` is the settings' source file. Raises BadDocument for a new rule
     without `on`, for a threshold or hold time on an event, and for muting an unknown rule."""
     written = document or Document(file="nodegate.toml", data={}, lines={})
 
@@ -89,7 +88,7 @@ def rules_of(settings: AlertsSettings, document: Document | None = None) -> tupl
         return written.fault(("alerts", "rules", rule, key), message)
 
     shipped = {rule.name: rule for rule in DEFAULT_RULES} if settings.default_rules else {}
-    rules = {name: _with_general_times(rule, settings) for name, rule in shipped.items()}
+    rules = {name: _with_default_intervals(rule, settings) for name, rule in shipped.items()}
     faults = []
     for name, own in settings.rules.items():
         if not own.enabled:
@@ -97,16 +96,18 @@ def rules_of(settings: AlertsSettings, document: Document | None = None) -> tupl
         elif not own.on and name not in shipped:
             faults.append(fault(name, "on", "a new rule needs `on`: the signals or events that it looks at"))
         else:
-            given: dict[str, Any] = {
+            overrides: dict[str, Any] = {
                 key: value for key in _FIELDS if (value := getattr(own, key, None)) not in (None, ())
             }
             if own.severity is not None:
-                given["severity"] = Severity(own.severity)
-            rule = rules.get(name) or _with_general_times(Rule(name=name, on=()), settings)
-            rules[name] = replace(rule, **given)
-            happens = next((one for one in rules[name].on if one in OCCURRENCES), None)
-            words = f"means nothing for {happens!r}: it is an event, which happens at one moment; remove this line"
-            faults += [fault(name, key, words) for key in _ONLY_FOR_SIGNALS if happens and key in given]
+                overrides["severity"] = Severity(own.severity)
+            rule = rules.get(name) or _with_default_intervals(Rule(name=name, on=()), settings)
+            rules[name] = replace(rule, **overrides)
+            event_name = next((one for one in rules[name].on if one in ALERT_EVENTS), None)
+            problem = f"means nothing for {event_name!r}: it is an event, which happens at one moment; remove this line"
+            faults += [
+                fault(name, key, problem) for key in _ONLY_FOR_SIGNALS if event_name and key in overrides
+            ]
     for name, own in settings.rules.items():
         faults += [
             fault(name, "mutes", f"there is no rule {other!r}") for other in own.mutes if other not in rules
@@ -116,8 +117,7 @@ def rules_of(settings: AlertsSettings, document: Document | None = None) -> tupl
     return tuple(rules.values())
 
 
-def _with_general_times(rule: Rule, settings: AlertsSettings) -> Rule:
-    """The rule with the times of `[alerts]` where it has none of its own."""
+def _with_default_intervals(rule: Rule, settings: AlertsSettings) -> Rule:
     return replace(
         rule,
         group=Seconds(settings.group),

@@ -1,4 +1,4 @@
-"""One evaluation of all rules: from what is seen now to the notices that this gateway sends. Pure."""
+"""One evaluation of all rules: from the current signals to the notices that this gateway sends. Pure."""
 
 from __future__ import annotations
 
@@ -18,51 +18,50 @@ from nodegate.monitoring.alerting.rules import (
     mark_notified,
     update_alerts,
 )
-from nodegate.monitoring.alerting.sharing import Channels, Ends, Others
+from nodegate.monitoring.alerting.sharing import Channels, PeerAlerts, Resolutions
 from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Memory:
-    """What an evaluation leaves for the next one: the alerts; since when new ones wait because other gateways have their turn
-    first; and the ends of which this gateway has told."""
+class EvaluationState:
+    """State carried between evaluations: the alerts, since when new ones have waited for higher-ranked peers, and the
+    resolutions that this gateway has notified."""
 
     alerts: Alerts = field(default_factory=dict)
     waiting: Mapping[Key, Instant] = field(default_factory=dict)
-    ends: Ends = field(default_factory=dict)
+    ends: Resolutions = field(default_factory=dict)
 
 
 class Evaluation(NamedTuple):
-    """What to remember, the notices to send now, and the alerts that have begun or ended as events."""
+    """The next state, the notices to send now, and events for the alerts that fired or resolved."""
 
-    memory: Memory
+    memory: EvaluationState
     notices: tuple[Notice, ...]
     events: list[Event]
 
 
 def evaluate(
-    rules: Sequence[Rule], channels: Channels, memory: Memory, signals: Iterable[Signal], now: Instant, *,
-    silences: Iterable[Silence] = (), others: Others, unknown: Set[str] = frozenset(), unmeasured: Set[str] = frozenset(),
+    rules: Sequence[Rule], channels: Channels, memory: EvaluationState, signals: Iterable[Signal], now: Instant, *,
+    silences: Iterable[Silence] = (), others: PeerAlerts, unknown: Set[str] = frozenset(), unmeasured: Set[str] = frozenset(),
 ) -> Evaluation:  # fmt: skip
     """Evaluate the `rules` with their `channels`. `unknown` and `unmeasured` are subjects as for `update_alerts`."""
     before = memory.alerts
     known = sharing.without_ended(before, others, channels)
     after = update_alerts(rules, known, signals, now, unknown, unmeasured)
-    after = sharing.divide(after, others, channels, now)
+    after = sharing.assign_notifiers(after, others, channels, now)
     due = due_notices(rules, after, (*silences, *others.all_silences), now)
-    due, waiting = sharing.in_turn(due, memory.waiting, others, now)
-    # What goes to no channel remains news for the first one that is set up.
+    due, waiting = sharing.defer_to_peers(due, memory.waiting, others, now)
+    # An alert without channels stays unnotified, for the first channel that is configured later.
     due = tuple(one if channels[one.rule.name] else replace(one, firing=()) for one in due)
-    due = sharing.without_told(due, others, channels)
+    due = sharing.without_notified(due, others, channels)
     after = mark_notified(after, due, now)
-    ends = sharing.with_ends(memory.ends, due, channels, now)
+    ends = sharing.with_resolutions(memory.ends, due, channels, now)
     events = alert_changes(before, after, before.keys() - (after.keys() & known.keys()), now)
-    return Evaluation(Memory(alerts=after, waiting=waiting, ends=ends), due, events)
+    return Evaluation(EvaluationState(alerts=after, waiting=waiting, ends=ends), due, events)
 
 
 def alert_changes(before: Alerts, after: Alerts, gone: Iterable[Key], now: Instant) -> list[Event]:
-    """Alerts that began to fire, and those that are over."""
     found = [
         event(
             now, Kind.ALERT_FIRING, alert.subject, f"alert {alert.rule}: {alert.text}",
@@ -73,7 +72,7 @@ def alert_changes(before: Alerts, after: Alerts, gone: Iterable[Key], now: Insta
     ]  # fmt: skip
     ended = [key for key, alert in after.items() if alert.ended_at is not None]
     found += [
-        event(now, Kind.ALERT_RESOLVED, subject, f"alert {rule} is over", rule=rule)
+        event(now, Kind.ALERT_RESOLVED, subject, f"alert {rule} is resolved", rule=rule)
         for rule, subject in (*ended, *gone)
         if before[rule, subject].firing
     ]

@@ -1,8 +1,7 @@
-"""Events from the difference between what was last reported and what is now. Pure.
+"""Event detection: compares the current state with the last reported one. Pure.
 
-The last reported state of each subject (`Reported`) is stored on disk. So nothing is reported twice, a restart causes no
-flood of events, and what changed while nodegate was stopped is reported after its start.
-"""
+Each subject's last reported state (`Reported`) is stored on disk. So nothing is reported twice, a restart causes no flood
+of events, and changes that happened while nodegate was stopped are reported after it starts."""
 
 from __future__ import annotations
 
@@ -10,17 +9,17 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Snapshot
+from nodegate.common.model import Instant, Intent, Snapshot
 from nodegate.core.views.formats import iso, plural
-from nodegate.monitoring.alerting.facts import Facts, is_unasked, judged
+from nodegate.monitoring.alerting.facts import AlertFacts, is_unprobed, nodes_with_health
 from nodegate.monitoring.alerting.states import State, parts, pools, services
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 
 Reported = Mapping[tuple[str, str], str]
 """(topic, subject) → the state that was reported last."""
 
-FEW_NEIGHBOURS = 2
-"""Fewer neighbours are reported: the playbook's threshold."""
+MIN_NEIGHBOURS = 2
+"""A node with fewer neighbours is reported: the playbook's threshold."""
 GONE = ""
 """The state of a subject that no longer exists: its entry is removed."""
 
@@ -35,22 +34,20 @@ class StateChange(NamedTuple):
 
 
 def apply_changes(reported: Reported, changes: Iterable[StateChange]) -> dict[tuple[str, str], str]:
-    """`reported` with `changes` applied."""
     after = {**reported, **{(item.topic, item.subject): item.state for item in changes}}
     return {key: state for key, state in after.items() if state != GONE}
 
 
 def detect_changes(
-    reported: Reported, snapshot: Snapshot, facts: Facts, now: Instant
+    reported: Reported, snapshot: Snapshot, facts: AlertFacts, now: Instant
 ) -> tuple[StateChange, ...]:
-    """What `snapshot` and `facts` show that was not reported yet, in the order in which an operator reads it.
+    """The unreported changes in `snapshot` and `facts`, in reading order.
 
-    Nothing before the gateway is ready: until the first probes have ended, every node would be reported as unknown.
-    A first state that is good ("up", "reachable") is stored without an event.
-    """
+    Returns nothing until the gateway is ready: before the first probes finish, every node would be reported as unknown.
+    A good initial state ("up", "reachable") is stored without an event."""
     if not snapshot.ready:
         return ()
-    new = _News(reported, snapshot, facts, now)
+    new = _ChangeDetector(reported, snapshot, facts, now)
     released = Kind.RELEASED if snapshot.haproxy_error is None else None
     return tuple(
         chain(
@@ -61,22 +58,23 @@ def detect_changes(
     )  # fmt: skip
 
 
-_ENDS = {
-    Kind.RELEASED: "safety holds nothing back any more",
+_END_MESSAGES = {
+    Kind.RELEASED: "no changes are withheld any more",
     Kind.CHANNEL_BACK: "channel {name} works again",
-    Kind.UNBANNED: "{name} is not banned any more",
+    Kind.UNBANNED: "{name} is no longer banned",
 }
-"""Of states that are found only while they last: what is told when they are over."""
+"""Event messages for the end of states that are only visible while they last."""
+_INTENT_PHRASES = {Intent.SERVE: "back in service", Intent.DRAIN: "draining", Intent.REMOVE: "being removed"}
 
 
-class _News(NamedTuple):
+class _ChangeDetector(NamedTuple):
     reported: Reported
     snapshot: Snapshot
-    facts: Facts
+    facts: AlertFacts
     now: Instant
 
     def states(self, found: Iterable[State], over: Kind | None = None) -> Iterator[StateChange]:
-        """Changes of these states; `over` tells of those of its topic that were reported and are not found any more."""
+        """Changes among these states; `over` is the event for reported states of its topic that have disappeared."""
         present = set()
         for state in found:
             if isinstance(state.name, Kind):
@@ -86,24 +84,23 @@ class _News(NamedTuple):
             yield from self._ended(over, {subject for topic, subject in present if topic == over.topic})
 
     def _ended(self, kind: Kind, present: Collection[str]) -> Iterator[StateChange]:
-        """States of the topic that were reported and are not present: told of by `kind`, and forgotten."""
+        """Report the topic's states that are no longer present as `kind`, and forget them."""
         for subject in self._others(kind.topic, present):
-            new = event(self.now, kind, subject, _ENDS[kind].format(name=subject.partition("/")[2]))
-            # Earlier releases kept the end of a state, too.
-            is_told = self.reported[kind.topic, subject] == kind.value
-            yield StateChange(kind.topic, subject, GONE, None if is_told else new)
+            new = event(self.now, kind, subject, _END_MESSAGES[kind].format(name=subject.partition("/")[2]))
+            # Earlier releases also stored the end of a state.
+            was_reported = self.reported[kind.topic, subject] == kind.value
+            yield StateChange(kind.topic, subject, GONE, None if was_reported else new)
 
     def _state(self, kind: Kind, state: State) -> Iterator[StateChange]:
-        """A change if the kind is not the last reported one. A first state that is good makes no event, except for a gateway
-        that joins."""
+        """A change if `kind` is not the last reported one. A good initial state causes no event, unless a peer joins."""
         was = self.reported.get((kind.topic, state.subject))
         if was != kind.value:
             new = event(self.now, kind, state.subject, state.text, severity=state.severity, **state.data)
-            is_news = was is not None or kind.severity is not Severity.INFO or kind is Kind.PEER_BACK
-            yield StateChange(kind.topic, state.subject, kind.value, new if is_news else None)
+            should_report = was is not None or kind.severity is not Severity.INFO or kind is Kind.PEER_BACK
+            yield StateChange(kind.topic, state.subject, kind.value, new if should_report else None)
 
     def _once(self, topic: str, faults: Collection[str], kind: Kind, subject: str) -> Iterator[StateChange]:
-        """Faults are reported once, and again only after they had disappeared."""
+        """Report each fault once, and again only after it has disappeared. The message is the stored key."""
         for fault in faults:
             if (topic, fault) not in self.reported:
                 yield StateChange(topic, fault, "said", event(self.now, kind, subject, fault))
@@ -130,11 +127,10 @@ class _News(NamedTuple):
                 yield StateChange("declared", subject, pool, None if first else new)
             intent = node.intent.value
             if self.reported.get(("intent", subject), "serve") != intent:
-                new = event(
-                    self.now, Kind.INTENT, subject, f"{node.id} is to {intent}", pool=pool, intent=intent
-                )
+                text = f"{node.id} is {_INTENT_PHRASES[node.intent]}"
+                new = event(self.now, Kind.INTENT, subject, text, pool=pool, intent=intent)
                 yield StateChange("intent", subject, intent, new)
-        if not inventory.faults:  # a record that cannot be read is not a node that is gone
+        if not inventory.faults:  # an unreadable record does not mean that its node was removed
             yield from self._removed({f"node/{node.id}" for node in inventory.nodes} | {"registry"})
 
     def _removed(self, present: Collection[str]) -> Iterator[StateChange]:
@@ -148,29 +144,29 @@ class _News(NamedTuple):
                     yield StateChange(other, subject, GONE, None)
 
     def statuses(self) -> Iterator[StateChange]:
-        for node, verdict in judged(self.snapshot):
-            if is_unasked(verdict):
+        for node, health in nodes_with_health(self.snapshot):
+            if is_unprobed(health):
                 continue  # the last reported status stays
-            kind, subject = Kind(f"node-{verdict.status.value}"), f"node/{node.id}"
+            kind, subject = Kind(f"node-{health.status.value}"), f"node/{node.id}"
             was = self.reported.get(("status", subject))
             if was != kind.value:
-                reasons = "; ".join(verdict.reasons)
-                text = f"{node.id} is {verdict.status.value}{f': {reasons}' if reasons else ''}"
+                reasons = "; ".join(health.reasons)
+                text = f"{node.id} is {health.status.value}{f': {reasons}' if reasons else ''}"
                 data = {
-                    "pool": node.pool, "was": was and was.removeprefix("node-"), "now": verdict.status.value,
-                    "reasons": list(verdict.reasons), "height": verdict.height,
+                    "pool": node.pool, "was": was and was.removeprefix("node-"), "now": health.status.value,
+                    "reasons": list(health.reasons), "height": health.height,
                 }  # fmt: skip
                 yield from self._state(kind, State(kind, subject, text, data=data))
 
     def neighbours(self) -> Iterator[StateChange]:
-        for node, verdict in judged(self.snapshot):
-            if verdict.peers is None or not verdict.status.is_healthy:
+        for node, health in nodes_with_health(self.snapshot):
+            if health.peers is None or not health.status.is_healthy:
                 continue
-            kind = Kind.NEIGHBOURS_LOST if verdict.peers < FEW_NEIGHBOURS else Kind.NEIGHBOURS_BACK
+            kind = Kind.NEIGHBOURS_LOST if health.peers < MIN_NEIGHBOURS else Kind.NEIGHBOURS_BACK
             subject = f"node/{node.id}"
             if self.reported.get(("neighbours", subject), Kind.NEIGHBOURS_BACK) != kind.value:
-                text = f"{node.id} has {plural(verdict.peers, 'neighbour')}"
-                data = {"pool": node.pool, "neighbours": verdict.peers}
+                text = f"{node.id} has {plural(health.peers, 'neighbour')}"
+                data = {"pool": node.pool, "neighbours": health.peers}
                 yield from self._state(kind, State(kind, subject, text, data=data))
 
     def bans(self) -> Iterator[StateChange]:
@@ -193,7 +189,7 @@ class _News(NamedTuple):
             subject = f"policy/{kind}"
             was = self.reported.get(("policy", subject))
             if was != version:
-                text = f"version {version} of the policy of {kind} is in force"
+                text = f"version {version} of the policy of {kind} is active"
                 new = event(self.now, Kind.POLICY_APPLIED, subject, text, version=version, before=was)
                 yield StateChange("policy", subject, version, None if was is None else new)
         yield from self._once("policy-fault", self.facts.policy_faults, Kind.POLICY_FAULT, "gateway")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from nodegate.common.model import Instant, Intent, Node, Server, Snapshot, Status, Verdict
+from nodegate.common.model import Instant, Intent, Node, NodeHealth, Server, Snapshot, Status
 from nodegate.core.planner.diff import applied
 from nodegate.core.views.nodes import gets_requests, status_of
 from nodegate.haproxy.runtime.tables import Ban
@@ -16,12 +16,11 @@ DAY = 86_400.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
-    """What is known beside the snapshot. None means not known now, which causes no event.
+class AlertFacts:
+    """Inputs besides the snapshot. None means currently unknown, which causes no event.
 
-    `policies` are versions in force by kind. `gateways` says of each other one whether it is there. `failing` are channels
-    that fail: since when, and why in words. `still_after` is the operator's limit in seconds.
-    """
+    `policies` has the active version by kind, `gateways` whether each peer is alive, and `failing` since when and why
+    each failing channel fails. `still_after` is the operator's stall limit in seconds."""
 
     bans: tuple[Ban, ...] | None = None
     certificate_ends: Instant | None = None
@@ -32,17 +31,15 @@ class Facts:
     still_after: float | None = None
 
 
-def judged(snapshot: Snapshot) -> Iterator[tuple[Node, Verdict]]:
-    """The nodes that have a verdict."""
-    verdicts = snapshot.judgement.verdicts
-    return ((node, verdicts[node.id]) for node in snapshot.nodes if node.id in verdicts)
+def nodes_with_health(snapshot: Snapshot) -> Iterator[tuple[Node, NodeHealth]]:
+    health_by_node = snapshot.judgement.verdicts
+    return ((node, health_by_node[node.id]) for node in snapshot.nodes if node.id in health_by_node)
 
 
 def serving(snapshot: Snapshot, *, with_down: bool = True) -> dict[str, int] | None:
-    """How many nodes of each pool get requests, once the latest plan is applied; None while HAProxy cannot be
-    asked. A pool that serves nobody is left out where that is no fault: its operator drains all of its nodes, or
-    its first ones are still being judged. Without `with_down` nodes that are down do not count, even if safety keeps
-    them in service."""
+    """The number of serving nodes per pool once the latest plan is applied; None while HAProxy is unreachable.
+    An empty pool is omitted if that is expected: all its nodes are drained, or its first ones are not probed yet.
+    Without `with_down`, nodes that are down do not count, even if a safety check keeps them in service."""
     if snapshot.inventory is None or snapshot.running is None or snapshot.haproxy_error is not None:
         return None
     counts = dict.fromkeys((node.pool for node in snapshot.nodes), 0)
@@ -58,17 +55,16 @@ def serving(snapshot: Snapshot, *, with_down: bool = True) -> dict[str, int] | N
             counts[node.pool] += gets_requests(servers.get(node.id, ()), status)
     expected = {
         node.pool
-        for node, verdict in judged(snapshot)
-        if node.intent is Intent.SERVE and node.weight > 0 and not is_unasked(verdict)
+        for node, health in nodes_with_health(snapshot)
+        if node.intent is Intent.SERVE and node.weight > 0 and not is_unprobed(health)
     }
     return {pool: count for pool, count in counts.items() if count or pool in expected}
 
 
-def is_unasked(verdict: Verdict) -> bool:
-    """Whether the node was not probed yet."""
-    return verdict.status is Status.UNKNOWN and verdict.observed_at is None
+def is_unprobed(health: NodeHealth) -> bool:
+    return health.status is Status.UNKNOWN and health.observed_at is None
 
 
-def is_new(verdict: Verdict, now: Instant) -> bool:
-    """Whether the node was just added, or nodegate just started: nothing can be known of it yet."""
-    return is_unasked(verdict) and now - verdict.since < FIRST_PROBE_GRACE
+def is_new(health: NodeHealth, now: Instant) -> bool:
+    """Return True if the node's first probe is still pending, just after it was added or nodegate started."""
+    return is_unprobed(health) and now - health.since < FIRST_PROBE_GRACE

@@ -1,4 +1,4 @@
-"""Notices of alerts as the JSON document that every channel gets, and as text. Pure."""
+"""Renders notices as the JSON document that every channel receives, and as text. Pure."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from nodegate.monitoring.alerting.rules import Alert, Notice
 from nodegate.monitoring.alerting.summaries import PoolState, summary
 from nodegate.monitoring.telemetry.events import Severity
 
-LISTED = 50
-"""Alerts that one document lists; `more` counts the others. A mail of 10,000 lines helps nobody."""
-DETAILED = 5
-"""Alerts for which the text has the next command, the link and the silence; of the others it has the reason."""
+MAX_LISTED_ALERTS = 50
+"""Maximum alerts per document; `more` counts the others. A mail of 10,000 lines helps nobody."""
+MAX_DETAILED_ALERTS = 5
+"""Alerts shown with the next command, link and silence command; the others get only their reason."""
 
 BREAK = "\u200b"
 _ACTIVE = re.compile(r"@(?=\w)|:(?=//)|<(?=\S)|\](?=[(\[:])|\bwww(?=\.)", re.IGNORECASE)
@@ -35,14 +35,13 @@ def documents(
     pools: Mapping[str, PoolState] | None = None,
     pages: str = "",
 ) -> tuple[dict[str, Any], ...]:
-    """A notice as documents: one for what fires, one for what is over. `pools` tells how bad it is, `pages` is the URL of
-    the dashboard, "" without one."""
+    """One document for firing alerts, one for resolved. `pools` supplies the impact; `pages`: dashboard URL or ""."""
     found = []
     for status, alerts in (("firing", notice.firing), ("resolved", notice.ended)):
         if alerts:
             ranked = sorted(alerts, key=lambda alert: (-alert.severity.rank, alert.since, alert.subject))
             title = _inert(summary(ranked, pools or {}))
-            rows = [_row(alert, pages) for alert in ranked[:LISTED]]
+            rows = [_row(alert, pages) for alert in ranked[:MAX_LISTED_ALERTS]]
             document = _document(
                 notice.rule.name, status, ranked[0].severity, title, rows, len(ranked), gateway, now
             )
@@ -51,7 +50,6 @@ def documents(
 
 
 def test_document(channel: str, gateway: str, now: Instant) -> dict[str, Any]:
-    """What `nodegate alerts test` sends."""
     title = f"Test of the channel {channel}: nothing is wrong"
     document = _document("test", "test", Severity.INFO, title, [], 0, gateway, now)
     return document | {"text": _text(document)}
@@ -85,13 +83,13 @@ def _row(alert: Alert, pages: str) -> dict[str, Any]:
 
 
 def payload(document: Document) -> str:
-    """The document as the text that is kept, sent and signed: ASCII JSON on one line."""
+    """Serialise the document as it is stored, sent and signed: ASCII JSON on one line."""
     return json.dumps(dict(document))
 
 
 def as_text(document: Document) -> str:
     """The body of a mail: the title, then reasons, next commands, links and silences."""
-    # What waits since before an upgrade has no text of its own.
+    # A document queued before an upgrade has no `text`.
     return str(document.get("text") or "\n".join([document["title"], *map(_reason, document["alerts"])]))
 
 
@@ -99,7 +97,7 @@ def _text(document: Document) -> str:
     lines = [document["title"], ""]
     for number, row in enumerate(document["alerts"]):
         lines.append(_reason(row))
-        if number < DETAILED and document["status"] == "firing":
+        if number < MAX_DETAILED_ALERTS and document["status"] == "firing":
             lines += [
                 f"  To do:    {row['advice']}",
                 f"  Next:     {row['next']}",
@@ -117,13 +115,13 @@ def _text(document: Document) -> str:
 
 
 def _reason(row: Document) -> str:
-    """What was seen of one subject, and when it began (UTC). The title says how long it lasted."""
+    """One subject's reason and start time (UTC). The title has the duration."""
     begin = str(row["since"])[:19].replace("T", " ")
     return f"{_inert(row['text'])} ({'began' if row['ended'] else 'since'} {begin} UTC)"
 
 
 def for_slack(document: Document) -> dict[str, Any]:
-    """The document as Slack's incoming webhooks take it (Mattermost and Rocket.Chat too)."""
+    """The document in the format of Slack's incoming webhooks (also Mattermost and Rocket.Chat)."""
     colours = {"critical": "danger", "warning": "warning", "info": "#808080"}
     colour = "good" if document["status"] == "resolved" else colours[document["severity"]]
     title, _, rest = as_text(document).partition("\n")
@@ -137,13 +135,13 @@ def for_slack(document: Document) -> dict[str, Any]:
 
 
 def _slack(text: str, *, ours: bool = False) -> str:
-    """Escaped for Slack; `ours` is a line whose link may be one."""
+    """Escape for Slack; `ours` marks a line whose link may stay active."""
     text = text if ours else _inert(text.replace(BREAK, ""))
     return text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
 
 
 def _inert(text: str) -> str:
-    """Text of nodes and owners on one line, in which no chat or mail program finds a mention, a link or an image: an
-    invisible space parts what makes one. It looks as it was written."""
+    """Put untrusted text on one line in which no chat or mail client finds a mention, link or image. A zero-width space
+    breaks up their syntax without changing the appearance."""
     line = "".join(char if char.isprintable() else " " for char in readable(text))
     return _ACTIVE.sub(rf"\g<0>{BREAK}", line)

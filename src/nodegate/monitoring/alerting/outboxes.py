@@ -1,5 +1,4 @@
-"""The alerts that wait for each channel. They are in memory, and in the store as soon as that takes them: a full disk
-holds up no alert."""
+"""Per-channel alert queues. They live in memory and are persisted when possible, so a full disk delays no alert."""
 
 from __future__ import annotations
 
@@ -14,11 +13,11 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
 from nodegate.monitoring.alerting.channels import Channel
 from nodegate.monitoring.alerting.store import Delivery, EventStore
-from nodegate.monitoring.outbox import LONGEST_DELAY, Outbox, TryLater
+from nodegate.monitoring.outbox import MAX_RETRY_DELAY, Outbox, TryLater
 
 
 class ChannelOutbox(Outbox[Delivery]):
-    """What waits for one channel: `deliveries` by id, at most `queue`, for at most `keep` seconds."""
+    """One channel's queue: at most `queue` `deliveries`, by id, each kept for at most `keep` seconds."""
 
     def __init__(
         self, name: str, channel: Channel, store: EventStore, clock: Clock, *, keep: Seconds, queue: int
@@ -27,22 +26,21 @@ class ChannelOutbox(Outbox[Delivery]):
         self._channel, self._store = channel, store
         self._keep, self._queue = keep, queue
         self.deliveries: dict[int, Delivery] = {}
-        self._partly: set[int] = set()  # deliveries that some recipients have
+        self._partly: set[int] = set()  # delivered to some recipients
 
     @property
     def waiting(self) -> int:
-        """How many alerts wait."""
         return len(self.deliveries)
 
     def resume(self, stored: Sequence[Delivery]) -> None:
-        """Take up what an earlier run has left. A channel that failed does not work because nodegate was restarted."""
+        """Restore a previous run's queue. A failing channel still counts as failing after a restart."""
         self.deliveries = {delivery.id: delivery for delivery in stored} | self.deliveries
         failed = [delivery for delivery in stored if delivery.error]
         if failed:
             self.fails(failed[0].error, min(delivery.made_at for delivery in failed))
 
     async def due(self) -> Sequence[Delivery]:
-        """Drop what is too old or too much; of the rest what is due, what has been for longest first."""
+        """Drop expired and excess deliveries; return the due ones, most overdue first."""
         now = self._clock.now()
         kept = [one for one in self.deliveries.values() if one.made_at >= now - self._keep][-self._queue :]
         if dropped := self.deliveries.keys() - {delivery.id for delivery in kept}:
@@ -50,12 +48,11 @@ class ChannelOutbox(Outbox[Delivery]):
             self.dropped += len(dropped)
             await self._change(dict.fromkeys(dropped))
         due = _due(kept, self._partly)
-        # A longer wait than the longest possible comes from a clock that was wrong: try at once.
-        found = [one for one in kept if not now < due[one.id] <= now + 2 * LONGEST_DELAY]
+        # An impossibly long wait comes from a clock that was wrong: retry now.
+        found = [one for one in kept if not now < due[one.id] <= now + 2 * MAX_RETRY_DELAY]
         return sorted(found, key=lambda delivery: (due[delivery.id], delivery.id))
 
     async def send(self, message: Delivery) -> None:
-        """As `Channel.deliver`."""
         try:
             await self._channel.deliver(json.loads(message.payload), str(message.id))
         except TryLater as error:
@@ -64,16 +61,13 @@ class ChannelOutbox(Outbox[Delivery]):
             raise
 
     async def sent(self, message: Delivery) -> None:
-        """Forget it."""
         self._partly.discard(message.id)
         await self._change({message.id: None})
 
     async def refused(self, message: Delivery, why: str) -> None:
-        """Forget it."""
         await self.sent(message)
 
     async def postpone(self, message: Delivery, why: str, until: Instant) -> None:
-        """Keep it for the next attempt."""
         await self._change({message.id: replace(message, tries=message.tries + 1, next_at=until, error=why)})
 
     async def _change(self, changes: Mapping[int, Delivery | None]) -> None:
@@ -82,13 +76,11 @@ class ChannelOutbox(Outbox[Delivery]):
                 self.deliveries.pop(delivery_id, None)
             else:
                 self.deliveries[delivery_id] = delivery
-        with suppress(Unavailable):  # the store remembers it for the next time
-            await self._store.keep({}, changes)
+        with suppress(Unavailable):  # the store retries with its next write
+            await self._store.save({}, changes)
 
 
 class Outboxes:
-    """Those of all channels, by name."""
-
     def __init__(
         self, store: EventStore, channels: Mapping[str, Channel], clock: Clock, *, keep: Seconds, queue: int
     ) -> None:
@@ -101,8 +93,8 @@ class Outboxes:
         self._last_id = 0
 
     def put(self, payloads: Iterable[tuple[str, str]]) -> dict[int, Delivery]:
-        """Put (channel, payload) into the outboxes. The new deliveries by id are still to be stored, and `wake` sends them.
-        An id is the time in milliseconds, which no earlier run has used, whether its deliveries are known or not."""
+        """Queue (channel, payload) pairs; return the new deliveries by id, which the caller must store. `wake` sends them.
+        An id is the time in milliseconds, so it cannot collide with an earlier run's, even one that was not loaded."""
         now = self._clock.now()
         found = {}
         for channel, payload in payloads:
@@ -113,7 +105,6 @@ class Outboxes:
         return found
 
     def wake(self) -> None:
-        """Send what is new at once."""
         for outbox in self.by_channel.values():
             outbox.wake()
 
@@ -125,8 +116,8 @@ class Outboxes:
         else:
             self._others.pop(name, None)
 
-    def has_left(self, channel: str, at: Instant) -> bool:
-        """Whether the channel has delivered all that it was given until then."""
+    def is_delivered(self, channel: str, at: Instant) -> bool:
+        """Return True if the channel has delivered everything queued up to `at`."""
         outbox = self.by_channel.get(channel)
         return outbox is None or all(at < delivery.made_at for delivery in outbox.deliveries.values())
 
@@ -139,14 +130,13 @@ class Outboxes:
         }
 
     async def resume(self) -> None:
-        """Take up what an earlier run has left. Raises Unavailable when that cannot be read."""
+        """Restore a previous run's queues. Raises Unavailable if they are unreadable."""
         stored = {name: await self._store.deliveries(name) for name in self.by_channel}
         for name, deliveries in stored.items():
             self.by_channel[name].resume(deliveries)
             self._last_id = max([self._last_id, *(delivery.id for delivery in deliveries)])
 
     async def run(self) -> None:
-        """Send, for ever."""
         async with asyncio.TaskGroup() as group:
             for outbox in self.by_channel.values():
                 group.create_task(outbox.run())
@@ -155,8 +145,8 @@ class Outboxes:
 
 
 def _due(deliveries: Iterable[Delivery], partly: Set[int]) -> dict[int, Instant]:
-    """When each delivery is due: not before an older one about the same alert, or else the last thing that a receiver hears
-    of what is over is that it fires. `partly` are those that some recipients have, who need not wait for the others."""
+    """Each delivery's due time: never before an older one about the same alert, or a receiver could get "firing" after
+    "resolved". Those in `partly` reached some recipients, who need not wait for the others."""
     due: dict[int, Instant] = {}
     before: dict[tuple[str, str], Instant] = {}
     for delivery in deliveries:

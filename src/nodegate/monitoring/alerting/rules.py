@@ -1,9 +1,8 @@
-"""When an alert fires, when it ends, and when notices of it are sent. Pure: time is passed in.
+"""Alert rules: when an alert fires, when it resolves, and when notices are sent. Pure: time is passed in.
 
-An alert is created when its rule's condition holds, fires once it held for `hold` seconds, and ends once it has not
-held for `clear` seconds. What fires and ends within one `group` window sends no notice. The time of the last notice is
-stored with the alert (`told_at`): a restart neither repeats notices nor loses them.
-"""
+An alert is created when its rule's condition holds, fires once it has held for `hold` seconds, and resolves once it has
+not held for `clear` seconds. One that fires and resolves within a `group` window sends no notice. The time of the last
+notice is stored with the alert (`told_at`), so a restart neither repeats nor loses notices."""
 
 from __future__ import annotations
 
@@ -12,23 +11,23 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.common.settings.alerts import OCCURRENCES
+from nodegate.common.settings.alerts import ALERT_EVENTS
 from nodegate.monitoring.alerting.signals import MEASURED
 from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.telemetry.events import Severity
 
-AT_ONCE = Seconds(0.0)
-CLEAR = Seconds(30.0)
+NO_DELAY = Seconds(0.0)
+CLEAR_DELAY = Seconds(30.0)
 """Seconds without the condition before an alert ends, so that a flapping one is reported once."""
-GROUP = Seconds(10.0)
-REPEAT = Seconds(86_400.0)
+GROUP_WINDOW = Seconds(10.0)
+REPEAT_INTERVAL = Seconds(86_400.0)
 """Once a day: one notice for one cause, and a reminder that does not wake anybody every hour."""
 
-ENDS: Mapping[str, str] = {"unbanned": "banned"}
-"""Events that end what another one began: alerts on that one are over at once, without waiting for `clear`."""
+RESOLVING_EVENTS: Mapping[str, str] = {"unbanned": "banned"}
+"""Events that resolve another event's alerts immediately, without waiting for `clear`."""
 
-FAULTS = frozenset({"storage-fault", "policy-fault", "registry-fault"})
-"""Events that report different faults under one subject: only their texts distinguish them."""
+FAULT_EVENTS = frozenset({"storage-fault", "policy-fault", "registry-fault"})
+"""Events that report different faults under one subject: only their messages distinguish them."""
 MAX_FAULT_TEXT_CHARS = 2000
 """Length of an alert that lists faults; the oldest ones are cut off."""
 
@@ -38,7 +37,7 @@ Key = tuple[str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """Which signals make an alert. Without `above` and `below`, the signal's presence is the condition. `subjects` are
+    """Selects the signals that raise an alert. Without `above` and `below`, presence is the condition. `subjects` are
     shell patterns; empty `subjects`, `pools`, `node_kinds` and `channels` mean all."""
 
     name: str
@@ -46,10 +45,10 @@ class Rule:
     severity: Severity = Severity.WARNING
     above: float | None = None
     below: float | None = None
-    hold: Seconds = AT_ONCE
-    clear: Seconds = CLEAR
-    group: Seconds = GROUP
-    repeat: Seconds = REPEAT
+    hold: Seconds = NO_DELAY
+    clear: Seconds = CLEAR_DELAY
+    group: Seconds = GROUP_WINDOW
+    repeat: Seconds = REPEAT_INTERVAL
     subjects: tuple[str, ...] = ()
     pools: tuple[str, ...] = ()
     node_kinds: tuple[str, ...] = ()
@@ -58,16 +57,15 @@ class Rule:
 
     @property
     def momentary(self) -> bool:
-        """Whether the rule looks only at events, which have no end to report."""
-        return all(name in OCCURRENCES for name in self.on)
+        """True if the rule matches only events, which have no resolution to report."""
+        return all(name in ALERT_EVENTS for name in self.on)
 
     @property
     def measures(self) -> bool:
-        """Whether the rule looks only at values that nodes tell."""
+        """True if the rule matches only values that nodes report."""
         return all(name in MEASURED for name in self.on)
 
-    def meets(self, signal: Signal) -> bool:
-        """Whether the signal meets this rule's condition."""
+    def matches(self, signal: Signal) -> bool:
         return (
             signal.name in self.on
             and (self.above is None or signal.value > self.above)
@@ -83,10 +81,9 @@ class Alert:
     """One rule's state for one subject.
 
     `since` is when the condition began to hold, `seen_at` when it last held. `fired_at` is None during the hold time.
-    `ended_at` is set once the alert has ended. `told_at` is when the last notice that it fires was sent. `signal` is what
-    the rule saw, `pool` the subject's pool. `told_by` is the gateway of a cluster that sent the notice and will send that
-    of the end, "" for this one. `elsewhere` are the channels by which others do that, while this gateway has the rest.
-    """
+    `ended_at` is set once it has resolved. `told_at` is when the last firing notice was sent. `signal` is the matched
+    signal, `pool` the subject's pool. `told_by` is the peer that sent the notice and will send the resolution, or ""
+    for this gateway. `elsewhere` lists the channels that peers handle while this gateway handles the rest."""
 
     rule: str
     subject: str
@@ -105,18 +102,16 @@ class Alert:
 
     @property
     def key(self) -> Key:
-        """Rule and subject."""
         return self.rule, self.subject
 
     @property
     def firing(self) -> bool:
-        """It has fired and has not ended."""
         return self.fired_at is not None and self.ended_at is None
 
 
 @dataclass(frozen=True, slots=True)
 class Silence:
-    """Until then, alerts whose rule and subject match these patterns send no notices."""
+    """Suppresses notices until `until` for alerts whose rule and subject match these patterns."""
 
     rule: str
     subject: str
@@ -125,7 +120,6 @@ class Silence:
     id: int = 0
 
     def covers(self, alert: Alert, now: Instant) -> bool:
-        """Whether it silences this alert now."""
         return (
             now < self.until
             and fnmatchcase(alert.rule, self.rule)
@@ -141,8 +135,8 @@ class Notice:
     firing: tuple[Alert, ...] = ()
     ended: tuple[Alert, ...] = ()
 
-    def by(self, channel: str) -> Notice:
-        """What of it goes to this channel: the alerts that no other gateway sends there."""
+    def for_channel(self, channel: str) -> Notice:
+        """The part of the notice for this channel: the alerts that no peer sends there."""
         firing, ended = (
             tuple(alert for alert in alerts if channel not in alert.elsewhere)
             for alerts in (self.firing, self.ended)
@@ -157,9 +151,9 @@ def update_alerts(
     rules: Iterable[Rule], alerts: Alerts, signals: Iterable[Signal], now: Instant,
     unknown: Set[str] = frozenset(), unmeasured: Set[str] = frozenset(),
 ) -> dict[Key, Alert]:  # fmt: skip
-    """The alerts after the `signals` at `now`. An alert whose rule no longer exists is dropped. For the subjects in
-    `unknown` it is not known whether a condition still holds, so their alerts continue; for those in `unmeasured` this
-    is so for rules on values that nodes tell."""
+    """Update the alerts from the `signals` at `now`; drop those whose rule no longer exists. Alerts of `unknown`
+    subjects continue, because their condition cannot be checked; for `unmeasured` subjects this applies only to rules
+    on values that nodes report."""
     by_name: dict[str, list[Rule]] = {}
     by_rule = {rule.name: rule for rule in rules}
     for rule in by_rule.values():
@@ -170,30 +164,29 @@ def update_alerts(
         if key not in after and alert.rule in by_rule:
             rule = by_rule[alert.rule]
             is_known = alert.subject not in unknown and not (rule.measures and alert.subject in unmeasured)
-            goes_on = not is_known and alert.ended_at is None and not rule.momentary
-            over = replace(alert, seen_at=now) if goes_on else _without_condition(rule, alert, now)
-            if over is not None:
-                after[key] = over
+            continues = not is_known and alert.ended_at is None and not rule.momentary
+            updated = replace(alert, seen_at=now) if continues else _without_condition(rule, alert, now)
+            if updated is not None:
+                after[key] = updated
     return _without_covered(by_rule, after)
 
 
 def _with_signals(
     by_name: Mapping[str, Iterable[Rule]], alerts: Alerts, signals: Iterable[Signal], now: Instant
 ) -> tuple[dict[Key, Alert], dict[Key, Alert]]:
-    """The earlier alerts without those that a signal ends, and those whose condition holds. `by_name` are the rules on each
-    signal."""
+    """The earlier alerts not resolved by a signal, and those whose condition holds. `by_name`: rules by signal."""
     before, after = dict(alerts), dict[Key, Alert]()
     for signal in signals:
-        for rule in by_name.get(ENDS.get(signal.name, ""), ()):
+        for rule in by_name.get(RESOLVING_EVENTS.get(signal.name, ""), ()):
             key = (rule.name, signal.subject)
             alert = after.get(key) or before.get(key)
-            if alert is not None and alert.signal == ENDS[signal.name]:
+            if alert is not None and alert.signal == RESOLVING_EVENTS[signal.name]:
                 after.pop(key, None)
                 before.pop(key, None)
-                if (over := _without_condition(replace(rule, clear=AT_ONCE), alert, now)) is not None:
-                    before[key] = over
+                if (resolved := _without_condition(replace(rule, clear=NO_DELAY), alert, now)) is not None:
+                    before[key] = resolved
         for rule in by_name.get(signal.name, ()):
-            if rule.meets(signal):
+            if rule.matches(signal):
                 key = (rule.name, signal.subject)
                 after[key] = _with_condition(rule, after.get(key) or before.get(key), signal, now)
     return before, after
@@ -208,9 +201,9 @@ def _with_condition(rule: Rule, alert: Alert | None, signal: Signal, now: Instan
     fired_at = alert.fired_at
     if fired_at is None and now - alert.since >= rule.hold:
         fired_at = now
-    # The notice of the end says what was wrong, not that the first good answers came.
+    # The resolution notice should state what was wrong, not that the node has started to recover.
     text = alert.text if signal.recovers else signal.text
-    if signal.name in FAULTS and rule.momentary:
+    if signal.name in FAULT_EVENTS and rule.momentary:
         alert = _with_fault(alert, signal.text)
         text = alert.text
     return replace(
@@ -220,15 +213,14 @@ def _with_condition(rule: Rule, alert: Alert | None, signal: Signal, now: Instan
 
 
 def _with_fault(alert: Alert, fault: str) -> Alert:
-    """The alert with one more fault. A fault that it does not list yet is sent, even if the alert has been."""
+    """Add a fault to the alert. A new fault is notified even if the alert already was."""
     if fault[:MAX_FAULT_TEXT_CHARS] in alert.text:
         return alert
     return replace(alert, text=f"{fault}; {alert.text}"[:MAX_FAULT_TEXT_CHARS], told_at=None)
 
 
 def _condition_began(rule: Rule, signal: Signal, now: Instant) -> Instant:
-    """When the condition began. A signal's own start counts only for rules without a threshold: when the value passed
-    a threshold is not known."""
+    """A signal's own start counts only for rules without a threshold: the time of a crossing is unknown."""
     if signal.since is None or rule.above is not None or rule.below is not None:
         return now
     return min(now, signal.since)
@@ -245,18 +237,16 @@ def _without_condition(rule: Rule, alert: Alert, now: Instant) -> Alert | None:
 
 
 def resumed(alert: Alert, now: Instant) -> Alert:
-    """The alert after a restart. Its condition may have held until now; nobody looked. Times in the future become `now`: a
-    clock that was wrong leaves such times."""
-    if alert.ended_at is None and alert.signal not in OCCURRENCES:
+    """Restore an alert after a restart, assuming its condition held. Future times (a wrong clock) become `now`."""
+    if alert.ended_at is None and alert.signal not in ALERT_EVENTS:
         alert = replace(alert, seen_at=now)
     times = {name: getattr(alert, name) for name in ("since", "seen_at", "fired_at", "ended_at", "told_at")}
     return replace(alert, **{name: min(at, now) for name, at in times.items() if at is not None})
 
 
-def muted(rules: Iterable[Rule], alerts: Alerts, *, by_told: bool = False) -> frozenset[Key]:
-    """Alerts that have the same cause as another one, which mutes them: it fires, or its end is still to be sent, and is
-    about the same subject, about the node's pool, or about a node of the pool. With `by_told` only those mute of which a
-    notice was sent."""
+def muted(rules: Iterable[Rule], alerts: Alerts, *, notified_only: bool = False) -> frozenset[Key]:
+    """Alerts muted (inhibited) by another with the same cause: one that fires or has an unsent resolution, and is about
+    the same subject, the node's pool, or a node of the pool. With `notified_only`, only notified alerts mute."""
     by_rule = {rule.name: rule for rule in rules}
     present = {alert.rule for alert in alerts.values()}
     of_pool: dict[tuple[str, str | None], list[Key]] = {}
@@ -265,7 +255,7 @@ def muted(rules: Iterable[Rule], alerts: Alerts, *, by_told: bool = False) -> fr
     found: set[Key] = set()
     for alert in alerts.values():
         rule = by_rule.get(alert.rule)
-        if rule is None or alert.fired_at is None or (by_told and alert.told_at is None):
+        if rule is None or alert.fired_at is None or (notified_only and alert.told_at is None):
             continue
         pool = f"pool/{alert.pool}"
         for name in present.intersection(rule.mutes):
@@ -275,8 +265,8 @@ def muted(rules: Iterable[Rule], alerts: Alerts, *, by_told: bool = False) -> fr
     return frozenset(found & alerts.keys())
 
 
-def _tells_all(rule: Rule, rules: Mapping[str, Rule]) -> Rule:
-    """The rule, muting only those whose channels are among its own."""
+def _muting_only_covered(rule: Rule, rules: Mapping[str, Rule]) -> Rule:
+    """Restrict the rule to muting rules whose channels are a subset of its own."""
 
     def covers(name: str) -> bool:
         other = rules.get(name)
@@ -286,9 +276,9 @@ def _tells_all(rule: Rule, rules: Mapping[str, Rule]) -> Rule:
 
 
 def _without_covered(rules: Mapping[str, Rule], alerts: dict[Key, Alert]) -> dict[Key, Alert]:
-    """The alerts without those that are over and muted: the alert that mutes them tells of the end, too, wherever they
-    were told. One that was silenced, or over too soon to be sent, tells of nothing."""
-    quiet = muted([_tells_all(rule, rules) for rule in rules.values()], alerts, by_told=True)
+    """Drop resolved alerts that are muted: the muting alert reports the resolution on all their channels. One that was
+    silenced, or resolved before it was sent, covers nothing."""
+    quiet = muted([_muting_only_covered(rule, rules) for rule in rules.values()], alerts, notified_only=True)
     return {
         key: alert
         for key, alert in alerts.items()
@@ -307,23 +297,23 @@ def due_notices(
         held.setdefault(alert.rule, []).append(alert)
     notices = []
     for rule in rules:
-        fresh, again, ended = [], [], []
+        fresh, reminders, ended = [], [], []
         for alert in held.get(rule.name, ()):
             if alert.ended_at is not None:
                 ended.append(alert)  # if an alert was sent, its end is sent too, silenced or not
             elif alert.fired_at is None or alert.key in quiet or any(s.covers(alert, now) for s in silences):
                 continue
             elif alert.told_at is None and alert.seen_at < now and not rule.momentary:
-                continue  # it may be over: nobody is told of what does not hold now
+                continue  # it may have resolved: notify only while the condition holds
             elif alert.told_at is None:
                 fresh.append(alert)
             elif now - alert.told_at >= rule.repeat and not alert.told_by:
-                again.append(alert)
+                reminders.append(alert)
         waited = [
             now - at for alert in (*fresh, *ended) if (at := alert.ended_at or alert.fired_at) is not None
         ]
-        if again or (waited and max(waited) >= rule.group):
-            notices.append(Notice(rule=rule, firing=(*fresh, *again), ended=tuple(ended)))
+        if reminders or (waited and max(waited) >= rule.group):
+            notices.append(Notice(rule=rule, firing=(*fresh, *reminders), ended=tuple(ended)))
     return tuple(notices)
 
 

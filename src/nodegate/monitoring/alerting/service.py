@@ -12,22 +12,22 @@ from dataclasses import fields, replace
 from operator import attrgetter
 from pathlib import Path
 
-from nodegate.common.addresses import own_place
+from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Instant, Seconds, Snapshot, Status
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
-from nodegate.common.settings.alerts import OCCURRENCES
+from nodegate.common.settings.alerts import ALERT_EVENTS
 from nodegate.core.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
 from nodegate.monitoring.alerting import api_documents, notices, sharing
 from nodegate.monitoring.alerting.channels import Channel, channels_of, try_channel
 from nodegate.monitoring.alerting.defaults import rules_of
-from nodegate.monitoring.alerting.evaluation import Memory, evaluate
+from nodegate.monitoring.alerting.evaluation import EvaluationState, evaluate
 from nodegate.monitoring.alerting.events import StateChange, apply_changes, detect_changes
-from nodegate.monitoring.alerting.facts import DAY, Facts
+from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.alerting.rules import Alert, Notice, Silence, resumed
-from nodegate.monitoring.alerting.sharing import Others
+from nodegate.monitoring.alerting.sharing import PeerAlerts
 from nodegate.monitoring.alerting.signals import signal_of, signals, unknown, unmeasured
 from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.alerting.store import EventStore, Query
@@ -36,18 +36,18 @@ from nodegate.monitoring.telemetry.events import Event, Severity
 
 log = logging.getLogger("nodegate.alerts")
 
-EVERY = 1.0
+EVALUATION_INTERVAL = 1.0
 """Seconds between two evaluations of all rules, in small fleets; events are stored as soon as they happen."""
-SHARE = 30.0
+IDLE_FACTOR = 30.0
 """After an evaluation, wait at least this many times its duration: 10,000 nodes must not cost a tenth of a core."""
-MOST_WAITING = 10_000
-"""Events kept in memory at most while the log cannot be written; the oldest are dropped first."""
+MAX_PENDING_EVENTS = 10_000
+"""Maximum events buffered while the event log is unwritable; the oldest are dropped first."""
 
 
 class Alerting:
-    """One daemon's events and alerts. `listeners` get every event once it is stored, for charts and metrics. `pages` is
-    the URL of the dashboard for links, "" without one. Alerts tell of clients what is added to `outcomes`. In a cluster
-    `others` gives what the other gateways have told."""
+    """One daemon's events and alerts. `listeners` receive each event once it is stored, for charts and metrics. `pages`
+    is the dashboard's URL for links, or "". `outcomes` supplies the client impact in notices. In a cluster, `others`
+    returns the peers' alert records."""
 
     def __init__(
         self, settings: Settings, store: EventStore, channels: Mapping[str, Channel], clock: Clock, *,
@@ -57,7 +57,7 @@ class Alerting:
         self._store, self._clock, self._gateway, self._listeners = store, clock, gateway, listeners
         self._channels, self._pages = channels, pages
         self.outcomes = RequestCounts()
-        self.others: Callable[[], Others] = Others
+        self.others: Callable[[], PeerAlerts] = PeerAlerts
         self._rules = rules_of(settings.alerts)
         self._channels_of = {
             rule.name: tuple(
@@ -72,12 +72,12 @@ class Alerting:
             store, channels, clock,
             keep=Seconds(settings.alerts.keep_undelivered), queue=settings.alerts.queue,
         )  # fmt: skip
-        self.facts = Facts(still_after=settings.alerts.still_after)
+        self.facts = AlertFacts(still_after=settings.alerts.still_after)
         self.fault: str | None = None
         self._snapshot: Snapshot | None = None
         self._resumed = False
         self._reported: dict[tuple[str, str], str] | None = None
-        self._memory = Memory()
+        self._memory = EvaluationState()
         self._silences: tuple[Silence, ...] = ()
         self._pending: list[Event] = []
         self._changed: dict[tuple[str, str], StateChange] = {}
@@ -88,26 +88,22 @@ class Alerting:
     # Input
 
     def update_snapshot(self, snapshot: Snapshot) -> None:
-        """Take the snapshot of a pass that has ended."""
         self._snapshot = snapshot
         self._detect_changes(forced=False)
 
-    def emit(self, *happened: Event) -> None:
-        """Report events, to the log and to rules that are on them."""
-        self._pending += happened
-        self._occurred += [signal_of(one) for one in happened if one.kind.value in OCCURRENCES]
-        del self._occurred[:-MOST_WAITING]
+    def emit(self, *events: Event) -> None:
+        self._pending += events
+        self._occurred += [signal_of(one) for one in events if one.kind.value in ALERT_EVENTS]
+        del self._occurred[:-MAX_PENDING_EVENTS]
         self._wake.set()
 
-    def update_facts(self, facts: Facts) -> None:
-        """Take what is known now beside the snapshots: `facts` with what has changed."""
+    def update_facts(self, facts: AlertFacts) -> None:
         if facts != self.facts:
             self.facts = facts
             self._detect_changes(forced=True)
 
     @property
-    def current_facts(self) -> Facts:
-        """The latest facts, including channels that fail."""
+    def current_facts(self) -> AlertFacts:
         return replace(self.facts, failing=self.outboxes.failing())
 
     def _detect_changes(self, *, forced: bool) -> None:
@@ -117,45 +113,45 @@ class Alerting:
         if time.monotonic() < self._next_detection and not forced:
             return
         began = time.thread_time()  # CPU time: on a busy machine this must not happen more rarely
-        news = detect_changes(self._reported, self._snapshot, self.current_facts, self._clock.now())
-        if news:
-            self._reported = apply_changes(self._reported, news)
-            self._changed.update({(item.topic, item.subject): item for item in news})
-            self.emit(*(item.event for item in news if item.event is not None))
-        self._next_detection = time.monotonic() + SHARE * (time.thread_time() - began)
+        changes = detect_changes(self._reported, self._snapshot, self.current_facts, self._clock.now())
+        if changes:
+            self._reported = apply_changes(self._reported, changes)
+            self._changed.update({(item.topic, item.subject): item for item in changes})
+            self.emit(*(item.event for item in changes if item.event is not None))
+        self._next_detection = time.monotonic() + IDLE_FACTOR * (time.thread_time() - began)
 
     # Work
 
     async def run(self) -> None:
-        """Store events, evaluate alerts and have them sent, for ever. While the file cannot be used, `fault` says so, and all
-        goes on in memory, to be stored later."""
+        """Store events, evaluate rules and queue notices until cancelled. While the file is unusable, `fault` is set
+        and everything continues in memory, to be stored later."""
         while True:
             self._wake.clear()
             await self._save_events()
             began = time.thread_time()
-            self._detect_changes(forced=True)  # an alert never comes before the event that it is about
+            self._detect_changes(forced=True)  # an alert must never precede its event
             spent = time.thread_time() - began
             await self._save_events()
             spent += await self._evaluate_rules()
-            await self._save_events_for(max(EVERY, SHARE * spent))
+            await self._save_events_for(max(EVALUATION_INTERVAL, IDLE_FACTOR * spent))
 
     async def _resume(self) -> None:
-        """Take up what the last run has left. What was told without knowing of it is not told again."""
+        """Restore the previous run's state. Alerts notified before it was loaded are not notified again."""
         reported, now = await self._store.last_reported(), self._clock.now()
         alerts = {key: resumed(one, now) for key, one in (await self._store.alerts()).items()}
         await self.outboxes.resume()
         own = self._memory.alerts
-        told = {key: alert for key, alert in own.items() if alert.told_at is not None}
-        self._memory = replace(self._memory, alerts={**own, **alerts, **told})
+        notified = {key: alert for key, alert in own.items() if alert.told_at is not None}
+        self._memory = replace(self._memory, alerts={**own, **alerts, **notified})
         self._reported = reported | (self._reported or {})
         self._resumed = True
         if self._store.put_aside is not None:
             log.error("%s", self._store.put_aside)
 
-    async def _save_events_for(self, rest: float) -> None:
-        """Store events as they come, for `rest` seconds."""
+    async def _save_events_for(self, duration: float) -> None:
+        """Store events as they arrive, for `duration` seconds."""
         loop = asyncio.get_running_loop()
-        until = loop.time() + rest
+        until = loop.time() + duration
         while (left := until - loop.time()) > 0:
             try:
                 async with asyncio.timeout(left):
@@ -174,17 +170,17 @@ class Alerting:
         await self._store.close()
 
     async def _save_events(self) -> None:
-        """Bring the file up to date, or say in `fault` why that cannot be."""
+        """Bring the file up to date, or set `fault`."""
         try:
             if not self._resumed:
                 await self._resume()
-            await self._store.keep({}, {})
+            await self._store.save({}, {})
             await self._append()
         except Unavailable as error:
             if self.fault is None:
-                log.error("alerts go on, but no events are stored: %s", error)
+                log.error("alerting continues, but no events are stored: %s", error)
             self.fault = f"no events are stored: {error}"
-            del self._pending[:-MOST_WAITING]
+            del self._pending[:-MAX_PENDING_EVENTS]
             self._reported = self._reported or {}
         else:
             self.fault = None
@@ -212,7 +208,7 @@ class Alerting:
         silences = await self._silences_at(now)
         began, occurred, before = time.thread_time(), len(self._occurred), self._memory.alerts
         present = [*signals(snapshot, self.current_facts, now, self._wanted), *self._occurred]
-        self._memory, due, happened = evaluate(
+        self._memory, due, events = evaluate(
             self._rules, self._channels_of, self._memory, present, now,
             silences=silences, others=self.others(), unknown=unknown(snapshot), unmeasured=unmeasured(snapshot),
         )  # fmt: skip
@@ -226,16 +222,16 @@ class Alerting:
             if _state(after.get(key)) != _state(before.get(key))
         }
         spent = time.thread_time() - began
-        with suppress(Unavailable):  # what could not be stored is with the next events
-            await self._store.keep(changed, deliveries)
+        with suppress(Unavailable):  # retried with the next events
+            await self._store.save(changed, deliveries)
         del self._occurred[:occurred]
         if deliveries:
             self.outboxes.wake()
-        self.emit(*happened)
+        self.emit(*events)
         return spent
 
     async def _silences_at(self, now: Instant) -> tuple[Silence, ...]:
-        with suppress(Unavailable):  # then those that were known last
+        with suppress(Unavailable):  # fall back to the last known ones
             self._silences = await self._store.silences(now)
         return tuple(silence for silence in self._silences if now < silence.until)
 
@@ -247,7 +243,7 @@ class Alerting:
         began = min(alert.since for alert in (*notice.firing, *notice.ended))
         pools = pool_states(snapshot, self.outcomes, began)
         for name in names:
-            own = notice.by(name)
+            own = notice.for_channel(name)
             for document in notices.documents(own, self._gateway, now, pools=pools, pages=self._pages):
                 if document["status"] == "firing" or self._settings.channels[name].resolved:
                     found.append((name, notices.payload(document)))
@@ -267,12 +263,11 @@ class Alerting:
         """The newest events from `since` up to `until`, oldest first. Raises Unavailable."""
         return await self._store.events(Query(limit=limit, since=since, until=until))
 
-    async def standing(self) -> dict[str, tuple[Status, Instant]]:
-        """Which status each node had last, by its id, and since when. Raises Unavailable."""
-        return await self._store.standing()
+    async def last_statuses(self) -> dict[str, tuple[Status, Instant]]:
+        """Each node's last status and its start time, by id. Raises Unavailable."""
+        return await self._store.last_statuses()
 
     async def document(self) -> AlertsDocument:
-        """Alerts, silences, channels and rules."""
         now = self._clock.now()
         silences = {"": await self._silences_at(now), **self.others().silences}
         return api_documents.alerts_document(
@@ -280,22 +275,20 @@ class Alerting:
         )
 
     def record(self) -> bytes | None:
-        """What the other gateways of a cluster have to know; None until the alerts of the last run are read."""
+        """This gateway's alert record for its peers; None until the previous run's alerts are loaded."""
         if not self._resumed:
             return None
         channels = self._channels_of
-        # After a start the others must not take what they ended meanwhile for something that this gateway has told.
+        # After a restart, do not claim alerts that peers resolved in the meantime.
         alerts = sharing.without_ended(self._memory.alerts, self.others(), channels)
         return sharing.write_record(
-            sharing.record_of(alerts, self._silences, channels, self.outboxes.has_left, self._memory.ends)
+            sharing.record_of(alerts, self._silences, channels, self.outboxes.is_delivered, self._memory.ends)
         )
 
     def firing(self) -> list[Severity]:
-        """The severities of the alerts that fire now."""
         return [alert.severity for alert in self._memory.alerts.values() if alert.firing]
 
     def waiting(self) -> dict[str, int]:
-        """How many alerts wait for each channel."""
         return {name: outbox.waiting for name, outbox in self.outboxes.by_channel.items()}
 
     async def silence(self, rule: str, subject: str, seconds: float, reason: str) -> SilenceRow:
@@ -309,10 +302,10 @@ class Alerting:
             for name, silences in self.others().silences.items():
                 if any(one.id == silence_id for one in silences):
                     raise NotFound(f"silence {silence_id} was made on gateway {name}: end it there")
-            raise NotFound(f"there is no silence {silence_id}; `nodegate alerts list` shows those there are")
+            raise NotFound(f"there is no silence {silence_id}; `nodegate alerts list` shows the active ones")
 
     async def test(self, channel: str | None) -> TestsDocument:
-        """A test alert through one channel or all, now. Raises NotFound for a channel that there is not."""
+        """Send a test alert through one channel or all. Raises NotFound for an unknown channel."""
         if channel is not None and channel not in self._channels:
             known = ", ".join(self._channels) or "none is set"
             raise NotFound(f"there is no channel {channel!r}; known: {known}")
@@ -326,7 +319,7 @@ _stored = attrgetter(*({field.name for field in fields(Alert)} - {"text", "signa
 
 
 def _state(alert: Alert | None) -> object:
-    """The alert as far as its changes must be stored at once; the current value need not survive a restart."""
+    """The fields whose changes must be stored immediately; the current value need not survive a restart."""
     return alert and _stored(alert)
 
 
@@ -338,13 +331,13 @@ def make_alerting(
     listeners: Sequence[Callable[[Iterable[Event]], None]],
     environ: Callable[[], Mapping[str, str]],
 ) -> Alerting:
-    """Events in `events.db` of the state directory, alerts by the channels of the settings, whose commands inherit
-    `environ`. Raises BadDocument for rules that contradict themselves."""
+    """Create the service, with `events.db` in the state directory and the configured channels, whose commands inherit
+    `environ`. Raises BadDocument for inconsistent rules."""
     alerts, dashboard = settings.alerts, settings.dashboard
     keep = Seconds(alerts.keep_days * DAY)
     store = EventStore(directory / "events.db", keep_events=alerts.keep_events, keep=keep)
-    place = dashboard.public_url or f"http://{own_place(settings.gateway.admin)}"
+    base_url = dashboard.public_url or f"http://{local_host_port(settings.gateway.admin)}"
     return Alerting(
         settings, store, channels_of(settings, environ), clock,
-        gateway=os.uname().nodename, listeners=listeners, pages=f"{place}/ui" if dashboard.enabled else "",
+        gateway=os.uname().nodename, listeners=listeners, pages=f"{base_url}/ui" if dashboard.enabled else "",
     )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Sends one mail through an SMTP server, and tells temporary failures from permanent ones."""
+"""Sends one mail through an SMTP server, and distinguishes temporary failures from permanent ones."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.settings.mail import MailSettings
 from nodegate.common.systemfile.pem import client_context
-from nodegate.common.systemfile.text import Unusable, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.monitoring.alerting.channels import on_one_line
 
 PASSWORD = "NODEGATE_MAIL_PASSWORD"  # noqa: S105 -- the variable's name
 
 _ENHANCED = re.compile(r"(?<![\d.])5\.(\d{1,3})\.(\d{1,3})(?!\.?\d)")
-"""A permanent failure's enhanced status code (RFC 3463), wherever in the answer a server puts it."""
+"""A permanent failure's enhanced status code (RFC 3463), anywhere in the reply."""
 _SENDER_FAULTS = re.compile(
     r"relay|rcpthosts|authenti|log ?in|sender|helo|client|policy|spam|spf|dkim|dmarc|tls|block|black"
     r"|denied|not (?:allowed|permitted)"
 )
-"""What servers without such codes write when the sender or its address is refused, not the recipient."""
+"""Phrases by which servers without such codes refuse the sender or its address, rather than the recipient."""
 
 
 def compose_mail(
     *, sender: str, to: str, subject: str, text: str, name: str = "", headers: Mapping[str, str] | None = None
 ) -> EmailMessage:
-    """A plain text mail, written now. Line breaks in headers become spaces: what users wrote must not add headers."""
+    """Compose a plain text mail, dated now. Line breaks in headers become spaces, to prevent header injection."""
     message = EmailMessage(policy=SMTP)
     message["Date"] = datetime.now(UTC)
     message["Message-ID"] = make_msgid(domain=sender.rpartition("@")[2])
     message["From"] = formataddr((on_one_line(name), sender)) if name else sender
     message["To"] = to
     message["Subject"] = on_one_line(subject)
-    message["Auto-Submitted"] = "auto-generated"  # so that nobody's "out of office" answers
+    message["Auto-Submitted"] = "auto-generated"  # suppresses "out of office" replies
     for key, value in (headers or {}).items():
         message[key] = on_one_line(value)
     message.set_content(text)
@@ -53,9 +53,8 @@ def compose_mail(
 async def send(
     message: EmailMessage, settings: MailSettings, environ: Mapping[str, str] | None = None
 ) -> None:
-    """Hand the mail to the server. Raises Unavailable when a later try may help, be it after somebody has mended the
-    login, the sender or the server's rules; Refused when this mail will never be taken (the server does not know the
-    recipient, or does not take the text)."""
+    """Submit the mail. Raises Unavailable if a retry may help, possibly after somebody fixes the login, the sender or the
+    server's rules; Refused if it will never be accepted (unknown recipient, or rejected content)."""
     if settings.server is None:
         raise Unavailable("mail.server is not set: no mail can be sent")
     host, port = split_host_port(settings.server)
@@ -82,11 +81,11 @@ async def send(
         raise _smtp_error(settings, error.code, error.message, to, about_mail=about_mail) from error
     except aiosmtplib.SMTPNotSupported as error:
         raise Refused(
-            f"mail server {settings.server} takes no addresses with letters beyond ASCII (SMTPUTF8)"
+            f"mail server {settings.server} accepts no addresses with characters beyond ASCII (SMTPUTF8)"
         ) from error
     except (aiosmtplib.SMTPException, OSError) as error:
-        words = on_one_line(str(error)) or type(error).__name__
-        raise Unavailable(f"mail server {settings.server}: {words[:300]}") from error
+        detail = on_one_line(str(error)) or type(error).__name__
+        raise Unavailable(f"mail server {settings.server}: {detail[:300]}") from error
 
 
 def helo_name(host: str, port: int) -> str:
@@ -95,42 +94,41 @@ def helo_name(host: str, port: int) -> str:
     name = socket.getfqdn()
     if "." in name and not name.startswith("localhost"):
         return name
-    family, kind, protocol, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
-    with socket.socket(family, kind, protocol) as way:
-        way.connect(place)  # sends nothing: it only asks the kernel for the route
-        address = str(way.getsockname()[0])
+    family, kind, protocol, _, sockaddr = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
+    with socket.socket(family, kind, protocol) as sock:
+        sock.connect(sockaddr)  # sends nothing: it only asks the kernel for the route
+        address = str(sock.getsockname()[0])
     return f"[IPv6:{address}]" if family == socket.AF_INET6 else f"[{address}]"
 
 
 def is_permanent(code: int, output: str) -> bool:
-    """Whether a server's answer refuses this mail for good, whatever is changed in the set-up.
+    """Return True if the reply rejects this mail permanently, whatever is changed in the setup.
 
-    What servers answer to a recipient is often about something else: relay access, a login that is missing, a
-    sender that it does not take, a machine on a block list. Those can be mended, so that the mail must not be lost.
-    """
+    A reply to a recipient is often about something else: relay access, a missing login, a rejected sender, a host on a
+    blocklist. Those can be fixed, so the mail must not be dropped."""
     if code < 500:
         return False
-    words = output.lower()
+    lowered = output.lower()
     found = _ENHANCED.search(output)
     if found is None:
-        return code in {550, 551, 552, 553, 554, 556} and _SENDER_FAULTS.search(words) is None
+        return code in {550, 551, 552, 553, 554, 556} and _SENDER_FAULTS.search(lowered) is None
     match int(found[1]), int(found[2]):
         case 1, detail:
             return detail not in {7, 8}  # those two are about the sender's address
         case (2 | 6, _) | (3, 4):  # mailbox, content, size
             return True
-        case 4, 1:  # with these words Exchange Online says that there is no such mailbox
-            return "recipient address rejected" in words
+        case 4, 1:  # Exchange Online's reply for an unknown mailbox
+            return "recipient address rejected" in lowered
     return False
 
 
 def _smtp_error(
     settings: MailSettings, code: int, output: str, to: str, *, about_mail: bool
 ) -> Unavailable | Refused:
-    """The server's answer without the recipient, whom not everybody may see who sees the error."""
-    said = re.sub(re.escape(to), "the recipient", on_one_line(output), flags=re.IGNORECASE)
-    words = f"mail server {settings.server} said {code} {said[:300]}"
-    return Refused(words) if about_mail and is_permanent(code, output) else Unavailable(words)
+    """The error for a reply, with the recipient redacted: not everyone who sees the error may see the address."""
+    reply = re.sub(re.escape(to), "the recipient", on_one_line(output), flags=re.IGNORECASE)
+    message = f"mail server {settings.server} said {code} {reply[:300]}"
+    return Refused(message) if about_mail and is_permanent(code, output) else Unavailable(message)
 
 
 def _password(settings: MailSettings, environ: Mapping[str, str]) -> str | None:
@@ -138,12 +136,12 @@ def _password(settings: MailSettings, environ: Mapping[str, str]) -> str | None:
         return environ.get(PASSWORD)
     try:
         return read_text(settings.password_file).rstrip("\n")
-    except Unusable as error:
+    except UnusableFile as error:
         raise Unavailable(f"mail.password_file {settings.password_file}: {error}") from error
 
 
 def _tls(settings: MailSettings) -> ssl.SSLContext:
     try:
         return client_context(settings.tls_ca)
-    except Unusable as error:
+    except UnusableFile as error:
         raise Unavailable(f"mail.tls_ca {settings.tls_ca}: {error}") from error

@@ -1,8 +1,7 @@
-"""States of what a gateway depends on, of its pools, and of its own parts: each is found in one place. Pure.
+"""States of the gateway's dependencies, pools and components, each detected in one place. Pure.
 
-The event log tells when a state begins and ends, alert rules look at its signal, and the gateway's condition
-(`nodegate.monitoring.alerting.condition`) is made of these signals. Nodes have their own: `nodegate.monitoring.alerting.signals`.
-"""
+The event log reports when a state begins and ends, alert rules match its signal, and the gateway's condition
+(`condition.py`) is built from those signals. Node signals are in `signals.py`."""
 
 from __future__ import annotations
 
@@ -10,28 +9,28 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Intent, PoolView, Snapshot, Verdict
+from nodegate.common.model import Instant, Intent, NodeHealth, PoolView, Snapshot
 from nodegate.core.health.formats import listed, quoted
 from nodegate.core.health.rules import CHAIN
 from nodegate.core.views.formats import iso, plural, span
-from nodegate.monitoring.alerting.facts import DAY, Facts, is_new, judged, serving
+from nodegate.monitoring.alerting.facts import DAY, AlertFacts, is_new, nodes_with_health, serving
 from nodegate.monitoring.telemetry.events import Kind, Severity
 
-STILL_STEPS = 20
-"""A pool stands still after this many of its usual steps. Single nodes are judged earlier (health/quorum.py); a short
-pause of the whole network should not wake anybody."""
-STILL_SHORTEST = 60.0
-STILL_LONGEST = 1800.0
-"""Seconds: the playbook calls a node stuck whose milestone did not rise for 30 minutes. Also the limit while a
-pool's step is not known."""
+STALL_BLOCK_TIMES = 20
+"""A pool is stalled after this many block times. Single nodes are flagged earlier (health/quorum.py); a short pause of
+the whole network should not page anybody."""
+MIN_STALL_SECONDS = 60.0
+MAX_STALL_SECONDS = 1800.0
+"""Seconds: the playbook calls a node stuck if its milestone did not rise for 30 minutes. Also the limit while a pool's
+block time is unknown."""
 CERTIFICATE_DAYS = 14.0
-"""Days before a certificate's end when that is reported: ACME clients renew 30 days before it, so renewal has failed."""
+"""Days before expiry at which a certificate is reported: ACME clients renew 30 days before, so renewal has failed."""
 
 
 class Signal(NamedTuple):
     """One value for alert rules. `name` is a key of `nodegate.common.settings.alerts.SIGNALS`, or an event's kind; `since`
-    is when what it says began, if that is known. `recovers` says that it is about to end, and that `text` tells of that.
-    `summary` is for readers who are not logged in, where `text` quotes a node or another server."""
+    is when the state began, if known. `recovers` means that it is about to end, and that `text` describes the recovery.
+    `summary` is for anonymous readers, where `text` quotes a node or another server."""
 
     name: str
     subject: str
@@ -45,9 +44,9 @@ class Signal(NamedTuple):
 
 
 class State(NamedTuple):
-    """How a subject is now. `name` is the kind of the event that is logged when it becomes so, or else only a signal's. `value`
-    is that of the signal, None for no signal: nothing is wrong. `alert` is the signal's text where it differs; `data` and
-    `severity` are the event's."""
+    """A subject's current state. `name` is the kind of event logged on entering it, or just a signal name. `value` is
+    the signal's value; None means no signal, as nothing is wrong. `alert` overrides the signal's text; `data` and
+    `severity` belong to the event."""
 
     name: Kind | str
     subject: str
@@ -61,7 +60,6 @@ class State(NamedTuple):
 
     @property
     def signal(self) -> Signal | None:
-        """For alert rules."""
         if self.value is None:
             return None
         about, _, name = self.subject.partition("/")
@@ -80,7 +78,7 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
         since = None if inventory is None else inventory.read_at
         yield State(Kind.REGISTRY_LOST, "registry", snapshot.registry_error, _age(since, now), since)
     if inventory is not None and inventory.loss is None:
-        yield State(Kind.NODES_SETTLED, "registry", "no node that the registry has lost is kept any more")
+        yield State(Kind.NODES_SETTLED, "registry", "no nodes lost by the registry are kept any more")
     elif inventory is not None and (loss := inventory.loss) is not None:
         yield State(
             Kind.NODES_LOST, "registry", loss.text, len(loss.nodes),
@@ -88,7 +86,7 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
         )  # fmt: skip
     for source in () if inventory is None else inventory.sources:
         if source.error:
-            text = f"{source.url}: {source.error}{'; its last list stays in force' if source.nodes else ''}"
+            text = f"{source.url}: {source.error}{'; its last list stays in use' if source.nodes else ''}"
             yield State(
                 "source-lost", f"source/{source.url}", text, _age(source.read_at, now), source.read_at,
                 summary="a source of nodes cannot be read",
@@ -96,19 +94,19 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
     if snapshot.haproxy_error is not None:
         yield State(Kind.HAPROXY_LOST, "haproxy", snapshot.haproxy_error, 1.0)
         return
-    yield State(Kind.HAPROXY_BACK, "haproxy", "HAProxy answers again")
+    yield State(Kind.HAPROXY_BACK, "haproxy", "HAProxy responds again")
     if (running := snapshot.running) is not None and running.max_connections:
-        held, most = running.connections, running.max_connections
-        text = f"clients hold {held:,} of {most:,} connections (gateway.maxconn); when all are taken, new clients wait"
-        yield State("connections", "haproxy", text, held / most)
+        held, limit = running.connections, running.max_connections
+        text = f"clients hold {held:,} of {limit:,} connections (gateway.maxconn); when all are taken, new clients wait"
+        yield State("connections", "haproxy", text, held / limit)
 
 
 def _age(since: Instant | None, now: Instant) -> float:
     return 0.0 if since is None else now - since
 
 
-def pools(snapshot: Snapshot, facts: Facts, now: Instant) -> Iterator[State]:
-    """Whether pools serve and move on, how many of their nodes are out, and what safety holds back."""
+def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State]:
+    """Pool states: serving or empty, advancing or stalled, nodes out, and withheld changes."""
     for pool, count in (serving(snapshot) or {}).items():
         subject, data = f"pool/{pool}", {"pool": pool}
         if count:
@@ -116,11 +114,11 @@ def pools(snapshot: Snapshot, facts: Facts, now: Instant) -> Iterator[State]:
             yield State(Kind.POOL_SERVING, subject, text, data=data)
         else:
             yield State(Kind.POOL_EMPTY, subject, f"no node of pool {pool} gets requests", 1.0, data=data)
-    # Only where a node is up or degraded does a height that stands still mean that the network does.
-    alive = {node.pool for node, verdict in judged(snapshot) if verdict.status.is_healthy}
+    # A stalled height implies a stalled network only if some node is up or degraded.
+    alive = {node.pool for node, health in nodes_with_health(snapshot) if health.status.is_healthy}
     for view in snapshot.judgement.pools.values():
         if view.pool in alive and view.height is not None:
-            yield _motion(view, view.height, _still_for(view, facts.still_after))
+            yield _progress(view, view.height, _stalled_for(view, facts.still_after))
     yield from _wrong_chains(snapshot)
     for pool, out in _outs(snapshot, now).items():
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
@@ -128,60 +126,59 @@ def pools(snapshot: Snapshot, facts: Facts, now: Instant) -> Iterator[State]:
     for subject, reasons in _withheld(snapshot).items():
         count, first = len(reasons), reasons[0]
         yield State(
-            Kind.WITHHELD, subject, f"{plural(count, 'change')} held back: {first}", count,
-            summary="safety holds changes back", alert=f"{count} held back: {first}", data={"withheld": reasons[:20]},
+            Kind.WITHHELD, subject, f"{plural(count, 'change')} withheld: {first}", count,
+            summary="safety checks withhold changes", alert=f"{count} withheld: {first}", data={"withheld": reasons[:20]},
         )  # fmt: skip
 
 
 def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
     """The pools with nodes that should serve, and are out because of their chain."""
-    found: dict[str, list[Verdict]] = {}
-    for node, verdict in judged(snapshot):
-        if node.intent is Intent.SERVE and CHAIN in verdict.rules and verdict.chain is not None:
-            found.setdefault(node.pool, []).append(verdict)
-    for pool, verdicts in found.items():
+    found: dict[str, list[NodeHealth]] = {}
+    for node, health in nodes_with_health(snapshot):
+        if node.intent is Intent.SERVE and CHAIN in health.rules and health.chain is not None:
+            found.setdefault(node.pool, []).append(health)
+    for pool, healths in found.items():
         own = snapshot.judgement.pools.get(pool, PoolView(pool=pool)).chain
-        others = listed(sorted({quoted(verdict.chain or "") for verdict in verdicts}))
+        others = listed(sorted({quoted(health.chain or "") for health in healths}))
         state = "has no chain" if own is None else f"is on chain {quoted(own)}"
-        text = f"pool {pool} {state}, and keeps out {plural(len(verdicts), 'node')} on {others}"
+        text = f"pool {pool} {state}, and keeps out {plural(len(healths), 'node')} on {others}"
         summary = f"pool {pool} has nodes of different chains"
-        yield State("pool-chain", f"pool/{pool}", text, len(verdicts), summary=summary)
+        yield State("pool-chain", f"pool/{pool}", text, len(healths), summary=summary)
 
 
-def _motion(view: PoolView, height: int, still: float | None) -> State:
+def _progress(view: PoolView, height: int, stalled_for: float | None) -> State:
     subject, data = f"pool/{view.pool}", {"pool": view.pool, "height": height}
-    if still is None:
+    if stalled_for is None:
         text = f"pool {view.pool} has reached height {height:,}"
         return State(Kind.POOL_MOVING, subject, text, data=data)
-    text = f"pool {view.pool} stands at height {height:,} for {span(still)}"
-    return State(Kind.POOL_STILL, subject, text, still, view.height_at, data=data)
+    text = f"pool {view.pool} has been stalled at height {height:,} for {span(stalled_for)}"
+    return State(Kind.POOL_STILL, subject, text, stalled_for, view.height_at, data=data)
 
 
-def _still_for(view: PoolView, still_after: float | None) -> float | None:
-    """For how many seconds the pool's height was seen not to rise, None while that is not unusually long. That nobody was
-    asked since is no sign that it stands."""
+def _stalled_for(view: PoolView, still_after: float | None) -> float | None:
+    """Seconds for which the pool's height was observed not to rise (unprobed time excluded); None within the limit."""
     if view.height_at is None or view.stood_at is None:
         return None
-    limit = STILL_LONGEST
+    limit = MAX_STALL_SECONDS
     if still_after is not None:
         limit = still_after
     elif view.step is not None:
-        limit = min(STILL_LONGEST, max(STILL_SHORTEST, STILL_STEPS * view.step))
-    still = view.stood_at - view.height_at
-    return still if still > limit else None
+        limit = min(MAX_STALL_SECONDS, max(MIN_STALL_SECONDS, STALL_BLOCK_TIMES * view.step))
+    stalled_for = view.stood_at - view.height_at
+    return stalled_for if stalled_for > limit else None
 
 
 def _outs(snapshot: Snapshot, now: Instant) -> dict[str, list[bool]]:
-    """By pool: of each node that should serve, whether it is down or unknown."""
+    """By pool, for each node that should serve: True if it is down or unknown."""
     found: dict[str, list[bool]] = {}
-    for node, verdict in judged(snapshot):
-        if node.intent is Intent.SERVE and not is_new(verdict, now):
-            found.setdefault(node.pool, []).append(not verdict.status.is_healthy)
+    for node, health in nodes_with_health(snapshot):
+        if node.intent is Intent.SERVE and not is_new(health, now):
+            found.setdefault(node.pool, []).append(not health.status.is_healthy)
     return found
 
 
 def _withheld(snapshot: Snapshot) -> dict[str, list[str]]:
-    """By subject, which is a pool or else the gateway: why safety holds changes back, one sentence for each change."""
+    """The reason for each withheld change, by subject: its pool, or else the gateway."""
     pool_of = {node.id: node.pool for node in snapshot.nodes} if snapshot.plan.withheld else {}
     found: dict[str, list[str]] = {}
     for item in snapshot.plan.withheld:
@@ -192,34 +189,34 @@ def _withheld(snapshot: Snapshot) -> dict[str, list[str]]:
     return found
 
 
-def parts(facts: Facts, now: Instant) -> Iterator[State]:
-    """The gateway's certificate and policies, the other gateways, and the channels of alerts."""
+def parts(facts: AlertFacts, now: Instant) -> Iterator[State]:
+    """States of the certificate, the policies, the peers and the alert channels."""
     if facts.certificate_ends is not None:
         yield from _certificate(facts.certificate_ends, now)
     if faults := facts.policy_faults:
-        summary = "a policy document is not in force"
+        summary = "a policy document is not active"
         yield State("policy-faults", "gateway", faults[0], len(faults), summary=summary)
-    for gateway, there in (facts.gateways or {}).items():
+    for gateway, alive in (facts.gateways or {}).items():
         subject, summary = f"peer/{gateway}", "another gateway is gone"
-        if there:
-            yield State(Kind.PEER_BACK, subject, f"gateway {gateway} is there")
+        if alive:
+            yield State(Kind.PEER_BACK, subject, f"gateway {gateway} is alive")
         else:
             yield State(Kind.PEER_LOST, subject, f"gateway {gateway} is gone", 1.0, summary=summary)
     for name, (since, why) in facts.failing.items():
         text = f"channel {name} fails; its alerts wait and are tried again: {why}"
         yield State(
             Kind.CHANNEL_FAILED, f"channel/{name}", text, now - since, since,
-            summary="a channel does not take alerts", alert=f"channel {name} fails: {why}",
+            summary="a channel does not accept alerts", alert=f"channel {name} fails: {why}",
         )  # fmt: skip
 
 
 def _certificate(ends_at: Instant, now: Instant) -> Iterator[State]:
     left, ends = ends_at - now, iso(ends_at)
-    in_words = f"{left / DAY:.0f} days" if left >= 2 * DAY else span(left)
-    text = f"the listener's certificate {f'ends in {in_words}' if left > 0 else 'has ended'}"
+    remaining = f"{left / DAY:.0f} days" if left >= 2 * DAY else span(left)
+    text = f"the listener's certificate {f'expires in {remaining}' if left > 0 else 'has expired'}"
     yield State("certificate-days", "gateway", text, left / DAY)
     if left > CERTIFICATE_DAYS * DAY:
-        text = f"the listener's certificate lasts until {ends}"
+        text = f"the listener's certificate is valid until {ends}"
         yield State(Kind.CERTIFICATE_GOOD, "gateway", text, data={"ends": ends})
     else:
         severity = Severity.CRITICAL if left <= 3 * DAY else Severity.WARNING

@@ -1,8 +1,7 @@
 """Stores events, last reported states, alerts, silences and the outbox in one SQLite file.
 
 The gateway can run without its contents: a file that is damaged, or that a newer nodegate wrote, is renamed (never
-deleted) and a new one is created. Everything here runs on one thread.
-"""
+deleted) and a new one is created. Everything here runs on one thread."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from nodegate.common.model import Instant, Seconds, Status
 from nodegate.common.systemfile.private import set_aside
-from nodegate.common.systemfile.sqlite import Form, SqliteFile, SqliteStore
+from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
 from nodegate.core.views.formats import readable
 from nodegate.monitoring.alerting.events import GONE, StateChange
 from nodegate.monitoring.alerting.rules import Alert, Key, Silence
@@ -49,8 +48,8 @@ _TABLES = """
     );
     CREATE INDEX outbox_by_channel ON outbox (channel, id);
 """
-# NORMAL: a power cut may take the last events, it cannot damage the file.
-_FORM = Form(
+# NORMAL: a power failure may lose the last events, but cannot damage the file.
+_FORM = DatabaseSpec(
     name="event log", application=0x6E6F6465, schema=1, tables=_TABLES, synchronous="NORMAL"
 )  # fmt: skip
 
@@ -61,7 +60,7 @@ class EventFile(SqliteFile):
     def __init__(self, path: Path) -> None:
         super().__init__(path, _FORM)
         self.put_aside: str | None = None
-        """Why a former file had to be renamed, and its new name."""
+        """Why the previous file was renamed, and its new name."""
 
     def _connect(self) -> sqlite3.Connection:
         try:
@@ -76,7 +75,9 @@ class EventFile(SqliteFile):
         aside = set_aside(self._path)
         for ending in ("-wal", "-shm"):
             self._path.with_name(self._path.name + ending).unlink(missing_ok=True)
-        self.put_aside = f"the event log could not be read ({why}); it is {aside} now, and a new one is begun"
+        self.put_aside = (
+            f"the event log could not be read ({why}); it was moved to {aside}, and a new one created"
+        )
 
 
 _KNOWN = frozenset(kind.value for kind in Kind)
@@ -84,8 +85,7 @@ _ALERT = TypeAdapter(Alert)
 
 
 def read_event(row: Sequence[Any]) -> Event | None:
-    """(id, at, kind, severity, subject, text, data) as an event; None for a kind that only another version of
-    nodegate knows."""
+    """Parse (id, at, kind, severity, subject, text, data); None for a kind from another nodegate version."""
     number, at, kind, severity, subject, text, data = row
     if kind not in _KNOWN:
         return None
@@ -96,12 +96,11 @@ def read_event(row: Sequence[Any]) -> Event | None:
 
 
 def write_alert(alert: Alert) -> str:
-    """An alert as JSON."""
     return _ALERT.dump_json(replace(alert, text=readable(alert.text))).decode()
 
 
 def read_alert(text: str) -> Alert | None:
-    """The alert of that JSON; None for what another version of nodegate may have written differently."""
+    """Parse an alert; None if another version of nodegate wrote an incompatible one."""
     try:
         return _ALERT.validate_json(text)
     except ValidationError:
@@ -111,18 +110,18 @@ def read_alert(text: str) -> Alert | None:
 K = TypeVar("K")
 V = TypeVar("V")
 
-TRIM_EVERY = 500
+EVENTS_PER_TRIM = 500
 """Events between two removals of those that are too many or too old."""
 EVENT_COLUMNS = "id, at, kind, severity, subject, text, data"
 DELIVERY_COLUMNS = "id, channel, made_at, payload, next_at, tries, error"
 MAX_ROWS = 10_000
-"""Events in one answer."""
+"""Maximum events per response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """Which events: ids greater than `after`, at or after `since` and before `until`, of these kinds, about this subject; the
-    newest `limit` of them, or with `first` the oldest."""
+    """An event filter: ids greater than `after`, at or after `since` and before `until`, of these kinds and this subject;
+    the newest `limit` of them, or with `first` the oldest."""
 
     after: int = 0
     since: Instant | None = None
@@ -135,7 +134,7 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """An alert's document that waits to be sent by a channel. `tries` failed so far, the last with `error`."""
+    """A notice queued for a channel. `tries` attempts have failed so far, the last with `error`."""
 
     id: int
     channel: str
@@ -156,33 +155,32 @@ class EventStore(SqliteStore):
         self._keep_events, self._keep = keep_events, keep
         self._unsaved_alerts: dict[Key, Alert | None] = {}
         self._unsaved_deliveries: dict[int, Delivery | None] = {}
-        self._since_trim = TRIM_EVERY
+        self._since_trim = EVENTS_PER_TRIM
 
     @property
     def put_aside(self) -> str | None:
-        """Why a former file had to be renamed, and its new name."""
+        """Why the previous file was renamed, and its new name."""
         return self._file.put_aside
 
     async def append(self, events: Iterable[Event], changes: Iterable[StateChange] = ()) -> tuple[Event, ...]:
         """Store events and changed states in one transaction; returns the events with their ids."""
         given = tuple(events)
-        words = tuple(item._replace(subject=readable(item.subject)) for item in changes)
+        states = tuple(item._replace(subject=readable(item.subject)) for item in changes)
 
         def work(db: sqlite3.Connection) -> tuple[Event, ...]:
-            kept = tuple(_insert(db, event) for event in given)
-            db.executemany("INSERT OR REPLACE INTO said VALUES (?, ?, ?)", [item[:3] for item in words])
+            stored = tuple(_insert(db, event) for event in given)
+            db.executemany("INSERT OR REPLACE INTO said VALUES (?, ?, ?)", [item[:3] for item in states])
             db.execute("DELETE FROM said WHERE word = ?", (GONE,))
             self._since_trim += len(given)
-            if given and self._since_trim >= TRIM_EVERY:
+            if given and self._since_trim >= EVENTS_PER_TRIM:
                 self._since_trim = 0
                 self._trim(db, given[-1].at)
-            return kept
+            return stored
 
         return await self.transact(work)
 
     async def events(self, query: Query) -> tuple[Event, ...]:
-        """The events that the query asks for, oldest first. An `after` beyond the newest id comes from a former log
-        that was damaged and replaced: it is answered from the beginning of this one."""
+        """Matching events, oldest first. An `after` beyond the newest id (a replaced log) means from the start."""
 
         def work(db: sqlite3.Connection) -> tuple[Event, ...]:
             ahead = query.after > _newest(db)
@@ -193,7 +191,7 @@ class EventStore(SqliteStore):
         return await self.transact(work, write=False)
 
     async def newest(self) -> int:
-        """The id of the newest event there was, 0 before the first."""
+        """The highest event id ever assigned, 0 before the first."""
         return await self.transact(_newest, write=False)
 
     async def wait(self, query: Query, within: Seconds) -> tuple[Event, ...]:
@@ -211,13 +209,12 @@ class EventStore(SqliteStore):
                 return ()
 
     async def last_reported(self) -> dict[tuple[str, str], str]:
-        """The last reported states, by topic and subject."""
         rows = await self._rows("SELECT topic, subject, word FROM said")
         return {(topic, subject): word for topic, subject, word in rows}
 
-    async def standing(self) -> dict[str, tuple[Status, Instant]]:
-        """The last reported status of each node by its id, and when that began: with the newest such event, for a node that
-        has been up ever since with its declaration, and at the latest with the beginning of the log."""
+    async def last_statuses(self) -> dict[str, tuple[Status, Instant]]:
+        """Each node's last reported status by id, and its start time: that of the newest status event, else of the
+        node's declaration if it has been up ever since, else of the start of the log."""
         text = """
             SELECT subject, word, COALESCE(
                 (SELECT at FROM events WHERE subject = said.subject AND kind IN
@@ -233,15 +230,14 @@ class EventStore(SqliteStore):
         }
 
     async def alerts(self) -> dict[Key, Alert]:
-        """All alerts as they were last kept."""
         found = (read_alert(record) for (record,) in await self._rows("SELECT record FROM alerts"))
         return {alert.key: alert for alert in found if alert is not None}
 
-    async def keep(
+    async def save(
         self, alerts: Mapping[Key, Alert | None], deliveries: Mapping[int, Delivery | None]
     ) -> None:
-        """Store alerts and deliveries as they are now, None for those that are gone, in one transaction: an alert that is
-        marked as sent is always in the outbox, once. What cannot be written now is written by the next call."""
+        """Store alerts and deliveries (None deletes) in one transaction, so that an alert marked as sent is queued exactly
+        once. A failed write is retried by the next call."""
         self._unsaved_alerts |= alerts
         self._unsaved_deliveries |= deliveries
         alerts, deliveries = dict(self._unsaved_alerts), dict(self._unsaved_deliveries)
@@ -265,18 +261,17 @@ class EventStore(SqliteStore):
         self._unsaved_deliveries = _without(self._unsaved_deliveries, deliveries)
 
     async def deliveries(self, channel: str) -> tuple[Delivery, ...]:
-        """What waits for a channel, oldest first."""
+        """A channel's queued deliveries, oldest first."""
         text = f"SELECT {DELIVERY_COLUMNS} FROM outbox WHERE channel = ? ORDER BY id"  # noqa: S608 -- constant
         found = [Delivery(*row) for row in await self._rows(text, channel)]
         return tuple(one for one in found if one.id not in self._unsaved_deliveries)
 
     async def silences(self, now: Instant) -> tuple[Silence, ...]:
-        """Silences that have not ended."""
         text = "SELECT rule, subject, until, reason, id FROM silences WHERE until > ? ORDER BY id"
         return tuple(Silence(*row) for row in await self._rows(text, now))
 
     async def silence(self, silence: Silence) -> Silence:
-        """Keep a new silence; with its id."""
+        """Store a new silence; return it with its id."""
         text = "INSERT INTO silences (rule, subject, until, reason) VALUES (?, ?, ?, ?)"
         values = (silence.rule, silence.subject, silence.until, silence.reason)
         number = await self.transact(lambda db: db.execute(text, values).lastrowid)
@@ -298,7 +293,7 @@ class EventStore(SqliteStore):
 
 
 def _without(unsaved: Mapping[K, V], saved: Mapping[K, V]) -> dict[K, V]:
-    """What has changed since it was saved, or was not."""
+    """The entries that were not saved, or have changed since."""
     return {key: value for key, value in unsaved.items() if key not in saved or saved[key] is not value}
 
 

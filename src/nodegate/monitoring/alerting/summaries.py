@@ -1,5 +1,4 @@
-"""What is wrong and how bad it is, in one line: `eu-1 down, 4 of 5 serve, clients unharmed`. Pure but for the
-counts of requests."""
+"""One-line alert titles with the impact: `eu-1 down, 4 of 5 serve, clients unharmed`. Pure, except for the counters."""
 
 from __future__ import annotations
 
@@ -14,56 +13,52 @@ from nodegate.monitoring.alerting.facts import serving
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.signals import NODE_STATES
 
-STEP = Seconds(10.0)
-STEPS = 360
-"""Steps that are kept: an hour. What fails later in a long alert matters more than what failed at its beginning."""
+BUCKET_SECONDS = Seconds(10.0)
+MAX_BUCKETS = 360
+"""Buckets kept: one hour. In a long alert, recent failures matter more than early ones."""
 
 
 class RequestCount(NamedTuple):
-    """Requests that came to an end, and how many of them failed."""
-
     ended: int
     failed: int
 
 
 class RequestCounts:
-    """Counts by pool in steps of `STEP` seconds. What it is given may be a sample."""
+    """Request counts by pool, in buckets of `BUCKET_SECONDS`. The input may be a sample."""
 
     def __init__(self) -> None:
-        self._steps: deque[tuple[Instant, Counter[str], Counter[str]]] = deque(maxlen=STEPS)
+        self._buckets: deque[tuple[Instant, Counter[str], Counter[str]]] = deque(maxlen=MAX_BUCKETS)
 
     def add(self, ended: Mapping[str, int], failed: Mapping[str, int], at: Instant) -> None:
-        """Add what ended since the last call."""
-        if not self._steps or not 0 <= at - self._steps[-1][0] < STEP:
-            self._steps.append((at, Counter(), Counter()))
-        self._steps[-1][1].update(ended)
-        self._steps[-1][2].update(failed)
+        if not self._buckets or not 0 <= at - self._buckets[-1][0] < BUCKET_SECONDS:
+            self._buckets.append((at, Counter(), Counter()))
+        self._buckets[-1][1].update(ended)
+        self._buckets[-1][2].update(failed)
 
     def since(self, begin: Instant, pools: Iterable[str]) -> dict[str, RequestCount]:
-        """By pool, for the steps that end after `begin`. If that was before the first step that is kept, only for pools
-        whose requests failed: of the others it is not known whether all went well."""
+        """Counts by pool for the buckets that end after `begin`. If that predates the oldest bucket, only pools with
+        failures are returned: the others may have had failures that are no longer recorded."""
         ended: Counter[str] = Counter()
         failed: Counter[str] = Counter()
-        for at, all_, bad in self._steps:
-            if at + STEP > begin:
+        for at, all_, bad in self._buckets:
+            if at + BUCKET_SECONDS > begin:
                 ended.update(all_)
                 failed.update(bad)
-        is_whole = bool(self._steps) and begin >= self._steps[0][0] - STEP
+        is_whole = bool(self._buckets) and begin >= self._buckets[0][0] - BUCKET_SECONDS
         return {pool: RequestCount(ended[pool], failed[pool]) for pool in pools if is_whole or failed[pool]}
 
 
-NAMED = 3
-"""Subjects that a line names."""
-LONGEST = 160
-"""Characters of a line; what servers and nodes answer may be much longer."""
+MAX_NAMED_SUBJECTS = 3
+"""Maximum subjects named in a title."""
+MAX_TEXT_CHARS = 160
+"""Maximum length of an alert's text in a title; quoted responses may be much longer."""
 _STATUSES = ("node-down", "node-degraded", "node-unknown")
 """Signals whose text adds only the reason to the node's state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolState:
-    """How many of a pool's nodes there are, how many get requests and are not down, and how its clients fared; None: not
-    known."""
+    """A pool's node count, how many are serving and not down, and its request outcomes; None means unknown."""
 
     nodes: int
     serving: int | None = None
@@ -71,38 +66,40 @@ class PoolState:
 
 
 def pool_states(snapshot: Snapshot, outcomes: RequestCounts, began: Instant) -> dict[str, PoolState]:
-    """All pools now, with the outcomes of their requests since something `began`."""
+    """The current state of all pools, with their request outcomes since `began`."""
     counts = serving(snapshot, with_down=False) or {}
     totals = Counter(node.pool for node in snapshot.nodes)
-    fared = outcomes.since(began, totals)
+    by_pool = outcomes.since(began, totals)
     return {
-        pool: PoolState(nodes=total, serving=counts.get(pool), outcome=fared.get(pool))
+        pool: PoolState(nodes=total, serving=counts.get(pool), outcome=by_pool.get(pool))
         for pool, total in totals.items()
     }
 
 
 def summary(alerts: Sequence[Alert], pools: Mapping[str, PoolState]) -> str:
-    """The line for alerts of one rule, the worst first: all fire, or all are over."""
-    touched = sorted({alert.pool for alert in alerts if alert.pool is not None} & pools.keys())
+    """The title for one rule's alerts, sorted worst first: either all firing or all resolved."""
+    affected = sorted({alert.pool for alert in alerts if alert.pool is not None} & pools.keys())
     effects = [
-        text for pool in touched[:NAMED] for text in _effects(pool, pools[pool], alone=len(pools) == 1)
+        text
+        for pool in affected[:MAX_NAMED_SUBJECTS]
+        for text in _effects(pool, pools[pool], alone=len(pools) == 1)
     ]
-    over = all(alert.ended_at is not None for alert in alerts)
-    if not over:
-        again = "Still: " if all(alert.told_at is not None for alert in alerts) else ""
-        return ", ".join([again + _what(alerts), *effects])
+    resolved = all(alert.ended_at is not None for alert in alerts)
+    if not resolved:
+        prefix = "Still: " if all(alert.told_at is not None for alert in alerts) else ""
+        return ", ".join([prefix + _describe(alerts), *effects])
     lasted = span(max(alert.seen_at - alert.since for alert in alerts))
-    return f"Over after {lasted}: {_what(alerts)}{'; now ' if effects else ''}{', '.join(effects)}"
+    return f"Over after {lasted}: {_describe(alerts)}{'; now ' if effects else ''}{', '.join(effects)}"
 
 
-def _what(alerts: Sequence[Alert]) -> str:
+def _describe(alerts: Sequence[Alert]) -> str:
     first = alerts[0]
     state = NODE_STATES.get(first.signal)
     if len(alerts) == 1 and (state is None or first.signal not in _STATUSES):
-        return first.text if len(first.text) <= LONGEST else f"{first.text[: LONGEST - 1]}…"
+        return first.text if len(first.text) <= MAX_TEXT_CHARS else f"{first.text[: MAX_TEXT_CHARS - 1]}…"
     names = [alert.subject.partition("/")[2] or alert.subject for alert in alerts]
-    if len(names) > NAMED:
-        names[NAMED:] = [f"{len(names) - NAMED} more"]
+    if len(names) > MAX_NAMED_SUBJECTS:
+        names[MAX_NAMED_SUBJECTS:] = [f"{len(names) - MAX_NAMED_SUBJECTS} more"]
     listed = " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
     if state is not None and all(alert.signal == first.signal for alert in alerts):
         return f"{listed} {state}"
@@ -110,17 +107,17 @@ def _what(alerts: Sequence[Alert]) -> str:
 
 
 def _effects(pool: str, state: PoolState, *, alone: bool) -> list[str]:
-    """What it means for a pool and its clients; a gateway's only pool needs no name."""
+    """The impact on a pool and its clients; a gateway's only pool is not named."""
     found = []
     if state.serving is not None:
         found.append(f"{state.serving} of {state.nodes}{'' if alone else f' in {pool}'} serve")
-    # That nobody has asked a dead pool yet is no good news.
+    # A dead pool without requests so far must not be reported as harmless.
     if state.outcome is not None and (state.outcome.ended or state.serving != 0):
-        found.append(_harm(state.outcome))
+        found.append(_client_impact(state.outcome))
     return found
 
 
-def _harm(outcome: RequestCount) -> str:
+def _client_impact(outcome: RequestCount) -> str:
     if not outcome.failed:
         return "clients unharmed"
     share = 100 * outcome.failed / outcome.ended

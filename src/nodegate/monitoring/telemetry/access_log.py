@@ -1,8 +1,7 @@
 """Reading the access log: one request by its id, newest first, and all lines in order.
 
-HAProxy appends to `access.log`; full ones are copied to `access.log.1` and so on, and cut. So files are read
-with `pread`, never mapped: a mapped file that is cut under its reader kills the process.
-"""
+HAProxy appends to `access.log`; a full one is copied to `access.log.1` and so on, then truncated. So files are read with
+`pread`, never mapped: truncating a mapped file kills its reader."""
 
 from __future__ import annotations
 
@@ -16,50 +15,49 @@ from nodegate.common.errors import Malformed, NotFound, Unavailable
 from nodegate.core.access_line import AccessLine, parse_line
 
 NAME = "access.log"
-ROTATED = 9
-"""Older files that are looked for at most."""
-CHUNK = 1_048_576
+MAX_ROTATED_FILES = 9
+"""Maximum number of rotated files to look for."""
+CHUNK_BYTES = 1_048_576
 """Bytes read at once. 300 MB backwards take about a tenth of a second from the page cache."""
-SEARCHED = 64 * CHUNK
-"""Bytes of the log's newest part in which the requests of somebody are looked for."""
-_WELL = re.compile(rb'"verdict": ?"served".*?"status": ?[123]')
-"""In a line of a request with which nothing was wrong. What clients send has its quotes escaped, and cannot look like it."""
-MAX_LINE = 262_144
-"""Bytes of one line at most; what is longer was not written by the gateway."""
+MAX_SEARCH_BYTES = 64 * CHUNK_BYTES
+"""Bytes at the end of the log that are searched for a client's requests."""
+_SUCCESS = re.compile(rb'"verdict": ?"served".*?"status": ?[123]')
+"""Matches the line of a successful request. Client input has its quotes escaped, so it cannot match."""
+MAX_LINE_BYTES = 262_144
+"""Maximum line length; the gateway writes no longer ones."""
 
 
 def log_files(directory: Path) -> tuple[Path, ...]:
     """The access log's files, newest first; only those that exist."""
-    names = [NAME, *(f"{NAME}.{number}" for number in range(1, ROTATED + 1))]
+    names = [NAME, *(f"{NAME}.{number}" for number in range(1, MAX_ROTATED_FILES + 1))]
     return tuple(path for path in (directory / name for name in names) if path.is_file())
 
 
 def find_lines(directory: Path, request_id: str) -> tuple[AccessLine, ...]:
-    """The lines of that request, newest first: several for a batch whose calls went their own ways.
+    """The lines of that request, newest first: several for a split batch.
 
-    Raises NotFound, saying how far back the log goes; Unavailable when there is no log or it cannot be read.
-    """
+    Raises NotFound, saying how far back the log goes; Unavailable if the log is missing or unreadable."""
     files = _existing(directory)
     needle = json.dumps(request_id, ensure_ascii=False).encode("utf-8", "replace")
     for path in files:
         for chunk in _chunks_with(path, needle):
             if found := tuple(line for line in map(_line_or_none, chunk) if line and line.id == request_id):
-                return found  # those of a batch stand close together
+                return found  # a batch's lines are close together
     raise NotFound(
         f"the access log does not know request {request_id!r}; it goes back to {oldest(files) or 'nowhere: it is empty'}"
     )
 
 
 def newest(
-    directory: Path, text: str = '"time"', *, size: int = CHUNK, unwell: bool = False
+    directory: Path, text: str = '"time"', *, size: int = CHUNK_BYTES, errors_only: bool = False
 ) -> Iterator[AccessLine]:
-    """The lines with `text` in the newest `size` bytes of the log, newest first; with `unwell` only those of requests that
-    were refused, failed, or got a status from 400 on. Raises Unavailable."""
-    needle, chunks = text.encode("utf-8", "replace"), max(1, size // CHUNK)
+    """The lines with `text` in the last `size` bytes of the log, newest first; with `errors_only`, only requests that
+    were refused, failed, or got a status of 400 or above. Raises Unavailable."""
+    needle, chunks = text.encode("utf-8", "replace"), max(1, size // CHUNK_BYTES)
     for path in _existing(directory):
         for chunk in _chunks_with(path, needle):
             for raw in chunk:
-                if not (unwell and _WELL.search(raw)) and (line := _line_or_none(raw)) is not None:
+                if not (errors_only and _SUCCESS.search(raw)) and (line := _line_or_none(raw)) is not None:
                     yield line
             chunks -= 1
             if chunks == 0:
@@ -84,7 +82,7 @@ def _line_or_none(raw: bytes) -> AccessLine | None:
 
 
 def oldest(files: tuple[Path, ...]) -> str | None:
-    """The time of the oldest line in `files` (newest first); None when no line says one."""
+    """The time of the oldest line in `files` (newest first); None if no line has one."""
     for path in reversed(files):
         for raw in raw_lines(path):
             if (line := _line_or_none(raw)) is not None:
@@ -93,13 +91,12 @@ def oldest(files: tuple[Path, ...]) -> str | None:
 
 
 def raw_lines(path: Path) -> Iterator[bytes]:
-    """The whole lines of one file, in order, without their ends. What is longer than MAX_LINE comes cut: it
-    will not be understood, and is counted by who reads. Raises Unavailable."""
+    """A file's lines without endings. Overlong ones are truncated, and counted as unparsable. Raises Unavailable."""
     try:
         with path.open("rb") as file:
-            while line := file.readline(MAX_LINE):
+            while line := file.readline(MAX_LINE_BYTES):
                 if not line.endswith(b"\n"):
-                    while (rest := file.readline(MAX_LINE)) and not rest.endswith(b"\n"):
+                    while (rest := file.readline(MAX_LINE_BYTES)) and not rest.endswith(b"\n"):
                         pass
                 yield line.rstrip(b"\n")
     except OSError as error:
@@ -114,16 +111,16 @@ def _chunks_with(path: Path, needle: bytes) -> Iterator[tuple[bytes, ...]]:
         raise Unavailable(f"{path} cannot be read: {error.strerror}") from error
     with file:
         end = os.fstat(file.fileno()).st_size
-        tail = b""  # the end of a line whose front is in the chunk before
+        tail = b""  # the end of a line that starts in the preceding chunk
         while end > 0:
-            start = max(0, end - CHUNK)
+            start = max(0, end - CHUNK_BYTES)
             data = os.pread(file.fileno(), end - start, start) + tail
             first = data.find(b"\n") + 1 if start > 0 else 0
             whole = start == 0 or first > 0
             if whole:
                 yield tuple(_backwards(data, needle, first))
             tail = data[:first] if whole else data
-            tail = tail if len(tail) <= MAX_LINE + CHUNK else b""
+            tail = tail if len(tail) <= MAX_LINE_BYTES + CHUNK_BYTES else b""
             end = start
 
 

@@ -13,7 +13,7 @@ from nodegate.common.model import Instant
 
 
 class Severity(StrEnum):
-    """How bad it is, from harmless to worst."""
+    """Severity levels, in ascending order."""
 
     INFO = "info"
     WARNING = "warning"
@@ -21,7 +21,7 @@ class Severity(StrEnum):
 
     @property
     def rank(self) -> int:
-        """0 to 2, to compare by."""
+        """0 to 2, for comparisons."""
         return list(Severity).index(self)
 
 
@@ -29,15 +29,14 @@ _I, _W, _C = Severity.INFO, Severity.WARNING, Severity.CRITICAL
 
 
 class Kind(StrEnum):
-    """What happened, its severity, and the topic within which kinds supersede each other ("" for what has no state: it just
-    happens)."""
+    """An event type, with its severity and the topic within which kinds supersede each other ("" if stateless)."""
 
     _value_: str
     severity: Severity
     topic: str
 
     def __new__(cls, value: str, severity: Severity = _I, topic: str = "") -> Kind:
-        """A member, of which the first value is the name in settings and in the log."""
+        """The first value is the member's name in settings and in the log."""
         kind = str.__new__(cls, value)
         kind._value_, kind.severity, kind.topic = value, severity, topic
         return kind
@@ -48,47 +47,47 @@ class Kind(StrEnum):
     NODE_UNKNOWN = "node-unknown", _W, "status"  # nothing recent is known of a node
     NODE_ADDED = "node-added"  # a node was declared
     NODE_REMOVED = "node-removed"  # a node's record is gone
-    INTENT = "intent", _I, "intent"  # an operator wants a node to serve, drain or go
+    INTENT = "intent", _I, "intent"  # an operator set a node to serve, drain or be removed
     NEIGHBOURS_LOST = "neighbours-lost", _W, "neighbours"  # a node has fewer than two neighbours
     NEIGHBOURS_BACK = "neighbours-back", _I, "neighbours"  # it has two or more again
     NEIGHBOUR_DEAD = "neighbour-dead", _W  # a watch at a node saw a neighbour die
-    NEIGHBOUR_BACK = "neighbour-back"  # that neighbour brings something again
+    NEIGHBOUR_BACK = "neighbour-back"  # that neighbour is active again
     POOL_EMPTY = "pool-empty", _C, "service"  # no node of a pool gets requests
     POOL_SERVING = "pool-serving", _I, "service"  # a pool has a node for requests again
-    POOL_STILL = "pool-still", _C, "motion"  # a pool's height stands still: milestones or blocks have stopped
+    POOL_STILL = "pool-still", _C, "motion"  # a pool is stalled: milestones or blocks have stopped
     POOL_MOVING = "pool-moving", _I, "motion"  # a pool's height rises again
-    WITHHELD = "withheld", _W, "safety"  # safety holds changes of a pool back
-    RELEASED = "released", _I, "safety"  # safety holds nothing of it back any more
-    REFUSED = "refused", _W  # HAProxy did not take a change
+    WITHHELD = "withheld", _W, "safety"  # a safety check withholds changes to a pool
+    RELEASED = "released", _I, "safety"  # none of its changes are withheld any more
+    REFUSED = "refused", _W  # HAProxy rejected a change
     REGISTRY_LOST = "registry-lost", _W, "link"  # the registry cannot be read
     REGISTRY_BACK = "registry-back", _I, "link"  # the registry can be read again
-    REGISTRY_FAULT = "registry-fault", _W  # a record of the registry cannot be understood
+    REGISTRY_FAULT = "registry-fault", _W  # a registry record is malformed
     NODES_LOST = "nodes-lost", _C, "loss"  # the registry has lost nodes; they are kept until somebody decides
     NODES_SETTLED = "nodes-settled", _I, "loss"  # no node that the registry has lost waits for a decision
-    HAPROXY_LOST = "haproxy-lost", _C, "link"  # HAProxy does not answer
-    HAPROXY_BACK = "haproxy-back", _I, "link"  # HAProxy answers again
-    HAPROXY_RESTARTED = "haproxy-restarted", _W  # HAProxy was started anew: its counters begin at zero
+    HAPROXY_LOST = "haproxy-lost", _C, "link"  # HAProxy does not respond
+    HAPROXY_BACK = "haproxy-back", _I, "link"  # HAProxy responds again
+    HAPROXY_RESTARTED = "haproxy-restarted", _W  # HAProxy was restarted: its counters are reset
     RELAY_RESTARTED = "relay-restarted", _W  # the relay died or hung, and was replaced
     BANNED = "banned", _I, "ban"  # a client is banned
     UNBANNED = "unbanned", _I, "ban"  # a client's ban is over or was lifted
     BLOCK_REFUSED = "block-refused", _W  # a node wants a client blocked that it may not block
-    POLICY_APPLIED = "policy-applied", _I, "policy"  # another version of a policy is in force
-    POLICY_FAULT = "policy-fault", _W  # a policy document could not be taken
-    CERTIFICATE_ENDING = "certificate-ending", _W, "certificate"  # the listener's certificate ends soon
-    CERTIFICATE_GOOD = "certificate-good", _I, "certificate"  # that certificate lasts long enough again
+    POLICY_APPLIED = "policy-applied", _I, "policy"  # another version of a policy is active
+    POLICY_FAULT = "policy-fault", _W  # a policy document could not be applied
+    CERTIFICATE_ENDING = "certificate-ending", _W, "certificate"  # the listener's certificate expires soon
+    CERTIFICATE_GOOD = "certificate-good", _I, "certificate"  # it no longer expires soon
     CERTIFICATE_REFUSED = "certificate-refused", _W  # a changed certificate file cannot be used
-    STORAGE_FAULT = "storage-fault", _W  # the disk does not take lines of the log, or bans
-    TASK_RESTARTED = "task-restarted", _W  # a task of the daemon failed and was started again
+    STORAGE_FAULT = "storage-fault", _W  # log lines or bans cannot be written to disk
+    TASK_RESTARTED = "task-restarted", _W  # a task of the daemon failed and was restarted
     STARTED = "started"  # nodegate was started
-    STOPPED = "stopped"  # nodegate was stopped in order
+    STOPPED = "stopped"  # nodegate was stopped gracefully
     PEER_LOST = "peer-lost", _W, "peer"  # another gateway of the cluster is gone
-    PEER_BACK = "peer-back", _I, "peer"  # another gateway of the cluster is there
+    PEER_BACK = "peer-back", _I, "peer"  # another gateway of the cluster is alive
     SCALED = "scaled"  # a pool was made larger or smaller
     SCALING_FAILED = "scaling-failed", _W  # the provider could not start or stop a node
     REGISTERED = "registered"  # an owner registered a node and confirmed it
     REGISTRATION = "registration"  # a registration was approved, or ended: rejected, banned, left, removed
     ALERT_FIRING = "alert-firing", _W  # an alert fires
-    ALERT_RESOLVED = "alert-resolved"  # an alert is over
+    ALERT_RESOLVED = "alert-resolved"  # an alert is resolved
     CHANNEL_FAILED = "channel-failed", _W, "channel"  # a channel fails; its alerts wait and are tried again
     CHANNEL_BACK = "channel-back", _I, "channel"  # a channel works again
 
@@ -97,10 +96,9 @@ class Kind(StrEnum):
 class Event:
     """One thing that happened.
 
-    `subject` is whom it is about: `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`,
-    `channel/NAME`, `registration/ID`, `gateway`, `registry` or `haproxy`. `text` is one sentence. `data` holds JSON-able values.
-    `id` counts up in the log, 0 before it is kept there.
-    """
+    `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `channel/NAME`, `registration/ID`,
+    `gateway`, `registry` or `haproxy`. `text` is one sentence, and `data` holds JSON-serialisable values. `id` is the
+    sequence number in the log, 0 until it is stored."""
 
     at: Instant
     kind: Kind

@@ -1,4 +1,4 @@
-"""Logs on the standard library's logging: one line for each event, as text or as JSON, and what a pass has changed."""
+"""Logging: one line per event, as text or JSON, and the log lines for each reconciliation's changes."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, TextIO
 
-from nodegate.common.model import Change, Plan, Snapshot, Status, Verdict, Withheld
+from nodegate.common.model import Change, NodeHealth, Plan, Snapshot, Status, Withheld
 from nodegate.core.views.formats import readable
-from nodegate.core.views.nodes import what
+from nodegate.core.views.nodes import describe_change
 
 ROOT = "nodegate"
 _PLAIN = re.compile(r"[A-Za-z0-9._:/@+%-]+")
@@ -27,8 +27,8 @@ class LogEvent(StrEnum):
 
     VERDICT = "verdict"  # a node's status changed: node, pool, was, now, reasons
     CHANGE = "change"  # a change was handed to HAProxy: what, why
-    WITHHELD = "withheld"  # safety holds changes of a backend back: the first one, count, rule, why
-    REFUSED = "refused"  # HAProxy did not take a change
+    WITHHELD = "withheld"  # a safety check withholds changes to a backend: the first one, count, rule, why
+    REFUSED = "refused"  # HAProxy rejected a change
     REGISTRY = "registry"  # the registry was lost or came back
     HAPROXY = "haproxy"  # the link to HAProxy was lost or came back
     SCALING = "scaling"  # a pool's size was changed, or could not be: pool, node, action, why
@@ -45,10 +45,7 @@ def record(logger: logging.Logger, level: int, event: LogEvent, message: str, **
 def configure_logging(
     *, as_json: bool = False, level: int = logging.INFO, stream: TextIO | None = None
 ) -> None:
-    """Send all of nodegate's log lines, and warnings of the libraries, to `stream` (None: standard error).
-
-    May be called again: the former arrangement is replaced.
-    """
+    """Send nodegate's log and libraries' warnings to `stream` (None: stderr), replacing any previous handler."""
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.setFormatter(JsonLines() if as_json else TextLines())
     handler.set_name(ROOT)
@@ -63,13 +60,11 @@ def configure_logging(
 class TextLines(logging.Formatter):
     """`2024-05-01T12:00:00.000Z INFO daemon: message event=verdict node=a`, always one line.
 
-    Values that are not plain words stand in JSON quotes, and so do control characters: what a node says
-    cannot forge a line or move the cursor.
-    """
+    Values other than plain words are JSON-quoted, and control characters are escaped, so that a node's output cannot
+    forge a line or move the cursor."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
-        parts = [_moment(record), record.levelname, f"{_source(record)}:", _one_line(record.getMessage())]
+        parts = [_timestamp(record), record.levelname, f"{_source(record)}:", _one_line(record.getMessage())]
         event = getattr(record, "event", None)
         if event is not None:
             parts.append(f"event={event}")
@@ -83,9 +78,8 @@ class JsonLines(logging.Formatter):
     """One JSON object for each line: time, level, source, message, event, and the event's fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line of JSON."""
         document: dict[str, Any] = {
-            **getattr(record, "fields", {}), "time": _moment(record), "level": record.levelname.lower(),
+            **getattr(record, "fields", {}), "time": _timestamp(record), "level": record.levelname.lower(),
             "source": _source(record), "message": record.getMessage(),
         }  # fmt: skip
         if (event := getattr(record, "event", None)) is not None:
@@ -95,7 +89,7 @@ class JsonLines(logging.Formatter):
         return json.dumps(document, default=str)
 
 
-def _moment(record: logging.LogRecord) -> str:
+def _timestamp(record: logging.LogRecord) -> str:
     moment = datetime.fromtimestamp(record.created, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
@@ -115,33 +109,31 @@ def _quoted(value: object) -> str:
     return text if text.isprintable() else json.dumps(value, default=str)
 
 
-def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Status, Verdict]]:
-    """Each node whose status changed: its pool, the former status (unknown for a new node), the verdict."""
+def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Status, NodeHealth]]:
+    """For each node whose status changed: its pool, previous status (unknown for a new node), and health state."""
     old, new = before.judgement.verdicts, after.judgement.verdicts
     for node in after.nodes:
-        verdict, was = new.get(node.id), old.get(node.id)
-        if verdict is None or verdict is was:
+        health, was = new.get(node.id), old.get(node.id)
+        if health is None or health is was:
             continue
         was_status = Status.UNKNOWN if was is None else was.status
-        if was_status is not verdict.status:
-            yield node.pool, was_status, verdict
+        if was_status is not health.status:
+            yield node.pool, was_status, health
 
 
-def log_pass(before: Snapshot, after: Snapshot) -> None:
-    """Log what is new in `after`: verdicts, changes, what safety withholds, connections lost and restored.
-
-    What merely continues is logged once, not at every pass.
-    """
-    for pool, was, verdict in status_changes(before, after):
-        level = logging.INFO if verdict.status is Status.UP else logging.WARNING
+def log_reconciliation(before: Snapshot, after: Snapshot) -> None:
+    """Log the differences in `after`: node health, changes, withheld changes, and connections lost or restored.
+    A continuing state is logged once, not at every reconciliation."""
+    for pool, was, health in status_changes(before, after):
+        level = logging.INFO if health.status is Status.UP else logging.WARNING
         record(
-            log, level, LogEvent.VERDICT, f"{verdict.node_id} is {verdict.status.value}",
-            node=verdict.node_id, pool=pool, was=was.value, reasons="; ".join(verdict.reasons) or None,
+            log, level, LogEvent.VERDICT, f"{health.node_id} is {health.status.value}",
+            node=health.node_id, pool=pool, was=was.value, reasons="; ".join(health.reasons) or None,
         )  # fmt: skip
-    # What HAProxy refused is planned anew in every pass.
-    tried = set(map(_in_words, before.plan.changes)) if before.refused else ()
+    # A change that HAProxy refused is planned again in every reconciliation.
+    tried = set(map(_describe, before.plan.changes)) if before.refused else ()
     for change in after.plan.changes:
-        text, why = _in_words(change)
+        text, why = _describe(change)
         if (text, why) not in tried:
             record(log, logging.INFO, LogEvent.CHANGE, text, why=why)
     for text in after.refused:
@@ -153,8 +145,8 @@ def log_pass(before: Snapshot, after: Snapshot) -> None:
 
 
 def _log_withheld(before: Snapshot, after: Snapshot) -> None:
-    """One line for each backend and rule, and another one when other changes are withheld: it may be all nodes of a large
-    pool, and others at every pass."""
+    """Log one line per backend and rule, and again when the set of withheld changes differs: it may cover all nodes of
+    a large pool, and differ at every reconciliation."""
     known = _withheld(before.plan)
     for group, items in _withheld(after.plan).items():
         if items.keys() == known.get(group, {}).keys():
@@ -172,12 +164,12 @@ def _withheld(plan: Plan) -> dict[tuple[str, str], dict[str, Withheld]]:
     groups: dict[tuple[str, str], dict[str, Withheld]] = {}
     for item in plan.withheld:
         backend = "" if item.change.server is None else item.change.server.backend
-        groups.setdefault((backend, item.rule), {})[what(item.change)] = item
+        groups.setdefault((backend, item.rule), {})[describe_change(item.change)] = item
     return groups
 
 
-def _in_words(change: Change) -> tuple[str, str]:
-    return what(change), readable(change.why)
+def _describe(change: Change) -> tuple[str, str]:
+    return describe_change(change), readable(change.why)
 
 
 def _log_connection(event: LogEvent, was: str | None, now: str | None) -> None:

@@ -18,15 +18,14 @@ from nodegate.monitoring.telemetry.state import StateCollector
 
 PROBE_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 LATENESS_BUCKETS = (0.001, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
-PASS_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10)
+RECONCILE_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10)
 
 
 class Telemetry:
     """One daemon's metrics. There are no globals: two daemons in a process do not mix.
 
-    `state` reads the rest at each scrape. `lateness` is how many seconds after they were due probes began, `in_flight` the
-    number of those under way; `haproxy_starts` and `task_restarts` (by task) count what was found dead and started again.
-    """
+    `state` collects the rest at each scrape. `lateness` is the probes' start delay in seconds, `in_flight` the number of
+    running probes; `haproxy_starts` and `task_restarts` (by task) count restarts after a failure."""
 
     def __init__(self, *, clock: Clock, version: str) -> None:
         self.registry = own = CollectorRegistry()
@@ -34,80 +33,77 @@ class Telemetry:
         own.register(self.state)
         ProcessCollector(registry=own)
         GCCollector(registry=own)
-        text = "Always 1; the labels say what runs."
+        text = "Always 1; the labels give the versions."
         build = Gauge("nodegate_build_info", text, ("version", "python"), registry=own)
         build.labels(version, platform.python_version()).set(1)
 
         text = "Nodes that changed their status."
         self._verdicts = Counter("nodegate_verdict_changes", text, ("pool", "was", "now"), registry=own)
-        text = "Whole probes, from the first question to the last byte, by kind of node."
+        text = "Probe duration, from the first request to the last byte, by kind of node."
         self._probes = Histogram(
             "nodegate_probe_duration_seconds", text, ("kind",), buckets=PROBE_BUCKETS, registry=own
         )
         text = "Probes by kind of node and outcome: ok, or the kind of failure."
         self._outcomes = Counter("nodegate_probes", text, ("kind", "outcome"), registry=own)
-        text = "How much later than due probes began."
+        text = "Delay between a probe's due time and its start."
         self.lateness = Histogram(
             "nodegate_probe_lateness_seconds", text, buckets=LATENESS_BUCKETS, registry=own
         )
-        self.in_flight = Gauge("nodegate_probes_in_flight", "Probes under way.", registry=own)
+        self.in_flight = Gauge("nodegate_probes_in_flight", "Probes in flight.", registry=own)
 
-        text = "Passes: judge, plan, apply."
-        self._passes = Histogram("nodegate_pass_duration_seconds", text, buckets=PASS_BUCKETS, registry=own)
-        text = "Changes handed to HAProxy, by what they do."
+        text = "Duration of reconciliations: evaluate, plan, apply."
+        self._reconciliations = Histogram(
+            "nodegate_pass_duration_seconds", text, buckets=RECONCILE_BUCKETS, registry=own
+        )
+        text = "Changes sent to HAProxy, by type."
         self._changes = Counter("nodegate_changes", text, ("change",), registry=own)
-        text = "Changes that HAProxy did not take."
+        text = "Changes that HAProxy rejected."
         self._refused = Counter("nodegate_changes_refused", text, registry=own)
-        text = "Times that HAProxy was found dead and started again."
+        text = "Restarts of HAProxy after it was found dead."
         self.haproxy_starts = Counter("nodegate_haproxy_restarts", text, registry=own)
-        text = "Supervised tasks that failed and were started again."
+        text = "Restarts of supervised tasks after a failure."
         self.task_restarts = Counter("nodegate_task_restarts", text, ("task",), registry=own)
 
         text = "Events, by kind and severity."
         self._events = Counter("nodegate_events", text, ("kind", "severity"), registry=own)
-        text = "Nodes of a pool that is scaled: wanted, healthy, starting, broken, own."
+        text = "Nodes of an autoscaled pool: wanted, healthy, starting, broken, own."
         self._sizes = Gauge("nodegate_scaling_nodes", text, ("pool", "what"), registry=own)
         text = "Nodes started, drained and stopped by scaling, by outcome."
         self._actions = Counter("nodegate_scaling_actions", text, ("pool", "action", "outcome"), registry=own)
         text = "Registrations of nodes by state."
         self._registrations = Gauge("nodegate_registrations", text, ("state",), registry=own)
-        text = "Tries to send a mail of the registration page, by outcome."
+        text = "Attempts to send a mail of the registration page, by outcome."
         self._mails = Counter("nodegate_portal_mails", text, ("outcome",), registry=own)
-        text = "Mails of the registration page that the mail server has not taken yet."
+        text = "Mails of the registration page that the mail server has not accepted yet."
         self._waiting_mails = Gauge("nodegate_portal_mails_waiting", text, registry=own)
 
-    def record_pass(self, before: Snapshot, after: Snapshot) -> None:
-        """Count a pass that led from one published snapshot to the next. Call once for each pass."""
+    def record_reconciliation(self, before: Snapshot, after: Snapshot) -> None:
+        """Record a reconciliation from one published snapshot to the next. Call once for each."""
         self.state.snapshot = after
-        self._passes.observe(after.pass_duration)
+        self._reconciliations.observe(after.pass_duration)
         for change in after.plan.changes:
             self._changes.labels(change.kind.value).inc()
         self._refused.inc(len(after.refused))
-        for pool, was, verdict in status_changes(before, after):
-            self._verdicts.labels(pool, was.value, verdict.status.value).inc()
+        for pool, was, health in status_changes(before, after):
+            self._verdicts.labels(pool, was.value, health.status.value).inc()
 
     def record_probe(self, observation: Observation, kind: str) -> None:
-        """Count a probe of a node of `kind` that has ended."""
         outcome = observation.outcome
         self._probes.labels(kind).observe(observation.duration)
         self._outcomes.labels(kind, "ok" if isinstance(outcome, Reading) else outcome.kind.value).inc()
 
     def count_events(self, events: Iterable[Event]) -> None:
-        """Count events."""
         for event in events:
             self._events.labels(event.kind.value, event.severity.value).inc()
 
     def set_sizes(self, pool: str, **counts: int) -> None:
-        """Set the numbers of nodes of a pool that is scaled."""
         for what, count in counts.items():
             self._sizes.labels(pool, what).set(count)
 
     def count_scaling(self, pool: str, action: str, *, ok: bool) -> None:
-        """Count an action of scaling that has ended."""
         self._actions.labels(pool, action, "ok" if ok else "failed").inc()
 
     def set_registrations(self, states: Mapping[str, int], waiting: int) -> None:
-        """Set the number of registrations by state, and of waiting mails."""
         self._registrations.clear()
         for state, count in states.items():
             self._registrations.labels(state).set(count)

@@ -1,5 +1,5 @@
-"""Metrics that are read at the moment of the scrape, so that ages keep growing while a pass hangs, and labels of pools that
-are gone vanish with them. What is not there, such as a cluster, has no metrics."""
+"""Metrics collected at scrape time, so that ages keep growing while the reconciler hangs, and the labels of removed
+pools disappear. Absent components, such as a cluster, have no metrics."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nodegate.haproxy.runtime.tables import Tables
 from nodegate.monitoring.telemetry.events import Severity
 
 OTHER = "other"
-"""Label of whatever no policy names: clients can ask for methods of any name, and nobody may make up labels."""
+"""Label for anything that no policy names: clients can call arbitrary methods, and must not be able to create labels."""
 _SERVING = {Standing.SERVES, Standing.REPLACES}
 
 Metric = GaugeMetricFamily | CounterMetricFamily
@@ -30,8 +30,8 @@ Samples = Mapping[Any, float]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Names:
-    """What may become a label: methods by kind, rules, and the version in force by kind."""
+class LabelValues:
+    """The allowed label values: methods by kind, rules, and the active version by kind."""
 
     methods: Mapping[str, frozenset[str]] = field(default_factory=dict)
     rules: frozenset[str] = frozenset()
@@ -39,32 +39,31 @@ class Names:
     faults: int = 0
 
 
-ALONE = GatewaysDocument(me=None)
+NO_CLUSTER = GatewaysDocument(me=None)
 """No cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures:
-    """What metrics tell beside the latest pass, as it is at a scrape.
+    """Scrape-time inputs besides the latest snapshot.
 
-    `faults` are the current ones; `lost_lines` counts those of the access log; `firing` are the severities of the alerts that
-    fire, `waiting` how many alerts wait for each channel; `certificate_ends` is when the listener's does, None without one.
-    `names` and `counts` are of the policies: HAProxy's tables, None while they cannot be read.
-    """
+    `lost_lines` counts lost access log lines; `firing` has the severities of the firing alerts, and `waiting` the queued
+    alerts per channel; `certificate_ends` is the listener certificate's expiry, None without one. `names` and `counts`
+    belong to the policies; `counts` are HAProxy's tables, None while they are unreadable."""
 
     faults: Sequence[str] = ()
     lost_lines: int = 0
-    gateways: GatewaysDocument = ALONE
+    gateways: GatewaysDocument = NO_CLUSTER
     subscriptions: SubscriptionsView | None = None
     firing: Sequence[Severity] = ()
     waiting: Mapping[str, int] = field(default_factory=dict)
     certificate_ends: Instant | None = None
-    names: Names = Names()
+    names: LabelValues = LabelValues()
     counts: Tables | None = None
 
 
 class StateCollector(Collector):
-    """The latest pass, None before the first, and the figures beside it."""
+    """Collects metrics from the latest `snapshot` (None before the first) and the `figures`."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -72,17 +71,16 @@ class StateCollector(Collector):
         self.figures = Figures()
 
     def collect(self) -> Iterator[Metric]:
-        """One family for each metric that is known now."""
         snapshot, figures = self.snapshot, self.figures
         is_ready = snapshot is not None and snapshot.ready
-        yield _gauge("nodegate_ready", "1 once a first pass was applied.", is_ready)
+        yield _gauge("nodegate_ready", "1 once the first reconciliation was applied.", is_ready)
         if snapshot is not None:
-            text = "Things that are wrong now, as `nodegate status` says them."
+            text = "Current problems, as listed by `nodegate status`."
             yield _gauge("nodegate_faults", text, len(figures.faults))
             yield from _links(snapshot, self._clock.now())
             yield from _pools(snapshot)
             yield from _costs(snapshot)
-        lost = "Lines of the access log that the disk did not take."
+        lost = "Access log lines that could not be written."
         yield CounterMetricFamily("nodegate_access_log_lost", lost, value=figures.lost_lines)
         yield from _policies(figures.names)
         if figures.counts is not None:
@@ -96,11 +94,11 @@ class StateCollector(Collector):
 def _alerts(figures: Figures) -> Iterator[Metric]:
     firing = Counter(figures.firing)
     by_severity = {severity.value: firing[severity] for severity in Severity}
-    yield _gauges("nodegate_alerts", "Alerts that fire now.", ("severity",), by_severity)
-    text = "Alerts that wait to be sent by a channel."
+    yield _gauges("nodegate_alerts", "Firing alerts.", ("severity",), by_severity)
+    text = "Alerts queued for a channel."
     yield _gauges("nodegate_alerts_waiting", text, ("channel",), figures.waiting)
     if figures.certificate_ends is not None:
-        text = "When the listener's certificate ends."
+        text = "Expiry time of the listener's certificate."
         yield _gauge("nodegate_certificate_expiry_timestamp_seconds", text, figures.certificate_ends)
 
 
@@ -124,13 +122,15 @@ def _filled(family: Metric, samples: Samples) -> Metric:
 
 def _links(snapshot: Snapshot, now: Instant) -> Iterator[Metric]:
     """The registry, its sources, and HAProxy."""
-    yield _gauge("nodegate_pass_age_seconds", "Time since the latest pass.", max(0.0, now - snapshot.at))
+    yield _gauge(
+        "nodegate_pass_age_seconds", "Time since the last reconciliation.", max(0.0, now - snapshot.at)
+    )
     yield _gauge("nodegate_registry_up", "1 while the registry can be read.", snapshot.registry_error is None)
-    yield _gauge("nodegate_haproxy_up", "1 while HAProxy answers.", snapshot.haproxy_error is None)
+    yield _gauge("nodegate_haproxy_up", "1 while HAProxy responds.", snapshot.haproxy_error is None)
     if (inventory := snapshot.inventory) is not None:
         age = max(0.0, now - inventory.read_at)
         yield _gauge("nodegate_inventory_age_seconds", "Time since the registry was last read.", age)
-        text = "Records of the registry that could not be understood."
+        text = "Malformed registry records."
         yield _gauge("nodegate_inventory_faults", text, len(inventory.faults))
         ages = {one.url: max(0.0, now - one.read_at) for one in inventory.sources if one.read_at is not None}
         text = "Time since a source of nodes was last read."
@@ -151,50 +151,50 @@ def _pools(snapshot: Snapshot) -> Iterator[Metric]:
     yield _gauges("nodegate_pool_height", "Height that a quorum of the pool supports.", ("pool",), heights)
     tiers = dict.fromkeys(sorted({node.pool for node in nodes}), 1)
     for node in nodes:
-        verdict = snapshot.judgement.verdicts.get(node.id)
-        if verdict and verdict.status.is_healthy and verdict.standing in _SERVING:
+        health = snapshot.judgement.verdicts.get(node.id)
+        if health and health.status.is_healthy and health.standing in _SERVING:
             tiers[node.pool] = max(tiers[node.pool], node.tier)
     yield _gauges("nodegate_pool_tier", "Worst tier that serves now.", ("pool",), tiers)
     withheld = Counter(sorted(item.rule for item in snapshot.plan.withheld))
-    text = "Changes that safety holds back now, by rule."
+    text = "Changes currently withheld by safety checks, by rule."
     yield _gauges("nodegate_withheld_changes", text, ("rule",), withheld)
 
 
 def _costs(snapshot: Snapshot) -> Iterator[Metric]:
-    """None while no node has a provider."""
+    """Provider metrics; none if no node has a provider."""
     if not (nodes := costs_document(snapshot).nodes):
         return
     calls = {(node.id, each.method): each.this_month for node in nodes for each in node.methods}
     text = "Calls to nodes behind providers this month."
     yield _counters("nodegate_provider_calls", text, ("node", "method"), calls)
     left = {(node.id, quota.period): quota.left for node in nodes for quota in node.quotas}
-    yield _gauges("nodegate_provider_quota_left", "Calls that are left of quotas.", ("node", "period"), left)
+    yield _gauges("nodegate_provider_quota_left", "Calls remaining in quotas.", ("node", "period"), left)
     money = {
         (node.id, node.currency): float(node.cost_this_month)
         for node in nodes
         if node.cost_this_month is not None
     }
-    text = "Money for the calls of this month."
+    text = "Cost of this month's calls."
     yield _counters("nodegate_provider_cost", text, ("node", "currency"), money)
 
 
-def _policies(names: Names) -> Iterator[Metric]:
+def _policies(names: LabelValues) -> Iterator[Metric]:
     versions = dict.fromkeys(sorted(names.versions.items()), 1)
-    text = "Always 1; the version says which policy is in force."
+    text = "Always 1; the version label identifies the active policy."
     yield _gauges("nodegate_policy_info", text, ("kind", "version"), versions)
-    yield _gauge("nodegate_policy_faults", "Policy documents that could not be taken.", names.faults)
+    yield _gauge("nodegate_policy_faults", "Policy documents that could not be applied.", names.faults)
 
 
 _METHODS = (
     ("requests", "nodegate_method_requests", "Calls that the policy let through."),
-    ("cached", "nodegate_method_cached", "Calls that were answered from the cache."),
+    ("cached", "nodegate_method_cached", "Calls served from the cache."),
     ("errors", "nodegate_method_errors", "Calls that ended in a status of 4xx."),
     ("failures", "nodegate_method_failures", "Calls that ended in a status of 5xx."),
-    ("bytes_out", "nodegate_method_response_bytes", "Bytes of answers."),
+    ("bytes_out", "nodegate_method_response_bytes", "Response bytes."),
 )
 
 
-def _firewall(counts: Tables, names: Names) -> Iterator[Metric]:
+def _firewall(counts: Tables, names: LabelValues) -> Iterator[Metric]:
     methods = [row for row in counts.methods if row.kind in names.methods]
     for attribute, name, text in _METHODS:
         sums: Counter[tuple[str, str]] = Counter()
@@ -210,7 +210,7 @@ def _firewall(counts: Tables, names: Names) -> Iterator[Metric]:
     automatic = sum(ban.automatic for ban in counts.bans)
     by_nodes = sum(ban.node is not None for ban in counts.bans)
     bans = {"policy": automatic, "node": by_nodes, "operator": len(counts.bans) - automatic - by_nodes}
-    yield _gauges("nodegate_bans", "Bans now, by who made them.", ("by",), bans)
+    yield _gauges("nodegate_bans", "Active bans, by origin.", ("by",), bans)
     yield _gauge("nodegate_clients", "Clients that HAProxy remembers.", len(counts.clients))
 
 
@@ -221,18 +221,18 @@ def _cluster(document: GatewaysDocument) -> Iterator[Metric]:
     states = {"alive": alive, "dead": len(document.gateways) - alive}
     yield _gauges("nodegate_gateways", "Gateways of the cluster by state.", ("state",), states)
     differing = sum(bool(row.differs or row.fault) for row in document.gateways)
-    text = "Gateways with another policy than this one, or that could not take one over."
+    text = "Gateways whose policy differs from this one's, or that could not apply one."
     yield _gauge("nodegate_gateway_policy_differs", text, differing)
-    text = "What is wrong with the cluster, seen from this gateway."
+    text = "Cluster problems, as seen from this gateway."
     yield _gauge("nodegate_cluster_faults", text, len(document.faults))
 
 
 def _subscriptions(view: SubscriptionsView) -> Iterator[Metric]:
-    """By pool, for those that take subscriptions."""
+    """By pool, for those that accept subscriptions."""
     pools = view.pools
     websockets = {pool: counts.websockets for pool, counts in pools.items()}
     yield _gauges("nodegate_websockets", "Open WebSockets that end at the gateway.", ("pool",), websockets)
     topics = {(pool, topic): n for pool, counts in pools.items() for topic, n in counts.subscriptions.items()}
     yield _gauges("nodegate_subscriptions", "Subscriptions by topic.", ("pool", "topic"), topics)
     filters = {pool: counts.filters for pool, counts in pools.items()}
-    yield _gauges("nodegate_filters", "Filters that clients ask for.", ("pool",), filters)
+    yield _gauges("nodegate_filters", "Filters that clients have installed.", ("pool",), filters)

@@ -1,1 +1,1 @@
-"""Consul's HTTP API, as far as nodegate needs it."""
+"""A client for the parts of Consul's HTTP API that nodegate uses."""

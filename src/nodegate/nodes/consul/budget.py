@@ -1,40 +1,40 @@
-"""Limits the CPU time of a loop that others wake up, by a token bucket. Pure."""
+"""CPU budget: a token bucket that limits the CPU time of an event-driven loop. Pure."""
 
 from __future__ import annotations
 
 from nodegate.common.model import Instant, Seconds
 
-SHARE = 0.25
-"""Share of the wall time that the loop may take in the long run; reading costs Consul about as much."""
-BURST = Seconds(3.0)
-"""Seconds of work that may be saved up: a change after a quiet time never waits."""
-CHEAPEST = Seconds(0.01)
-"""What a round costs at least. An index that never settles would otherwise spin: 25 rounds a second at most."""
-LONGEST = Seconds(1.0)
-"""The longest rest. Where one round alone costs more than a third of this, no change waits for a multiple of it."""
+CPU_SHARE = 0.25
+"""Long-run share of wall time that the loop may use; the reads cost Consul about as much."""
+BURST_SECONDS = Seconds(3.0)
+"""Seconds of work that can accumulate, so that a change after a quiet period never waits."""
+MIN_COST_SECONDS = Seconds(0.01)
+"""Minimum cost of an iteration. Without it a constantly changing index would spin; this allows 25 a second."""
+MAX_DELAY = Seconds(1.0)
+"""Caps the delay. If one iteration costs more than a third of this, changes do not wait for a multiple of it."""
 
 
-class Budget:
-    """A token bucket whose tokens are seconds of work: small rounds may be many, large ones few."""
+class CpuBudget:
+    """A token bucket whose tokens are seconds of work: it allows many cheap iterations, or a few expensive ones."""
 
-    def __init__(self, *, share: float = SHARE, burst: Seconds = BURST, longest: Seconds = LONGEST) -> None:
+    def __init__(
+        self, *, share: float = CPU_SHARE, burst: Seconds = BURST_SECONDS, max_delay: Seconds = MAX_DELAY
+    ) -> None:
         self._share = share
         self._burst = burst
-        self._debt = longest * share
+        self._max_debt = max_delay * share
         self._level: float = burst
-        self._at: Instant | None = None
+        self._filled_at: Instant | None = None
 
     def spend(self, cost: Seconds, now: Instant) -> None:
-        """Note that a round took `cost` until `now`."""
         self._fill(now)
-        self._level = max(-self._debt, self._level - max(CHEAPEST, cost))
+        self._level = max(-self._max_debt, self._level - max(MIN_COST_SECONDS, cost))
 
-    def rest(self, now: Instant) -> Seconds:
-        """How long to wait before the next round."""
+    def delay(self, now: Instant) -> Seconds:
         self._fill(now)
         return Seconds(max(0.0, -self._level / self._share))
 
     def _fill(self, now: Instant) -> None:
-        passed = 0.0 if self._at is None else max(0.0, now - self._at)
-        self._level = min(self._burst, self._level + passed * self._share)
-        self._at = now
+        elapsed = 0.0 if self._filled_at is None else max(0.0, now - self._filled_at)
+        self._level = min(self._burst, self._level + elapsed * self._share)
+        self._filled_at = now

@@ -1,9 +1,8 @@
-"""Requests to Consul's HTTP API: several addresses, token, TLS, blocking reads, and failures in words.
+"""Consul HTTP client: failover between addresses, token, TLS, blocking queries and readable errors.
 
-Rules of the API that are kept here: a blocking read may take its wait and a sixteenth more; 500 means "keep
-what you have"; a server that has just started answers from a log that it is still reading, unless it is asked to be
-`consistent`; an answer's `X-Consul-Index` is at least 1; a write that got lost on the way is not sent twice.
-"""
+It follows these rules of the API. A blocking query may take its wait time plus a sixteenth. Status 500 means "keep
+what you have". A server that has just started responds from a log that it is still replaying, unless the read is
+`consistent`. `X-Consul-Index` is at least 1. A write whose response was lost is not sent twice."""
 
 from __future__ import annotations
 
@@ -23,25 +22,25 @@ from nodegate.common.model import Seconds
 
 TIMEOUT = Seconds(5.0)
 WAIT = Seconds(60.0)
-CONNECTIONS = 32
-"""An agent allows 200 connections for one client address (`limits.http_max_conns_per_client`)."""
-PAUSES = (Seconds(0.5), Seconds(1.0), Seconds(2.0))
-"""Before a request is sent again that Consul refused because it gets too many."""
+MAX_CONNECTIONS = 32
+"""An agent allows 200 connections per client address (`limits.http_max_conns_per_client`)."""
+RETRY_DELAYS = (Seconds(0.5), Seconds(1.0), Seconds(2.0))
+"""Backoff before retrying a request that Consul has rate-limited."""
 Token = str | Callable[[], str | None] | None
 Params = Mapping[str, str]
 
 
-class Unsent(Unavailable):
+class NotSent(Unavailable):
     """The request did not take effect: it may be sent to another address."""
 
 
-class Busy(Unsent):
-    """Consul gets more requests than its limits allow, and took no notice of this one."""
+class RateLimited(NotSent):
+    """Consul rate-limited the request and did not process it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """`index` is 0 where the endpoint has none. `fresh` is False where no leader could be asked."""
+    """`index` is 0 if the endpoint has none. `fresh` is False for a stale read, made without a leader."""
 
     value: Any
     index: int
@@ -50,7 +49,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Request:
-    """What any address may be asked. Statuses of 300 and more that are in `accept` are answers too."""
+    """A request, independent of the address. Statuses of 300 and above are errors unless they are in `accept`."""
 
     method: str
     path: str
@@ -59,24 +58,21 @@ class _Request:
     accept: frozenset[int] = frozenset()
 
     @property
-    def of_servers(self) -> bool:
-        """Whether the servers have the answer, not the agent that is asked."""
+    def is_for_servers(self) -> bool:
+        """True if the servers handle the request, not the agent that receives it."""
         return not self.path.startswith("/v1/agent/")
 
-    def having(self, params: Params) -> _Request:
-        """The same with these parameters, too."""
+    def with_params(self, params: Params) -> _Request:
         return replace(self, params={**self.params, **params})
 
 
 class ConsulClient:
-    """One Consul cluster behind `addresses` (base URLs, such as http://127.0.0.1:8500), of which the first is
-    this machine's agent. The address that works is kept until it fails. `token` may be a function, so that a
-    changed token file counts at the next request; it never appears in a message or a `repr`. `datacenter` is
-    the one to read and write, None: that of the agent.
+    """Client for one Consul cluster. `addresses` are base URLs, such as http://127.0.0.1:8500; the first is the
+    local agent. A working address is used until it fails. `token` may be a function, so that a changed token file
+    applies to the next request; it never appears in a message or `repr`. `datacenter` defaults to the agent's.
 
-    All methods raise Unavailable when no address answers in time or the cluster has no leader, Refused when
-    the token may not do this or Consul does not take the request, NotFound, and Malformed for an answer that
-    is no JSON."""
+    All methods raise Unavailable if no address responds in time or the cluster has no leader, Refused if the token
+    lacks permission or Consul rejects the request, NotFound, and Malformed if the response is not JSON."""
 
     def __init__(
         self,
@@ -96,7 +92,7 @@ class ConsulClient:
         self._current = 0
         self._session: aiohttp.ClientSession | None = None
         self._closed = False
-        self._unsure = True
+        self._needs_consistent_read = True
 
     def __repr__(self) -> str:
         return f"<ConsulClient {self.current}{' closed' if self._closed else ''}>"
@@ -109,7 +105,7 @@ class ConsulClient:
 
     @property
     def current(self) -> str:
-        """The address that answered last."""
+        """The address that responded last."""
         return self.addresses[self._current]
 
     async def get(
@@ -120,38 +116,37 @@ class ConsulClient:
         index: int | None = None,
         wait: Seconds = WAIT,
         stale: bool = False,
-        absent: bool = False,
+        missing_ok: bool = False,
         local: bool = False,
-        certain: bool = False,
+        consistent: bool = False,
         body: object = None,
     ) -> Reply:
-        """Read `path` (such as `/v1/catalog/services`). A `body` says what to read: the operations of a transaction.
+        """Read `path`, such as `/v1/catalog/services`. `body` holds the operations of a read-only transaction.
 
-        With an `index` of 1 or more the read blocks until Consul's index is beyond it, for `wait` seconds at most.
-        With `stale` an answer of any server will do where no leader can be asked; it is not `fresh`. With `absent`
-        a thing that is not there is a Reply with value None and an index, so that one can wait for it. Another
-        address than the one that gave the index is asked without waiting, and so is a leader after a failure. With
-        `certain` the leader makes sure first that it still is one and has read its whole log. `local` as in `put`.
-        """
-        self._unsure = self._unsure or certain
+        With an `index` of 1 or more, block until Consul's index exceeds it, for at most `wait` seconds. The read does
+        not block after a failure, or at an address other than the one that returned the index.
+        `stale` falls back to any server if there is no leader; the reply is then not `fresh`. `missing_ok` turns a
+        missing object into a Reply with value None and an index to wait on. `consistent` makes the leader verify
+        first that it is still the leader and has replayed its log. For `local`, see `put`."""
+        self._needs_consistent_read = self._needs_consistent_read or consistent
         blocking = {"index": str(index), "wait": f"{max(1, round(wait * 1000))}ms"} if index else {}
-        patience = self.timeout + (wait + wait / 16 if index else 0.0)
+        timeout = self.timeout + (wait + wait / 16 if index else 0.0)
         request = _Request(
-            method="GET" if body is None else "PUT", path=path, params=params or {}, body=encoded(body),
-            accept=_ABSENT if absent else frozenset(),
+            method="GET" if body is None else "PUT", path=path, params=params or {}, body=encode_body(body),
+            accept=_MISSING_STATUSES if missing_ok else frozenset(),
         )  # fmt: skip
         if local:
-            return await self._once(0, request.having(blocking), patience)
+            return await self._send_with_backoff(0, request.with_params(blocking), timeout)
         try:
-            reply = await self._anywhere(request, blocking, patience)
+            reply = await self._send_with_failover(request, blocking, timeout)
             if index and 0 < reply.index < index:
-                self._unsure = True
-                reply = await self._anywhere(request)
+                self._needs_consistent_read = True
+                reply = await self._send_with_failover(request)
             return reply
         except Unavailable as error:
-            if not stale or isinstance(error, Busy):
+            if not stale or isinstance(error, RateLimited):
                 raise
-        return replace(await self._anywhere(request.having({"stale": ""})), fresh=False)
+        return replace(await self._send_with_failover(request.with_params({"stale": ""})), fresh=False)
 
     async def put(
         self,
@@ -162,98 +157,106 @@ class ConsulClient:
         local: bool = False,
         accept: frozenset[int] = frozenset(),
     ) -> Any:
-        """Write `value`: bytes and text as they are, all else as JSON. Returns the answer's JSON, None for an
-        empty one. Statuses of 300 and more that are in `accept` are answers too. `local`: at the first
-        address only, for what belongs to one agent (`/v1/agent/…`).
+        """Write `value`: bytes and strings unchanged, anything else as JSON. Return the response's JSON, or None if
+        it is empty. Statuses of 300 and above are errors unless they are in `accept`. `local` uses only the first
+        address, for agent endpoints (`/v1/agent/…`).
 
-        Raises Unsent when it reached no leader, another Unavailable when the answer got lost: the write may
-        have happened then, and once more by aiohttp, which repeats a PUT on a connection that was closed."""
-        request = _Request(method="PUT", path=path, params=params or {}, body=encoded(value), accept=accept)
+        Raises NotSent if no leader got the request, and another Unavailable if the response was lost. The write may
+        then have happened, even twice, because aiohttp repeats a PUT on a closed connection."""
+        request = _Request(
+            method="PUT", path=path, params=params or {}, body=encode_body(value), accept=accept
+        )
         failures = []
-        for number in [0] if local else self._in_turn():
+        for number in [0] if local else self._failover_order():
             try:
-                reply = await self._once(number, request, self.timeout)
-            except Unsent as error:
+                reply = await self._send_with_backoff(number, request, self.timeout)
+            except NotSent as error:
                 failures.append(str(error))
             except Unavailable:
-                # Whoever looks what became of it must not ask a leader that has not read its log.
-                self._unsure = True
+                # The read that checks the outcome must not go to a leader that is still replaying its log.
+                self._needs_consistent_read = True
                 raise
             else:
                 if not local:
                     self._current = number
                 return reply.value
-        raise Unsent("; ".join(failures))
+        raise NotSent("; ".join(failures))
 
     async def close(self) -> None:
-        """Close all connections; later calls raise Unavailable. May be called again."""
+        """Close all connections; later calls raise Unavailable. Idempotent."""
         self._closed = True
         if self._session is not None:
             session, self._session = self._session, None
             await session.close()
 
-    def _in_turn(self) -> Sequence[int]:
+    def _failover_order(self) -> Sequence[int]:
         return [*range(self._current, len(self.addresses)), *range(self._current)]
 
-    async def _anywhere(
-        self, request: _Request, blocking: Params | None = None, patience: float | None = None
+    async def _send_with_failover(
+        self, request: _Request, blocking: Params | None = None, timeout: float | None = None
     ) -> Reply:
-        """Ask the current address, then the others in turn. After a failure servers may have started again:
-        until a leader has answered that it has read its whole log, none is taken at its word, because it
-        would tell what was true long ago, with a known leader and no delay in its headers."""
+        """Try the current address, then the others. After a failure the servers may have restarted, so reads are
+        consistent until one succeeds: a leader that is replaying its log returns old data, although its headers
+        report a known leader and no lag."""
         first, failures = self._current, list[Unavailable]()
-        for number in self._in_turn():
-            sure = self._unsure and request.of_servers and "stale" not in request.params
-            waits = blocking if number == first and not sure else None
-            asked = request.having({"consistent": ""} if sure else waits or {})
+        for number in self._failover_order():
+            consistent = (
+                self._needs_consistent_read and request.is_for_servers and "stale" not in request.params
+            )
+            wait_params = blocking if number == first and not consistent else None
+            attempt = request.with_params({"consistent": ""} if consistent else wait_params or {})
             try:
-                reply = await self._once(number, asked, (waits and patience) or self.timeout)
+                reply = await self._send_with_backoff(
+                    number, attempt, (wait_params and timeout) or self.timeout
+                )
             except Unavailable as error:
-                # A busy server is there and knows what it knows; to be certain would cost it more.
-                self._unsure = self._unsure or not isinstance(error, Busy)
+                # A rate-limiting server has not restarted, and a consistent read would add to its load.
+                self._needs_consistent_read = self._needs_consistent_read or not isinstance(
+                    error, RateLimited
+                )
                 failures.append(error)
             else:
                 self._current = number
-                if sure:
-                    self._unsure = False
+                if consistent:
+                    self._needs_consistent_read = False
                 return reply
-        kind = Busy if all(isinstance(error, Busy) for error in failures) else Unavailable
-        raise kind("; ".join(map(str, failures)))
+        error_type = RateLimited if all(isinstance(error, RateLimited) for error in failures) else Unavailable
+        raise error_type("; ".join(map(str, failures)))
 
-    async def _once(self, number: int, request: _Request, patience: float) -> Reply:
-        """One request, sent again after a pause while Consul gets too many."""
-        for pause in PAUSES:
+    async def _send_with_backoff(self, number: int, request: _Request, timeout: float) -> Reply:
+        """Send one request, retrying with backoff while Consul rate-limits it."""
+        for delay in RETRY_DELAYS:
             try:
-                return await self._sent(number, request, patience)
-            except Busy:
-                await asyncio.sleep(pause)
-        return await self._sent(number, request, patience)
+                return await self._send(number, request, timeout)
+            except RateLimited:
+                await asyncio.sleep(delay)
+        return await self._send(number, request, timeout)
 
-    async def _sent(self, number: int, request: _Request, patience: float) -> Reply:
+    async def _send(self, number: int, request: _Request, timeout: float) -> Reply:
         address = self.addresses[number]
-        dc = {"dc": self._datacenter} if self._datacenter and request.of_servers else {}
+        dc = {"dc": self._datacenter} if self._datacenter and request.is_for_servers else {}
         try:
-            async with self._opened().request(
+            async with self._get_session().request(
                 request.method, address + request.path, params={**dc, **request.params}, data=request.body,
                 headers=self._headers(), ssl=True if self._tls is None else self._tls,
-                timeout=aiohttp.ClientTimeout(total=patience), allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(total=timeout), allow_redirects=False,
             ) as response:  # fmt: skip
                 raw = await response.read()
                 status, headers = response.status, response.headers
         except aiohttp.ClientConnectorError as error:
-            raise Unsent(f"Consul at {address}: {reason_of(error)}") from error
+            raise NotSent(f"Consul at {address}: {describe_error(error)}") from error
         except TimeoutError as error:
-            raise Unavailable(f"Consul at {address}: no answer within {patience:.3g} s") from error
+            raise Unavailable(f"Consul at {address}: no response within {timeout:.3g} s") from error
         except (aiohttp.ClientError, OSError) as error:
-            raise Unavailable(f"Consul at {address}: {reason_of(error)}") from error
+            raise Unavailable(f"Consul at {address}: {describe_error(error)}") from error
         if status >= 300 and status not in request.accept:
             text = raw.decode("utf-8", "replace").strip()
-            raise failure_of(address, request.method, request.path, status, text)
+            raise error_for_status(address, request.method, request.path, status, text)
         try:
             value = json.loads(raw) if raw.strip() and status != 404 else None
         except (ValueError, RecursionError) as error:
-            what = f"Consul at {address}: the answer to {request.method} {request.path}"
-            raise Malformed(f"{what} is no JSON: {raw[:80]!r}") from error
+            what = f"Consul at {address}: the response to {request.method} {request.path}"
+            raise Malformed(f"{what} is not JSON: {raw[:80]!r}") from error
         index = headers.get("X-Consul-Index", "")
         return Reply(value=value, index=int(index) if index.isdecimal() else 0)
 
@@ -261,41 +264,39 @@ class ConsulClient:
         token = self._token() if callable(self._token) else self._token
         return {"X-Consul-Token": token} if token else {}
 
-    def _opened(self) -> aiohttp.ClientSession:
+    def _get_session(self) -> aiohttp.ClientSession:
         if self._closed:
             raise Unavailable("the connection to Consul is closed: nodegate is stopping")
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit_per_host=CONNECTIONS, limit=0)
+            connector = aiohttp.TCPConnector(limit_per_host=MAX_CONNECTIONS, limit=0)
             self._session = aiohttp.ClientSession(connector=connector, auto_decompress=True)
         return self._session
 
 
-_ABSENT = frozenset({404, 409})
-"""How Consul says that a thing is not there: 409 for a transaction that was to read it."""
+_MISSING_STATUSES = frozenset({404, 409})
+"""Consul's statuses for a missing object; 409 is that of a transaction that reads it."""
 
 
-def segment(text: str) -> str:
-    """`text` as one segment of a path."""
+def quote_segment(text: str) -> str:
     return quote(text, safe="")
 
 
-def reason_of(error: BaseException) -> str:
-    """Why an API does not answer, from an error of aiohttp or of the system."""
+def describe_error(error: BaseException) -> str:
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "timed out"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return f"its certificate is not accepted: {error.certificate_error}"
     if isinstance(error, aiohttp.ClientConnectorError):
         cause = error.os_error
         if cause.errno is not None and cause.errno > 0:
-            return os.strerror(cause.errno).lower()  # asyncio has words of its own for it
+            return os.strerror(cause.errno).lower()  # asyncio replaces the standard message
         return (cause.strerror or str(cause) or "cannot be reached").lower()
     return str(error) or type(error).__name__
 
 
-async def gathered(*readings: Any) -> list[Any]:
-    """The results of all awaitables; the first failure cancels the others and is raised as it is."""
-    tasks = [asyncio.ensure_future(reading) for reading in readings]
+async def gather_or_cancel(*awaitables: Any) -> list[Any]:
+    """Await all and return their results. The first failure cancels the others and is raised unwrapped."""
+    tasks = [asyncio.ensure_future(awaitable) for awaitable in awaitables]
     try:
         return list(await asyncio.gather(*tasks))
     finally:
@@ -303,41 +304,41 @@ async def gathered(*readings: Any) -> list[Any]:
             task.cancel()
 
 
-def encoded(value: object) -> bytes | None:
-    """A request's body: bytes and text as they are, anything else as JSON."""
+def encode_body(value: object) -> bytes | None:
+    """Encode a request body: bytes and strings unchanged, anything else as JSON."""
     if value is None or isinstance(value, bytes):
         return value
     return value.encode() if isinstance(value, str) else json.dumps(value).encode()
 
 
-LEADERLESS = ("No cluster leader", "No known Consul servers", "failed to get conn")
-"""What Consul says when a request never reached a leader: sending it again elsewhere is safe. "leadership lost while
-committing log" is none of it: the next leader may have the write."""
-OVER_LIMIT = "rate limit exceeded"
-"""With status 429 where another server may take the request, with 503 where only the leader could."""
-UNWANTED = ("Scripts are disabled", "Invalid", "Must provide", "missing", "must be")
-"""Faults of the request that Consul 1.8 answers with 500."""
+NO_LEADER_ERRORS = ("No cluster leader", "No known Consul servers", "failed to get conn")
+"""Consul's errors for a request that never reached a leader and is safe to retry elsewhere. "leadership lost while
+committing log" is not one of them: the next leader may have the write."""
+RATE_LIMIT_ERROR = "rate limit exceeded"
+"""Sent with status 429 if another server could handle the request, and with 503 if only the leader could."""
+BAD_REQUEST_ERRORS = ("Scripts are disabled", "Invalid", "Must provide", "missing", "must be")
+"""Invalid requests for which Consul 1.8 returns status 500."""
 
 
-def failure_of(address: str, method: str, path: str, status: int, text: str) -> NodegateError:
-    """The error that a status of 300 or more stands for. Consul answers in plain sentences."""
+def error_for_status(address: str, method: str, path: str, status: int, text: str) -> NodegateError:
+    """The error for a status of 300 or above. Consul's error bodies are plain text."""
     reason = " ".join(text.split())[:300] or f"status {status}"
     where = f"Consul at {address}: {method} {path}"
     if status == 404:
         return NotFound(f"{where}: {reason}")
     if status in {401, 403}:
-        return Refused(f"{where}: {reason}{_needs(method, path) if status == 403 else ''}")
-    if status == 429 or OVER_LIMIT in reason:
-        return Busy(f"Consul at {address} gets too many requests: status {status}, {reason}")
+        return Refused(f"{where}: {reason}{_acl_hint(method, path) if status == 403 else ''}")
+    if status == 429 or RATE_LIMIT_ERROR in reason:
+        return RateLimited(f"Consul at {address} is rate-limiting requests: status {status}, {reason}")
     if status in {502, 503, 504}:
         return Unavailable(f"{where}: status {status}, {reason}")
-    if status < 500 or any(word in reason for word in UNWANTED):
+    if status < 500 or any(word in reason for word in BAD_REQUEST_ERRORS):
         return Refused(f"{where}: {reason}")
-    kind = Unsent if any(word in reason for word in LEADERLESS) else Unavailable
-    return kind(f"Consul at {address}: {reason}")
+    error_type = NotSent if any(word in reason for word in NO_LEADER_ERRORS) else Unavailable
+    return error_type(f"Consul at {address}: {reason}")
 
 
-_RIGHTS = (
+_ACL_RULES = (
     ("/v1/kv/", "key_prefix", "nodegate/"),
     ("/v1/agent/service", "service_prefix", "nodegate"),
     ("/v1/agent/check", "service_prefix", "nodegate"),
@@ -348,10 +349,10 @@ _RIGHTS = (
 )
 
 
-def _needs(method: str, path: str) -> str:
-    """What the token lacks, as the line of an ACL policy."""
-    right = "read" if method == "GET" else "write"
-    for start, resource, prefix in _RIGHTS:
+def _acl_hint(method: str, path: str) -> str:
+    """The permission that the token lacks, as an ACL policy rule."""
+    access = "read" if method == "GET" else "write"
+    for start, resource, prefix in _ACL_RULES:
         if path.startswith(start):
-            return f'; the token needs {resource} "{prefix}" {{ policy = "{right}" }}'
+            return f'; the token needs {resource} "{prefix}" {{ policy = "{access}" }}'
     return "; the token does not allow it"

@@ -14,33 +14,33 @@ from urllib.parse import quote
 from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.ports import Entry, Listing
-from nodegate.nodes.consul.client import WAIT, ConsulClient, Unsent
+from nodegate.nodes.consul.client import WAIT, ConsulClient, NotSent
 
-FLAGS = 63
-"""Bits of a key's flags; Consul takes 64."""
-ATTEMPTS = 3
-"""How often a write is sent whose answer gets lost each time and that has not happened."""
-LOOK_EVERY = 0.25
-"""Seconds between two looks for a leader who can tell what became of a write."""
+FLAG_BITS = 63
+"""Random bits in a key's flags; Consul allows 64."""
+MAX_ATTEMPTS = 3
+"""Attempts at a write whose response is lost each time and that has not taken effect."""
+LEADER_POLL_INTERVAL = 0.25
+"""Seconds between reads while waiting for a leader to confirm the outcome of a write."""
 
 
 class KeyValues:
-    """The keys of one Consul cluster. All methods raise as `ConsulClient` does, and as they say themselves."""
+    """The key-value store of one Consul cluster. All methods also raise the errors of `ConsulClient`."""
 
     def __init__(self, client: ConsulClient) -> None:
         self._client = client
 
     async def get(self, key: str, *, stale: bool = False) -> Entry | None:
-        """The key now, None if there is none. It is read by a transaction: Consul 1.21.5 refuses most special
-        characters in the path of a key, such as the colons of an IPv6 address, also of a key that it has."""
-        reading = [{"KV": {"Verb": "get", "Key": key}}]
-        reply = await self._client.get("/v1/txn", body=reading, stale=stale, absent=True)
-        found = _results(key, reply.value)
+        """Read a key; None if it does not exist. This uses a transaction because Consul 1.21.5 rejects most special
+        characters in a key's URL path, such as the colons of an IPv6 address, even if the key exists."""
+        operations = [{"KV": {"Verb": "get", "Key": key}}]
+        reply = await self._client.get("/v1/txn", body=operations, stale=stale, missing_ok=True)
+        found = _parse_results(key, reply.value)
         if found is None:
             return None
-        if not found:  # it is there and filtered out
+        if not found:  # the key exists, but ACLs filtered it out
             raise Refused(f"Consul hides {key}; the token needs key_prefix read for it")
-        return _entries([result["KV"] for result in found])[key]
+        return _parse_entries([result["KV"] for result in found])[key]
 
     async def below(
         self,
@@ -49,25 +49,24 @@ class KeyValues:
         index: int | None = None,
         wait: Seconds = WAIT,
         stale: bool = False,
-        certain: bool = False,
+        consistent: bool = False,
     ) -> Listing:
-        """All keys that begin with `prefix`: now or, with an `index`, as soon as something there changed.
-        `certain` as in `ConsulClient.get`. A token that may not read them gets an empty listing: Consul
-        filters in silence (`nodegate.nodes.consul.damper` tells the two apart)."""
+        """List the keys with `prefix`; with an `index`, block until one changes. For `consistent`, see
+        `ConsulClient.get`. A token without read access gets an empty listing, because Consul filters silently
+        (`nodegate.nodes.consul.damper` distinguishes the two cases)."""
         reply = await self._client.get(
             f"/v1/kv/{quote(prefix, safe='/')}", params={"recurse": ""}, index=index, wait=wait, stale=stale,
-            absent=True, certain=certain,
+            missing_ok=True, consistent=consistent,
         )  # fmt: skip
-        return Listing(entries=_entries(reply.value), index=reply.index, fresh=reply.fresh)
+        return Listing(entries=_parse_entries(reply.value), index=reply.index, fresh=reply.fresh)
 
     async def put(self, key: str, value: bytes, *, version: int | None = None) -> int:
-        """Write the key if its version is `version` (0: there must be none; None: whatever it is). Returns
-        the new version. Raises Conflict when it differs; nothing is written then. Where the answer gets lost,
-        as when the leader changes, the key's `flags`, another random number each time, tell whether it was
-        written; only when it was not it is sent again."""
+        """Write the key if its version is `version` (0: it must not exist; None: any), and return the new version.
+        Otherwise raise Conflict and write nothing. Each write sets random `flags`: if the response is lost, as in a
+        leader change, they show whether the write took effect, and it is retried only if it did not."""
         if version is not None and version < 0:
-            raise Conflict(f"{key}: {version} is no version")
-        flags = secrets.randbits(FLAGS)
+            raise Conflict(f"{key}: {version} is not a valid version")
+        flags = secrets.randbits(FLAG_BITS)
         operation: dict[str, Any] = {
             "Verb": "set" if version is None else "cas",
             "Key": key,
@@ -76,14 +75,13 @@ class KeyValues:
         }
         if version is not None:
             operation["Index"] = version
-        answer, found = await self._once(
+        results, found = await self._execute(
             operation, lambda found: found is not None and (found.flags, found.value) == (flags, value)
         )
-        return found.version if found is not None else int(answer[0]["KV"]["ModifyIndex"])
+        return found.version if found is not None else int(results[0]["KV"]["ModifyIndex"])
 
     async def delete(self, key: str, *, version: int | None = None) -> None:
-        """Delete the key if its version is `version` (None: whatever it is). Raises NotFound when there is
-        none and Conflict when its version differs; nothing is deleted then."""
+        """Delete the key if its version is `version` (None: any). Raises NotFound or Conflict, and deletes nothing."""
         found = await self.get(key)
         if found is None:
             raise NotFound(f"there is no key {key}")
@@ -91,66 +89,64 @@ class KeyValues:
         if found.version != expected:
             raise Conflict(f"{key} was changed meanwhile (version {found.version}, not {expected})")
         operation = {"Verb": "delete-cas", "Key": key, "Index": expected}
-        await self._once(operation, lambda found: found is None)
+        await self._execute(operation, lambda found: found is None)
 
-    async def _once(
-        self, operation: dict[str, Any], happened: Callable[[Entry | None], bool]
+    async def _execute(
+        self, operation: dict[str, Any], applied: Callable[[Entry | None], bool]
     ) -> tuple[list[dict[str, Any]], Entry | None]:
-        """Carry out one operation: its results or, where an answer got lost and the key shows that it has `happened`,
-        the key. Raises Conflict when another version is in the way."""
+        """Execute one operation and return its results or, if the response was lost and `applied` accepts the key's
+        state, the key. Raises Conflict on a version mismatch."""
         key = operation["Key"]
-        for attempt in range(1, ATTEMPTS + 1):
+        for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
                 reply = await self._client.put("/v1/txn", [{"KV": operation}], accept=frozenset({409}))
-                answer = _results(key, reply)  # None: it was rolled back, for a version differs
-            except Unsent:
+                results = _parse_results(key, reply)  # None: rolled back on a version mismatch
+            except NotSent:
                 raise
             except Unavailable as error:
-                found = await self._led(key, error)
-                if happened(found):
+                found = await self._read_from_leader(key, error)
+                if applied(found):
                     return [], found
-                if attempt == ATTEMPTS:
+                if attempt == MAX_ATTEMPTS:
                     raise
             else:
-                if answer is not None:
-                    return answer, None
-                if happened(found := await self.get(key)):
+                if results is not None:
+                    return results, None
+                if applied(found := await self.get(key)):
                     return [], found
                 raise Conflict(f"{key} was changed meanwhile; read it again")
         raise AssertionError("the last attempt returns or raises")
 
-    async def _led(self, key: str, lost: Unavailable) -> Entry | None:
-        """The key as soon as a leader tells. Raises Unavailable when none does for as long as an answer may take."""
-        clock = asyncio.get_running_loop()
-        end = clock.time() + self._client.timeout
-        # Not asyncio.timeout: a read that gives up at the same moment would swallow its cancellation.
-        while clock.time() < end:
+    async def _read_from_leader(self, key: str, cause: Unavailable) -> Entry | None:
+        """Read the key once there is a leader. Raises Unavailable if there is none within the client's timeout."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._client.timeout
+        # Not asyncio.timeout: a read that times out at the same moment would swallow the cancellation.
+        while loop.time() < deadline:
             with suppress(Unavailable):
                 return await self.get(key)
-            await asyncio.sleep(LOOK_EVERY)
-        raise Unavailable(
-            f"{lost}; whether {key} was changed is not known: look before you try again"
-        ) from lost
+            await asyncio.sleep(LEADER_POLL_INTERVAL)
+        raise Unavailable(f"{cause}; whether {key} was changed is unknown: check before you retry") from cause
 
 
-_NOT_AS_ASKED = ("index is stale", "doesn't exist")
+_MISMATCH_ERRORS = ("index is stale", "doesn't exist")
 
 
-def _results(key: str, reply: Any) -> list[dict[str, Any]] | None:
-    """The results, None when the key has another version or is not there. Raises Refused."""
+def _parse_results(key: str, reply: Any) -> list[dict[str, Any]] | None:
+    """A transaction's results; None if the key is missing or has another version. Raises Refused."""
     if not isinstance(reply, dict):
-        raise Malformed(f"Consul's answer to a transaction is {reply!r}")
+        raise Malformed(f"Consul's response to a transaction is {reply!r}")
     errors = [str(error.get("What")) for error in reply.get("Errors") or ()]
     if not errors:
         return list(reply.get("Results") or [])
-    if all(any(words in error for words in _NOT_AS_ASKED) for error in errors):
+    if all(any(marker in error for marker in _MISMATCH_ERRORS) for error in errors):
         return None
     raise Refused(
         f"Consul refuses to write {key}: {'; '.join(errors)}; the token needs key_prefix write for it"
     )
 
 
-def _entries(found: Any) -> dict[str, Entry]:
+def _parse_entries(found: Any) -> dict[str, Entry]:
     try:
         return {
             item["Key"]: Entry(
@@ -162,4 +158,4 @@ def _entries(found: Any) -> dict[str, Entry]:
             for item in found or ()
         }
     except (TypeError, KeyError, ValueError, binascii.Error) as error:
-        raise Malformed(f"Consul's list of keys is not what it should be: {error!r}") from error
+        raise Malformed(f"Consul's list of keys is malformed: {error!r}") from error

@@ -1,4 +1,3 @@
-"""Fabio's tags on Consul services: what routes they mean, and what of them nodegate cannot do.
+"""Fabio's tags on Consul services: converts them to routes, and reports what nodegate does not support.
 
-Nothing here raises because of what somebody registered: a fault is a sentence that names the service, and
-touches no other tag."""
+A bad registration never raises here: it yields an error message that names the service and affects no other tag."""

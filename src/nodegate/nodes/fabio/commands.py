@@ -10,8 +10,8 @@ from nodegate.common.routes import Route, Target, shares
 
 
 class RouteRow(BaseModel):
-    """One target of one route, in Fabio's words. `weight` is its share now, 0 to 1; `rate1` and `pct99` are there
-    for programs that expect them, and always 0, as they are in Fabio."""
+    """One target of one route, in Fabio's format. `weight` is its current share, 0 to 1. `rate1` and `pct99` exist
+    for compatibility and are always 0, as in Fabio."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -22,38 +22,36 @@ class RouteRow(BaseModel):
     dst: str
     opts: str
     weight: float
-    tags: list[str] | None = Field(
-        None, description="the service's other tags; left out where there are none"
-    )
+    tags: list[str] | None = Field(None, description="the service's other tags; omitted if there are none")
     cmd: str = "route add"
     rate1: int = 0
     pct99: int = 0
 
 
-def rows(routes: Iterable[Route], out: Iterable[str] = ()) -> list[RouteRow]:
-    """One row for each target, in Fabio's order: by host, then path. Nodes in `out` have none."""
+def rows(routes: Iterable[Route], excluded: Iterable[str] = ()) -> list[RouteRow]:
+    """One row per target, in Fabio's order: by host, then path. Nodes in `excluded` are omitted."""
     by_host = sorted(_by_path(routes), key=lambda route: route.host)
     return [
         RouteRow(
             service=target.service, host=route.host, path=route.path, src=route.host + route.path, dst=target.url,
             opts=target.options, weight=weight, tags=list(target.tags) or None,
         )
-        for route, target, weight in _targets(by_host, out)
+        for route, target, weight in _targets(by_host, excluded)
     ]  # fmt: skip
 
 
-def commands(routes: Iterable[Route], out: Iterable[str] = ()) -> str:
-    """The routes as lines `route add SERVICE SOURCE URL [weight W] [tags "…"] [opts "…"]`, hosts in reverse order and
-    those for any host last. What gets no requests is left out."""
+def commands(routes: Iterable[Route], excluded: Iterable[str] = ()) -> str:
+    """Format the routes as `route add SERVICE SOURCE URL [weight W] [tags "…"] [opts "…"]` lines, with hosts in
+    reverse order and routes for any host last. Targets that get no requests are omitted."""
     by_host = sorted(_by_path(routes), key=lambda route: route.host, reverse=True)
     lines = []
-    for route, target, share in _targets(by_host, out):
+    for route, target, share in _targets(by_host, excluded):
         if share <= 0:
             continue
         line = f"route add {target.service} {route.host}{route.path} {target.url}"
         line += f" weight {target.weight:.4f}" if target.weight else ""
-        line += f' tags "{",".join(_plain(tag) for tag in target.tags)}"' if target.tags else ""
-        line += f' opts "{_plain(target.options)}"' if target.options else ""
+        line += f' tags "{",".join(_replace_quotes(tag) for tag in target.tags)}"' if target.tags else ""
+        line += f' opts "{_replace_quotes(target.options)}"' if target.options else ""
         lines.append(line)
     return "\n".join(lines) + "\n"
 
@@ -62,14 +60,14 @@ def _by_path(routes: Iterable[Route]) -> list[Route]:
     return sorted(routes, key=lambda route: route.path, reverse=True)
 
 
-def _targets(routes: Iterable[Route], out: Iterable[str]) -> Iterator[tuple[Route, Target, float]]:
-    hidden = frozenset(out)
+def _targets(routes: Iterable[Route], excluded: Iterable[str]) -> Iterator[tuple[Route, Target, float]]:
+    hidden = frozenset(excluded)
     for route in routes:
         targets = [target for target in route.targets if target.node_id not in hidden]
         for target, share in zip(targets, shares(targets), strict=True):
             yield route, target, share
 
 
-def _plain(text: str) -> str:
-    """A command has no way to write a quotation mark."""
+def _replace_quotes(text: str) -> str:
+    """Route commands cannot escape a double quote."""
     return text.replace('"', "'")

@@ -1,4 +1,4 @@
-"""From Consul's service instances to nodes and routes."""
+"""Converts Consul's service instances to nodes and routes."""
 
 from __future__ import annotations
 
@@ -8,118 +8,118 @@ from dataclasses import dataclass, field, replace
 from nodegate.common.model import Node
 from nodegate.common.routes import Route, Target, weights
 from nodegate.common.settings.fabio import FabioSettings
-from nodegate.nodes.catalog import Instance, Place
-from nodegate.nodes.fabio.reading import Draft, as_name, concerns, read_instance
+from nodegate.nodes.catalog import CatalogKey, Instance
+from nodegate.nodes.fabio.instance import Draft, as_name, is_relevant, read_instance
 from nodegate.nodes.memo import Memo
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
-    """What the services of a catalogue mean. `places` are the instances that the nodes are, by id; `registers` are the further
-    names under which the gateway should register itself in Consul. Each fault is a sentence that begins with the service and
-    the instance."""
+class CatalogNodes:
+    """The nodes and routes of a catalogue. `instance_keys` maps node ids to their instances; `registers` are aliases
+    for the gateway to register in Consul. Each message in `faults` starts with the service and the instance."""
 
     nodes: tuple[Node, ...] = ()
-    places: Mapping[str, Place] = field(default_factory=dict)
+    instance_keys: Mapping[str, CatalogKey] = field(default_factory=dict)
     routes: tuple[Route, ...] = ()
     faults: tuple[str, ...] = ()
     registers: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
-class Earlier:
-    """What was worked out the last time, for one and the same settings."""
+class ConversionCache:
+    """Memoised results of the previous conversion; valid only for the same settings."""
 
-    drafts: Memo[Place, Draft] = field(default_factory=Memo)
+    drafts: Memo[CatalogKey, Draft] = field(default_factory=Memo)
     nodes: Memo[str, Node] = field(default_factory=Memo)
     targets: Memo[str, tuple[Target, ...]] = field(default_factory=Memo)
     routes: Memo[tuple[str, str], Route] = field(default_factory=Memo)
 
 
-def nodes_of(instances: Iterable[Instance], settings: FabioSettings, earlier: Earlier | None = None) -> Found:
-    """The nodes and routes of all instances that `concerns`; the others are left out. `earlier` is brought up to
-    date.
+def convert_instances(
+    instances: Iterable[Instance], settings: FabioSettings, cache: ConversionCache | None = None
+) -> CatalogNodes:
+    """Convert the instances that `is_relevant` selects to nodes and routes. Updates `cache`.
 
-    A fault of one tag touches neither the instance's other tags nor any other service. An instance that fails
-    Consul's checks stays a node and says so (`Node.failing`), so that safety can weigh it; with
-    `settings.strict` it is left out, as Fabio does. Maintenance is an operator's word: such a node is drained.
-    """
-    earlier = earlier if earlier is not None else Earlier()
+    An error in one tag affects no other tag or service. An instance that fails Consul's checks stays a node with
+    `Node.failing` set, so that the safety checks can weigh it; with `settings.strict` it is omitted, as in Fabio.
+    Maintenance mode is an operator's decision, so such a node is drained."""
+    cache = cache if cache is not None else ConversionCache()
     ordered = {
-        (one.node, one.id): one
-        for one in sorted(instances, key=lambda item: (item.service, item.node, item.id))
-        if concerns(one, settings)
+        (instance.node, instance.id): instance
+        for instance in sorted(instances, key=lambda item: (item.service, item.node, item.id))
+        if is_relevant(instance, settings)
     }
-    drafts = earlier.drafts.renew(
-        {place: (one,) for place, one in ordered.items()}, lambda one: read_instance(one, settings)
+    drafts = cache.drafts.renew(
+        {key: (instance,) for key, instance in ordered.items()},
+        lambda instance: read_instance(instance, settings),
     )
-    places, given = _placed(drafts)
-    nodes = earlier.nodes.renew(
-        given, lambda draft, name, pool, weight: replace(draft.node, id=name, pool=pool, weight=weight)
+    keys, inputs = _assign_ids(drafts)
+    nodes = cache.nodes.renew(
+        inputs, lambda draft, name, pool, weight: replace(draft.node, id=name, pool=pool, weight=weight)
     )
-    targets = earlier.targets.renew(
-        {name: (drafts[place], nodes[name]) for name, place in places.items()},
+    targets = cache.targets.renew(
+        {name: (drafts[key], nodes[name]) for name, key in keys.items()},
         lambda draft, node: tuple(
             replace(tag.target, node_id=node.id, pool=node.pool, kind=node.kind, part=draft.part or 0)
             for tag in draft.routing
         ),
     )
-    return Found(
+    return CatalogNodes(
         nodes=tuple(nodes[name] for name in sorted(nodes)),
-        places=places,
-        routes=_routes(((drafts[place], targets[name]) for name, place in places.items()), earlier),
+        instance_keys=keys,
+        routes=_routes(((drafts[key], targets[name]) for name, key in keys.items()), cache),
         faults=tuple(fault for draft in drafts.values() for fault in draft.faults),
-        registers=tuple(sorted({name for place in places.values() for name in drafts[place].registers})),
+        registers=tuple(sorted({name for key in keys.values() for name in drafts[key].registers})),
     )
 
 
-_Given = tuple[Draft, str, str, int]
-"""What a node is made of: draft, id, pool and weight."""
+_NodeInputs = tuple[Draft, str, str, int]
+"""The inputs of a node: draft, id, pool and weight."""
 
 
-def _placed(drafts: Mapping[Place, Draft]) -> tuple[dict[str, Place], dict[str, _Given]]:
-    """Give each node a free id and each tagged one a pool of its kind: the instances by id, and what the nodes are made of."""
-    places: dict[str, Place] = {}
-    given: dict[str, _Given] = {}
+def _assign_ids(drafts: Mapping[CatalogKey, Draft]) -> tuple[dict[str, CatalogKey], dict[str, _NodeInputs]]:
+    """Assign each node a unique id, and each tagged node a pool of its kind. Return instance keys and inputs by id."""
+    keys: dict[str, CatalogKey] = {}
+    inputs: dict[str, _NodeInputs] = {}
     pools: dict[str, dict[str, int]] = {}
     kinds: dict[str, str] = {}
-    for place, draft in drafts.items():
+    for key, draft in drafts.items():
         if (node := draft.node) is None:
             continue
-        pool, name = node.pool, _free_id(places, node.id, place)
+        pool, name = node.pool, _unique_id(keys, node.id, key)
         if draft.part is not None:
             if kinds.setdefault(pool, node.kind) != node.kind:
                 pool = f"{pool[: 62 - len(node.kind)]}.{node.kind}"
                 kinds.setdefault(pool, node.kind)
             pools.setdefault(pool, {})[name] = draft.part
-        places[name], given[name] = place, (draft, name, pool, node.weight)
-    # HAProxy's weights, in proportion to what Consul or the tags say within each pool.
+        keys[name], inputs[name] = key, (draft, name, pool, node.weight)
+    # Scale the weights from Consul or the tags to HAProxy's range, per pool.
     for pool, parts in pools.items():
-        given |= {name: (given[name][0], name, pool, weight) for name, weight in weights(parts).items()}
-    return places, given
+        inputs |= {name: (inputs[name][0], name, pool, weight) for name, weight in weights(parts).items()}
+    return keys, inputs
 
 
-def _free_id(taken: Container[str], plain: str, place: Place) -> str:
-    """Instances are named apart on one Consul node only."""
-    if plain not in taken:
-        return plain
-    longer = as_name(f"{plain[:40]}-{place[0]}")
+def _unique_id(taken: Container[str], wanted: str, key: CatalogKey) -> str:
+    """Make the id unique: instance ids are unique only within one Consul node."""
+    if wanted not in taken:
+        return wanted
+    candidate = as_name(f"{wanted[:40]}-{key[0]}")
     number = 2
-    while longer in taken:
-        longer = f"{longer[:58]}-{number}"
+    while candidate in taken:
+        candidate = f"{candidate[:58]}-{number}"
         number += 1
-    return longer
+    return candidate
 
 
-def _routes(found: Iterable[tuple[Draft, tuple[Target, ...]]], earlier: Earlier) -> tuple[Route, ...]:
+def _routes(found: Iterable[tuple[Draft, tuple[Target, ...]]], cache: ConversionCache) -> tuple[Route, ...]:
     """The routes in order of host and path."""
     routes: dict[tuple[str, str], list[Target]] = {}
     for draft, targets in found:
         for tag, target in zip(draft.routing, targets, strict=True):
             routes.setdefault((tag.host, tag.path), []).append(target)
-    given = {
+    inputs = {
         (host, path): (host, path, tuple(sorted(each, key=lambda target: target.command, reverse=True)))
         for (host, path), each in sorted(routes.items())
     }
-    made = earlier.routes.renew(given, lambda host, path, each: Route(host=host, path=path, targets=each))
+    made = cache.routes.renew(inputs, lambda host, path, each: Route(host=host, path=path, targets=each))
     return tuple(made.values())

@@ -1,4 +1,4 @@
-"""The options of a routing tag: one table says what each means, and which of them nodegate does not do."""
+"""Routing tag options: one table of parsers, and the options that nodegate does not support."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.routes import Redirect, Treatment
+from nodegate.common.routes import Redirect, RouteActions
 
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9])?(:[0-9]{1,5})?")
 _PATH = re.compile(r"/[!-~]*")
@@ -16,120 +16,119 @@ _LOCATION = re.compile(r"[!-~]+")
 _NUMBER = re.compile(
     r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,3})?|[+-]?(nan|inf|infinity)", re.IGNORECASE
 )
-LONGEST_STRIP = 127
-"""Characters that can be cut; the gateway cuts by powers of two up to 64."""
+MAX_STRIP_CHARS = 127
+"""The gateway strips a prefix in powers of two up to 64, which add up to this."""
 
 UPSTREAM = "dst"
-"""The value of `host` that stands for the node's own host and port, which only the instance can tell."""
+"""The `host` value for the node's own host and port; it is resolved per instance."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Meaning:
-    """What the options of one tag say. `registers` is a further name for the gateway in Consul."""
+class TagOptions:
+    """The parsed options of one tag. `registers` is an alias for the gateway in Consul."""
 
     weight: float = 0.0
     https: bool = False
     verify: bool = True
     registers: str = ""
-    treatment: Treatment = field(default_factory=Treatment)
+    treatment: RouteActions = field(default_factory=RouteActions)
 
 
-class _Bad(ValueError):
-    """An option that makes its tag unusable; the sentence says why."""
+class _InvalidOption(ValueError):
+    """An option that makes its tag unusable."""
 
 
-class _Closed(ValueError):
-    """An access rule that cannot be understood: nobody may use the route."""
+class _InvalidAccessRule(ValueError):
+    """An invalid access rule: the route denies all requests."""
 
 
-class _Ignored(ValueError):
-    """An option that is left out; the tag is used without it."""
+class _IgnoredOption(ValueError):
+    """An option that is ignored; the tag is used without it."""
 
 
-def read(options: Mapping[str, str], *, strict: bool) -> tuple[Meaning | None, tuple[str, ...]]:
-    """What the options mean, None when the tag cannot be used, and a sentence for each that is not obeyed.
+def parse_options(options: Mapping[str, str], *, strict: bool) -> tuple[TagOptions | None, tuple[str, ...]]:
+    """Parse the options (None if the tag is unusable), with a message for each option that is not applied.
 
-    A wrong access rule closes the route for everybody: an operator who wanted to restrict it must not find it
-    open. `strict`: a redirect that cannot be understood is left out, as Fabio does; else it spoils the tag.
-    """
-    meaning = Meaning()
-    faults: list[str] = []
+    An invalid access rule closes the route to everybody, so that a restriction never fails open. With `strict`, an
+    invalid redirect is ignored, as in Fabio; otherwise it invalidates the tag."""
+    parsed = TagOptions()
+    errors: list[str] = []
     closed = ""
     given = {name: value for name, value in options.items() if value or name not in _MAY_BE_EMPTY}
     for name, value in given.items():
         try:
             if name in _UNSUPPORTED:
-                raise _Bad(f"{name}={value} is not supported")
-            if name not in _TABLE:
-                raise _Ignored(f"the option {name!r} is not known and has no effect")
-            meaning = _TABLE[name](meaning, value)
-        except _Closed as error:
+                raise _InvalidOption(f"{name}={value} is not supported")
+            if name not in _PARSERS:
+                raise _IgnoredOption(f"the option {name!r} is unknown and has no effect")
+            parsed = _PARSERS[name](parsed, value)
+        except _InvalidAccessRule as error:
             closed = str(error)
-        except _Ignored as error:
-            faults.append(str(error))
-        except _Bad as error:
+        except _IgnoredOption as error:
+            errors.append(str(error))
+        except _InvalidOption as error:
             if not (strict and name == "redirect"):
-                return None, (*faults, f"{error}; the tag is left out")
-            faults.append(f"{error}; it is left out, and requests are proxied")
+                return None, (*errors, f"{error}; the tag is ignored")
+            errors.append(f"{error}; it is ignored, and requests are proxied")
     if "allow" in options and "deny" in options:
-        closed = "allow and deny cannot stand together"
+        closed = "allow and deny cannot be combined"
     if closed:
-        faults.append(f"{closed}; the route is closed for everybody")
-        meaning = _treated(meaning, closed=closed, allow=(), deny=())
-    return meaning, tuple(faults)
+        errors.append(f"{closed}; the route is closed for everybody")
+        parsed = _with_treatment(parsed, closed=closed, allow=(), deny=())
+    return parsed, tuple(errors)
 
 
-def _treated(meaning: Meaning, **changes: object) -> Meaning:
-    return replace(meaning, treatment=replace(meaning.treatment, **changes))  # type: ignore[arg-type]
+def _with_treatment(parsed: TagOptions, **changes: object) -> TagOptions:
+    return replace(parsed, treatment=replace(parsed.treatment, **changes))  # type: ignore[arg-type]
 
 
-def _weight(meaning: Meaning, value: str) -> Meaning:
+def _weight(parsed: TagOptions, value: str) -> TagOptions:
     if _NUMBER.fullmatch(value) is None:
-        raise _Bad(f"weight={value} is not a number such as 0.2")
+        raise _InvalidOption(f"weight={value} is not a number such as 0.2")
     weight = float(value)
     if math.isnan(weight) or weight <= 0:
         weight = 0.0
-    return replace(meaning, weight=min(weight, 1e6))
+    return replace(parsed, weight=min(weight, 1e6))
 
 
-def _proto(meaning: Meaning, value: str) -> Meaning:
+def _proto(parsed: TagOptions, value: str) -> TagOptions:
     if value == "https":
-        return replace(meaning, https=True)
+        return replace(parsed, https=True)
     if value == "http":
-        return meaning
+        return parsed
     if value in {"tcp", "grpc", "grpcs", "tcp-dynamic", "https+tcp+sni", "tcp+sni"}:
-        raise _Bad(f"proto={value} is not supported: nodegate routes HTTP and HTTPS")
-    raise _Bad(f"proto={value} is not known")
+        raise _InvalidOption(f"proto={value} is not supported: nodegate routes HTTP and HTTPS")
+    raise _InvalidOption(f"proto={value} is unknown")
 
 
 def _path(name: str, value: str) -> str:
     if _PATH.fullmatch(value) is None:
-        raise _Bad(f"{name}={value} is not a path that begins with a slash, in printable ASCII")
+        raise _InvalidOption(f"{name}={value} is not a path that begins with a slash, in printable ASCII")
     return value
 
 
-def _strip(meaning: Meaning, value: str) -> Meaning:
+def _strip(parsed: TagOptions, value: str) -> TagOptions:
     path = _path("strip", value)
-    if len(path) > LONGEST_STRIP:
-        raise _Bad(f"strip is longer than {LONGEST_STRIP} characters")
-    return _treated(meaning, strip=path)
+    if len(path) > MAX_STRIP_CHARS:
+        raise _InvalidOption(f"strip is longer than {MAX_STRIP_CHARS} characters")
+    return _with_treatment(parsed, strip=path)
 
 
-def _host(meaning: Meaning, value: str) -> Meaning:
+def _host(parsed: TagOptions, value: str) -> TagOptions:
     if _HOST.fullmatch(value) is None:
-        raise _Bad(f"host={value} is not a host name")
-    return _treated(meaning, host=value)
+        raise _InvalidOption(f"host={value} is not a host name")
+    return _with_treatment(parsed, host=value)
 
 
-def _redirect(meaning: Meaning, value: str) -> Meaning:
+def _redirect(parsed: TagOptions, value: str) -> TagOptions:
     code, comma, url = value.partition(",")
     if not comma or re.fullmatch(r"30[12378]", code) is None:
-        raise _Bad(f"redirect={value} is not CODE,URL with a code of 301, 302, 303, 307 or 308")
+        raise _InvalidOption(f"redirect={value} is not CODE,URL with a code of 301, 302, 303, 307 or 308")
     if _LOCATION.fullmatch(url) is None or re.match(r"https?://[^/]|/", url) is None:
-        raise _Bad(f"redirect={value} has no URL that begins with http://, https:// or a slash")
+        raise _InvalidOption(f"redirect={value} has no URL that begins with http://, https:// or a slash")
     if url.count("$path") > 1 or url.count("$host") > 1:
-        raise _Bad(f"redirect={value} has $path or $host more than once")
-    return _treated(meaning, redirect=Redirect(code=int(code), url=url))
+        raise _InvalidOption(f"redirect={value} has $path or $host more than once")
+    return _with_treatment(parsed, redirect=Redirect(code=int(code), url=url))
 
 
 def _networks(name: str, value: str) -> tuple[str, ...]:
@@ -137,43 +136,45 @@ def _networks(name: str, value: str) -> tuple[str, ...]:
     for word in value.split(","):
         kind, colon, text = word.strip().partition(":")
         if kind != "ip" or not colon:
-            raise _Closed(f"{name}={value} is not ip:NETWORK")
+            raise _InvalidAccessRule(f"{name}={value} is not ip:NETWORK")
         try:
             networks.append(str(ipaddress.ip_network(text, strict=False)))
         except ValueError:
-            raise _Closed(f"{name}={value}: {text!r} is not a network such as 10.0.0.0/8") from None
+            raise _InvalidAccessRule(
+                f"{name}={value}: {text!r} is not a network such as 10.0.0.0/8"
+            ) from None
     return tuple(dict.fromkeys(networks))
 
 
-def _auth(meaning: Meaning, value: str) -> Meaning:
+def _auth(parsed: TagOptions, value: str) -> TagOptions:
     if re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", value) is None:
-        raise _Closed(f"auth={value} is not the name of a scheme")
-    return _treated(meaning, auth=value)
+        raise _InvalidAccessRule(f"auth={value} is not the name of a scheme")
+    return _with_treatment(parsed, auth=value)
 
 
-def _tlsskipverify(meaning: Meaning, value: str) -> Meaning:
+def _tlsskipverify(parsed: TagOptions, value: str) -> TagOptions:
     if value not in {"true", "false"}:
-        raise _Ignored(f"tlsskipverify={value} is neither true nor false; certificates are verified")
-    return replace(meaning, verify=value != "true")
+        raise _IgnoredOption(f"tlsskipverify={value} is neither true nor false; certificates are verified")
+    return replace(parsed, verify=value != "true")
 
 
-def _register(meaning: Meaning, value: str) -> Meaning:
+def _register(parsed: TagOptions, value: str) -> TagOptions:
     if re.fullmatch(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?", value) is None:
-        raise _Ignored(f"register={value} is not a name that DNS could answer for; it is not registered")
-    return replace(meaning, registers=value)
+        raise _IgnoredOption(f"register={value} is not a valid DNS label; it is not registered")
+    return replace(parsed, registers=value)
 
 
 _UNSUPPORTED = ("pxyproto", "grpcservername")
 _MAY_BE_EMPTY = ("proto", "strip", "prepend", "host", "tlsskipverify")
-_TABLE: Mapping[str, Callable[[Meaning, str], Meaning]] = {
+_PARSERS: Mapping[str, Callable[[TagOptions, str], TagOptions]] = {
     "weight": _weight,
     "proto": _proto,
     "strip": _strip,
-    "prepend": lambda meaning, value: _treated(meaning, prepend=_path("prepend", value)),
+    "prepend": lambda meaning, value: _with_treatment(meaning, prepend=_path("prepend", value)),
     "host": _host,
     "redirect": _redirect,
-    "allow": lambda meaning, value: _treated(meaning, allow=_networks("allow", value)),
-    "deny": lambda meaning, value: _treated(meaning, deny=_networks("deny", value)),
+    "allow": lambda meaning, value: _with_treatment(meaning, allow=_networks("allow", value)),
+    "deny": lambda meaning, value: _with_treatment(meaning, deny=_networks("deny", value)),
     "auth": _auth,
     "tlsskipverify": _tlsskipverify,
     "register": _register,

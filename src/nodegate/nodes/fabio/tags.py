@@ -10,38 +10,37 @@ from nodegate.common.addresses import host_port
 from nodegate.common.routes import Target, is_glob, to_regex
 from nodegate.nodes.catalog import Instance
 from nodegate.nodes.fabio import options
-from nodegate.nodes.fabio.options import Meaning
+from nodegate.nodes.fabio.options import TagOptions
 
 
 def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
-    """What the tag makes of its instance, in the words of Fabio's table of routes: they decide which tags count, in which
-    order targets stand, and what the list of routes shows. `tags` are the service's other ones. Which node it is, and its
-    part, is not known yet."""
-    treatment, place = tag.meaning.treatment, host_port(instance.address, instance.port)
-    url, weight, left = f"http://{place}/", "", []
+    """Build the tag's target in the form of Fabio's routing table, which determines duplicates, the order of targets
+    and the route listing. `tags` are the service's other tags. The node and its share are filled in later."""
+    treatment, address = tag.options.treatment, host_port(instance.address, instance.port)
+    url, weight, remaining = f"http://{address}/", "", []
     for word in tag.text.split():
         name, _, value = word.partition("=")
         if word == "proto=https":
-            url = f"https://{place}"
+            url = f"https://{address}"
         elif name == "weight":
             weight = value
         elif name != "redirect":
-            left.append(word)
+            remaining.append(word)
         elif treatment.redirect is not None:
             code, _, url = value.partition(",")
-            left.append(f"redirect={code}")
+            remaining.append(f"redirect={code}")
     command = f"route add {instance.service} {tag.host}{tag.path} {url}"
     command += f" weight {weight}" if weight else ""
     command += f' tags "{",".join(tags)}"' if tags else ""
-    command += f' opts "{" ".join(left)}"' if left else ""
+    command += f' opts "{" ".join(remaining)}"' if remaining else ""
     return replace(
-        tag.target, weight=tag.meaning.weight, service=instance.service, url=url, options=listed(split(left)), tags=tags,
-        command=command, treatment=replace(treatment, host=place) if treatment.host == options.UPSTREAM else treatment,
+        tag.target, weight=tag.options.weight, service=instance.service, url=url, options=format_options(split_options(remaining)), tags=tags,
+        command=command, treatment=replace(treatment, host=address) if treatment.host == options.UPSTREAM else treatment,
     )  # fmt: skip
 
 
-def split(words: Sequence[str]) -> dict[str, str]:
-    """`weight=0.2 strip=/a flag` as names and values; a name alone has an empty value, the last one counts."""
+def split_options(words: Sequence[str]) -> dict[str, str]:
+    """Split `weight=0.2 strip=/a flag` into names and values. A bare name has an empty value; the last one wins."""
     options: dict[str, str] = {}
     for word in words:
         name, _, value = word.partition("=")
@@ -49,8 +48,8 @@ def split(words: Sequence[str]) -> dict[str, str]:
     return options
 
 
-def listed(options: Mapping[str, str]) -> str:
-    """Options as Fabio lists them, in order of name."""
+def format_options(options: Mapping[str, str]) -> str:
+    """Format options as Fabio lists them, sorted by name."""
     return " ".join(f"{name}={value}" for name, value in sorted(options.items()))
 
 
@@ -62,20 +61,19 @@ _NO_NODE = Target(node_id="", pool="", kind="")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tag:
-    """One routing tag that can be used. `host` is lower-case, empty for any; `path` begins with a slash.
-    `text` are the options as they were written, `meaning` what they say, `remarks` what is not obeyed. `target` is
-    what `target_of` makes of it, once the instance is known that the tag is of."""
+    """A usable routing tag. `host` is lower-case, empty for any; `path` starts with a slash. `text` has the options as
+    written, `options` as parsed, and `warnings` those not applied. `target_of` sets `target` for an instance."""
 
     host: str
     path: str
     text: str
-    meaning: Meaning
-    remarks: tuple[str, ...] = ()
+    options: TagOptions
+    warnings: tuple[str, ...] = ()
     target: Target = _NO_NODE
 
 
 def is_routing(tag: str, prefix: str) -> bool:
-    """Whether a service's tag is one for routing; white space around it does not count."""
+    """True for a routing tag; surrounding whitespace is ignored."""
     return tag.strip().startswith(prefix)
 
 
@@ -88,7 +86,7 @@ def parse(
     tag: str, *, prefix: str, datacenter: str = "", strict: bool = False, glob_hosts: bool = True,
     glob_paths: bool = False,
 ) -> Tag | str:  # fmt: skip
-    """A routing tag as what it means, or a sentence on why it cannot be used. Never raises, whatever stands in the tag."""
+    """Parse a routing tag, or return the reason why it is unusable. Never raises."""
     words = tag.strip().removeprefix(prefix).strip().split(None, 1)
     if not words:
         return "it has neither host nor path"
@@ -97,26 +95,26 @@ def parse(
     slash = source.find("/")
     host, path = (source, "/") if slash < 0 else (source[:slash], source[slash:])
     host = host.lower()
-    meaning, remarks = options.read(split(text.split()), strict=strict)
-    why = _place_fault(host, path, glob_hosts=glob_hosts, glob_paths=glob_paths)
-    if why is None and glob_hosts and not strict and ":" in host and is_glob(host):
-        why = "a host that is a pattern and has a port counts only with fabio.strict"
-    if why is None and meaning is None:
-        why = "; ".join(remarks)
-    if why is not None or meaning is None:
-        return why or ""
-    return Tag(host=host, path=path, text=text, meaning=meaning, remarks=remarks)
+    parsed, warnings = options.parse_options(split_options(text.split()), strict=strict)
+    error = _source_error(host, path, glob_hosts=glob_hosts, glob_paths=glob_paths)
+    if error is None and glob_hosts and not strict and ":" in host and is_glob(host):
+        error = "a host pattern with a port is supported only with fabio.strict"
+    if error is None and parsed is None:
+        error = "; ".join(warnings)
+    if error is not None or parsed is None:
+        return error or ""
+    return Tag(host=host, path=path, text=text, options=parsed, warnings=warnings)
 
 
-def _place_fault(host: str, path: str, *, glob_hosts: bool, glob_paths: bool) -> str | None:
+def _source_error(host: str, path: str, *, glob_hosts: bool, glob_paths: bool) -> str | None:
     if host.startswith(":") or _PORT.fullmatch(host):
         return "routes of TCP ports are not supported: nodegate routes HTTP and HTTPS"
     if _KEY.fullmatch(host + path) is None:
         return "host and path must be printable ASCII; write other characters of a host in their xn-- form"
     if host.startswith(("#", "!", "~")) or '"' in host:
         return f"{host!r} is not a host name"
-    for part, counts in ((host, glob_hosts), (path, glob_paths)):
-        if counts and is_glob(part):
+    for part, enabled in ((host, glob_hosts), (path, glob_paths)):
+        if enabled and is_glob(part):
             try:
                 to_regex(part)
             except ValueError as error:

@@ -1,8 +1,7 @@
-"""What the adapters of nodegate's own kinds have in common.
+"""Base class of the built-in adapters.
 
-An adapter is called again and again with all answers so far, and keeps nothing (`nodegate.common.ports.Adapter`). A kind
-here only writes its conversation with a node down, as a generator, which is gone through anew each time.
-"""
+An adapter is stateless: it is called repeatedly with all responses so far (`nodegate.common.ports.Adapter`). A built-in
+kind writes its conversation with a node as a generator, which is replayed from the start on each call."""
 
 from __future__ import annotations
 
@@ -17,88 +16,87 @@ Result = TypeVar("Result")
 Answers = tuple[Answer, ...]
 Questions = tuple[Question, ...]
 Conversation = Generator[Questions, Answers, Result]
-"""Gives the next questions, and gets as many answers. Raises Malformed when they do not mean what they must."""
+"""Yields the next requests and receives one response for each. Raises Malformed for an invalid response."""
 
-NO_ANSWER = Answer(status=0, body=b"", duration=Seconds(0.0))
-"""Stands for one that did not come."""
+NO_RESPONSE = Answer(status=0, body=b"", duration=Seconds(0.0))
+"""Placeholder for a missing response."""
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
-    """What a node has told, and the options that spare it questions from now on (`nodegate.common.ports.Learner`)."""
+class ProbeResult:
+    """A node's reading, and learned options that save requests in later probes (`nodegate.common.ports.Learner`)."""
 
     reading: Reading
     learned: Mapping[str, Scalar] = field(default_factory=dict)
 
 
-Check = Callable[[Scalar], str | None]
-"""What is wrong with an option's value, None when nothing is."""
+OptionValidator = Callable[[Scalar], str | None]
+"""Validator of an option: returns the error message, or None for a valid value."""
 
 
-def must_be(words: str, is_good: Callable[[Scalar], object]) -> Check:
-    """A check that wants `words`, such as "a path like /health"."""
-    return lambda value: None if is_good(value) else f"write {words}, not {value!r}"
+def must_be(expected: str, is_valid: Callable[[Scalar], object]) -> OptionValidator:
+    """Build a validator; `expected` describes valid values, such as "a path like /health"."""
+    return lambda value: None if is_valid(value) else f"write {expected}, not {value!r}"
 
 
-truth = must_be("true or false", lambda value: isinstance(value, bool))
+boolean = must_be("true or false", lambda value: isinstance(value, bool))
 whole_number = must_be("a whole number of at least 1", lambda value: type(value) is int and value >= 1)
 
 
 def is_on(node: Node, name: str, *, default: bool) -> bool:
-    """The yes-or-no option `name`; anything else than true or false counts as `default`."""
+    """The boolean option `name`; any other value counts as `default`."""
     value = node.options.get(name, default)
     return value if isinstance(value, bool) else default
 
 
 class KindAdapter:
-    """An adapter that has its `conversation` with a node, and a table of its options."""
+    """An adapter defined by its `conversation` with a node and a table of option validators."""
 
-    _options: Mapping[str, Check] = {}
+    _options: Mapping[str, OptionValidator] = {}
 
-    def conversation(self, node: Node) -> Conversation[Told]:
-        """All that the node is asked."""
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
         raise NotImplementedError
 
     def faults(self, node: Node) -> tuple[str, ...]:
-        """One sentence for each option of `node` that is not known or not possible, in order of name."""
-        found, table = [], self._options
+        """One sentence for each unknown or invalid option of `node`, sorted by name."""
+        errors, table = [], self._options
         for name, value in sorted(node.options.items()):
             if name not in table:
                 known = f"known are {', '.join(sorted(table))}" if table else "there are none"
-                found.append(f"{name}: kind {node.kind} has no such option; {known}")
-            elif (wrong := table[name](value)) is not None:
-                found.append(f"{name}: {wrong}")
-        return tuple(found)
+                errors.append(f"{name}: kind {node.kind} has no such option; {known}")
+            elif (error := table[name](value)) is not None:
+                errors.append(f"{name}: {error}")
+        return tuple(errors)
 
     def ask(self, node: Node, answers: Answers) -> Questions:
-        """The next questions; none where an answer cannot be read."""
+        """The next requests; none if a response is malformed."""
         try:
-            left = self._left(node, answers)
+            pending = self._replay(node, answers)
         except Malformed:
             return ()
-        return () if isinstance(left, Told) else left
+        return () if isinstance(pending, ProbeResult) else pending
 
     def read(self, node: Node, answers: Answers) -> Reading:
-        return self._told(node, answers).reading
+        return self._result(node, answers).reading
 
     def learned(self, node: Node, answers: Answers) -> Mapping[str, Scalar]:
         """See `nodegate.common.ports.Learner`."""
-        return self._told(node, answers).learned
+        return self._result(node, answers).learned
 
-    def _told(self, node: Node, answers: Answers) -> Told:
+    def _result(self, node: Node, answers: Answers) -> ProbeResult:
         if not answers:
-            raise Malformed("no answer")
-        while not isinstance(left := self._left(node, answers), Told):
-            answers += (NO_ANSWER,) * len(left)
-        return left
+            raise Malformed("no response")
+        while not isinstance(pending := self._replay(node, answers), ProbeResult):
+            answers += (NO_RESPONSE,) * len(pending)
+        return pending
 
-    def _left(self, node: Node, answers: Answers) -> Told | Questions:
-        """The questions that these answers leave, or what they all mean."""
+    def _replay(self, node: Node, answers: Answers) -> ProbeResult | Questions:
+        """Replay the conversation: return the requests that are still pending, or the result."""
         conversation, end = self.conversation(node), 0
         try:
-            questions = next(conversation)
-            while (end := end + len(questions)) <= len(answers):
-                questions = conversation.send(answers[end - len(questions) : end])
+            requests = next(conversation)
+            while (end := end + len(requests)) <= len(answers):
+                requests = conversation.send(answers[end - len(requests) : end])
         except StopIteration as stop:
-            return cast(Told, stop.value)
-        return questions[len(answers) - end :]
+            return cast(ProbeResult, stop.value)
+        return requests[len(answers) - end :]

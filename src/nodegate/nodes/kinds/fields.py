@@ -1,7 +1,6 @@
-"""Strict reading of JSON answers: a field that is missing, null or ill-typed is named, and never a pass.
+"""Strict parsing of JSON responses: a missing, null or ill-typed field raises Malformed, naming the field.
 
-Everything here raises Malformed. Texts of nodes are shown to operators in terminals, logs and web pages, so
-none with control characters, and none of unbounded length, gets through."""
+Strings from nodes end up in terminals, logs and web pages, so control characters and unbounded lengths are rejected."""
 
 from __future__ import annotations
 
@@ -17,9 +16,9 @@ from nodegate.common.model import Answer
 
 # Heights, counts and times of all kinds fit: Java's and Go's signed 64 bits.
 MAX_INTEGER = 2**63 - 1
-# Longest field that is kept; the longest honest one is a coordinator address of 81 trytes.
-MAX_TEXT = 256
-# Entries of a list that are kept; IRI knows six features.
+# Maximum characters of a string field; the longest legitimate one is a coordinator address of 81 trytes.
+MAX_STRING_LENGTH = 256
+# Maximum entries of a list; IRI has six features.
 MAX_ITEMS = 64
 QUOTE_LENGTH = 120
 
@@ -36,31 +35,30 @@ def parse(body: bytes) -> Any:
         return json.loads(body.decode("utf-8"), parse_constant=_no_constant)
     except (ValueError, RecursionError) as error:
         found = f"it begins {quote(body, 60)}" if body else "it is empty"
-        raise Malformed(f"the answer is not JSON: {found}") from error
+        raise Malformed(f"the response is not JSON: {found}") from error
 
 
-def parse_beginning(body: bytes) -> Any:
-    """The beginning of a longer JSON text, without what was cut off. Raises Malformed for anything else."""
+def parse_truncated(body: bytes) -> Any:
+    """Parse truncated JSON, dropping the incomplete tail. Raises Malformed for invalid JSON."""
     try:
-        # A number at the end may go on behind the cut.
+        # A trailing number may be truncated.
         return from_json(body.rstrip(b"0123456789+-.eE"), allow_inf_nan=False, allow_partial=True)
     except ValueError as error:
-        raise Malformed(f"the answer is not JSON: it begins {quote(body, 60)}") from error
+        raise Malformed(f"the response is not JSON: it begins {quote(body, 60)}") from error
 
 
 def parse_object(body: bytes) -> Mapping[str, Any]:
-    """`body` as a JSON object."""
     value = parse(body)
     if not isinstance(value, dict):
-        raise Malformed(f"the answer is {described(value)}, not a JSON object")
+        raise Malformed(f"the response is {describe_value(value)}, not a JSON object")
     return value
 
 
 def integer(fields: Mapping[str, Any], name: str) -> int:
-    """The field as a whole number from 0 to 2^63-1; true and 1.0 are no whole numbers."""
+    """The field as an integer from 0 to 2^63-1; true and 1.0 are rejected."""
     value = fields.get(name)
     if type(value) is not int:
-        _wrong(fields, name, "a whole number")
+        _raise_type_error(fields, name, "a whole number")
     if not 0 <= value <= MAX_INTEGER:
         raise Malformed(f"{name} is {_number(value)}, not between 0 and 2^63-1")
     return value
@@ -70,7 +68,7 @@ def text(fields: Mapping[str, Any], name: str) -> str:
     """The field as a printable, non-empty string of at most 256 characters."""
     value = fields.get(name)
     if not isinstance(value, str):
-        _wrong(fields, name, "a string")
+        _raise_type_error(fields, name, "a string")
     return _clean(value, name)
 
 
@@ -79,28 +77,27 @@ def optional_integer(fields: Mapping[str, Any], name: str) -> int | None:
     return None if fields.get(name) is None else integer(fields, name)
 
 
-def optional_text(fields: Mapping[str, Any], name: str) -> str | None:
+def optional_string(fields: Mapping[str, Any], name: str) -> str | None:
     """`text`, or None when the field is absent or null."""
     return None if fields.get(name) is None else text(fields, name)
 
 
-def optional_texts(fields: Mapping[str, Any], name: str) -> tuple[str, ...] | None:
+def optional_strings(fields: Mapping[str, Any], name: str) -> tuple[str, ...] | None:
     """The field as a list of strings, or None when it is absent or null."""
     value = fields.get(name)
     if value is None:
         return None
     if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-        _wrong(fields, name, "a list of strings")
+        _raise_type_error(fields, name, "a list of strings")
     if len(value) > MAX_ITEMS:
         raise Malformed(f"{name} has {len(value)} entries, more than {MAX_ITEMS}")
     return tuple(_clean(item, name) for item in value)
 
 
 def part(fields: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    """The object in a field."""
     value = fields.get(name)
     if not isinstance(value, dict):
-        _wrong(fields, name, "an object")
+        _raise_type_error(fields, name, "an object")
     return value
 
 
@@ -108,67 +105,67 @@ def quantity(value: Any, name: str) -> int:
     """A number from 0 to 2^64-1 as Ethereum's nodes write it. Raises Malformed naming `name`."""
     number = optional_quantity(value)
     if number is None:
-        found = "missing or null" if value is None else described(value)
+        found = "missing or null" if value is None else describe_value(value)
         raise Malformed(f"{name} is {found}, not a quantity such as 0x1a")
     return number
 
 
 def optional_quantity(value: Any) -> int | None:
-    """`quantity`, None for everything that is none. The specification wants hexadecimal texts without leading zeros. Nodes, and
-    the providers in front of them, also send leading zeros, plain numbers, and decimal texts; each has one meaning."""
-    number = _whole(value)
+    """`quantity`, or None if invalid. The specification requires hexadecimal strings without leading zeros. Nodes and
+    providers also send leading zeros, plain numbers and decimal strings; all are unambiguous."""
+    number = _parse_integer(value)
     return number if number is not None and 0 <= number <= MAX_QUANTITY else None
 
 
-def _whole(value: Any) -> int | None:
+def _parse_integer(value: Any) -> int | None:
     if isinstance(value, str):
         if (match := _HEXADECIMAL.fullmatch(value)) is not None:
             return int(match.group(1), 16)
         return int(value) if _DECIMAL.fullmatch(value) is not None else None
     if isinstance(value, float):
-        # JSON knows no whole numbers: some servers write 1.9e7.
+        # JSON has no integer type: some servers write 1.9e7.
         return int(value) if value.is_integer() and abs(value) <= 2**53 else None
     return value if type(value) is int else None
 
 
 def quote(raw: bytes | str, length: int = QUOTE_LENGTH) -> str:
-    """What a node sent, fit for one line of a message: printable, quoted, cut after `length` characters."""
+    """Sanitise a node's output for a one-line message: printable, quoted, truncated to `length` characters."""
     # Four bytes a character at most; cutting first keeps this cheap for a body of a megabyte.
     shown = raw[: 4 * length + 4].decode("utf-8", "replace") if isinstance(raw, bytes) else raw[: length + 1]
-    words = " ".join(shown.split())
-    clean = "".join("?" if char == "\ufffd" or not char.isprintable() else char for char in words)
+    collapsed = " ".join(shown.split())
+    clean = "".join("?" if char == "\ufffd" or not char.isprintable() else char for char in collapsed)
     cut = len(clean) > length or len(raw) > 4 * length
     return f'"{clean[:length]}…"' if cut else f'"{clean}"'
 
 
-def explain(answer: Answer) -> str:
-    """A refusal in words: the status, and the node's own error text or the beginning of what it sent."""
+def explain(response: Answer) -> str:
+    """Describe an error response: the status, and the node's error message or the start of the body."""
     try:
-        fields = parse_object(answer.body)
+        fields = parse_object(response.body)
     except Malformed:
         fields = {}
     for name in ("error", "exception"):
-        said = fields.get(name)
-        if isinstance(said, dict):
-            said = said.get("message")
-        if isinstance(said, str):
-            return f"status {answer.status}, {name} {quote(said)}"
-    return f"status {answer.status}" + (f", body {quote(answer.body)}" if answer.body else "")
+        message = fields.get(name)
+        if isinstance(message, dict):
+            message = message.get("message")
+        if isinstance(message, str):
+            return f"status {response.status}, {name} {quote(message)}"
+    return f"status {response.status}" + (f", body {quote(response.body)}" if response.body else "")
 
 
 def _clean(value: str, name: str) -> str:
-    if not value or len(value) > MAX_TEXT or not value.isprintable():
-        raise Malformed(f"{name} is {quote(value, 40)}, not 1 to {MAX_TEXT} printable characters")
+    if not value or len(value) > MAX_STRING_LENGTH or not value.isprintable():
+        raise Malformed(f"{name} is {quote(value, 40)}, not 1 to {MAX_STRING_LENGTH} printable characters")
     return value
 
 
-def _wrong(fields: Mapping[str, Any], name: str, wanted: str) -> NoReturn:
-    found = described(fields[name]) if name in fields else "missing"
-    raise Malformed(f"{name} is {found}, not {wanted}")
+def _raise_type_error(fields: Mapping[str, Any], name: str, expected: str) -> NoReturn:
+    found = describe_value(fields[name]) if name in fields else "missing"
+    raise Malformed(f"{name} is {found}, not {expected}")
 
 
-def described(value: Any) -> str:
-    """A JSON value in few words, without walking into it."""
+def describe_value(value: Any) -> str:
+    """Describe a JSON value briefly, without recursing."""
     if value is None:
         return "null"
     if isinstance(value, bool):

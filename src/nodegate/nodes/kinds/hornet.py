@@ -1,13 +1,12 @@
 """Kind `hornet`: the REST API of HORNET 2 (`/api/core/v2`, Stardust) and HORNET 1 (`/api/v1`, Chrysalis).
 
-A node answers the `info` of its own generation and knows nothing of the other (404, or 401 and 403 by its
-lists of routes), so the other is asked next; which one it was is remembered. HORNET 2 tells in `/api/routes`
-which parts its API has, plug-ins among them. HORNET 0.x speaks IRI's API and is of kind `iri`.
+A node serves only its own generation's `info` (otherwise 404, or 401 and 403 from its route lists), so the probe falls
+back to the other generation and remembers which one worked. HORNET 2 lists its APIs, plug-ins included, in
+`/api/routes`. HORNET 0.x has IRI's API and is of kind `iri`.
 
-Options: `generation` (default 2) is the API that is tried first; `health` (default true) believes a node that
-calls itself unhealthy, switch it off for a development node that has no peers; `check_exposed` (default
-false) also looks whether strangers get the node's peers; `peer_id` is the node's name among its peers, by
-which the gateway knows the tokens that it issued."""
+Options: `generation` (default 2) is the API to try first; `health` (default true) trusts a node that reports itself
+unhealthy, disable it for a development node without peers; `check_exposed` (default false) also checks whether the peer
+list is public; `peer_id` is the node's peer ID, by which the gateway recognises the tokens that it issued."""
 
 from __future__ import annotations
 
@@ -19,32 +18,40 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Reading, Seconds, Traffic
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import fields
-from nodegate.nodes.kinds.adapter import Check, Conversation, KindAdapter, Told, is_on, must_be, truth
+from nodegate.nodes.kinds.adapter import (
+    Conversation,
+    KindAdapter,
+    OptionValidator,
+    ProbeResult,
+    boolean,
+    is_on,
+    must_be,
+)
 from nodegate.nodes.kinds.iri import REMOTE_POW
 
 INFO: Final[Mapping[int, str]] = {2: "/api/core/v2/info", 1: "/api/v1/info"}
-"""Where each generation tells of itself."""
+"""The info path of each generation."""
 
 PEERS: Final[Mapping[int, str]] = {2: "/api/core/v2/peers", 1: "/api/v1/peers"}
-"""What strangers must not get: who may read the peers there may change them, too."""
+"""Paths that must not be public: a client that can read the peers there can also change them."""
 
 ROUTES: Final = "/api/routes"
-"""Where HORNET 2 tells of the parts of its API: `core/v2`, and the routes of its INX plug-ins."""
+"""Lists HORNET 2's APIs: `core/v2`, and the routes of its INX plug-ins."""
 
-ABSENT: Final = frozenset({401, 403, 404})
-"""What a node answers to the other generation's question."""
+ABSENT_STATUSES: Final = frozenset({401, 403, 404})
+"""Statuses in response to the other generation's request."""
 
 POW: Final = "pow"
-"""How HORNET names proof of work for others in `features`, in one case or the other."""
+"""HORNET's name for remote proof of work in `features`; the case varies."""
 
 
 class Hornet(KindAdapter):
     kind = "hornet"
-    # Methods are HTTP's own here. A block that one node took reaches the others a moment later.
+    # Methods are plain HTTP methods here. Sticky sessions: a submitted block reaches other nodes a moment later.
     traffic = Traffic(affinity=True)
-    # max_lag: HORNET serves tips and takes blocks up to two milestones behind. What it has of peers only its operator
-    # may ask; without any it calls itself unhealthy.
-    criteria = Criteria(max_lag=2, max_latency=Seconds(2.0))
+    # max_lag: HORNET serves tips and accepts blocks up to two milestones behind. No min_peers: only its operator may
+    # list the peers, and without any it reports itself unhealthy.
+    criteria = Criteria(unit="milestone", max_lag=2, max_latency=Seconds(2.0))
 
     conventions = Conventions(
         port=14265,
@@ -55,53 +62,53 @@ class Hornet(KindAdapter):
         label="HORNET 1 and 2 (IOTA, Shimmer)",
     )
 
-    _options: Mapping[str, Check] = {
+    _options: Mapping[str, OptionValidator] = {
         "generation": must_be("1 or 2", lambda value: type(value) is int and value in INFO),
-        "health": truth,
-        "check_exposed": truth,
+        "health": boolean,
+        "check_exposed": boolean,
         "peer_id": must_be(
             "the node's peer ID, such as 12D3KooW…",
             lambda value: isinstance(value, str) and value.isascii() and value.isalnum(),
         ),
     }
 
-    def conversation(self, node: Node) -> Conversation[Told]:
-        """The info of one generation, or of the other; then what a node may keep to itself."""
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
+        """Request the info of either generation, then the optional endpoints."""
         generation = first = 1 if node.options.get("generation") == 1 else 2
-        (answer,) = yield (_question(INFO[first]),)
-        refusal = answer
-        if answer.status in ABSENT:
+        (response,) = yield (_request(INFO[first]),)
+        first_response = response
+        if response.status in ABSENT_STATUSES:
             generation = 3 - first
-            (answer,) = yield (_question(INFO[generation]),)
-        if answer.status != 200:
-            # A node that knows neither was most likely asked for the right one first.
-            raise Malformed(f"{INFO[first]}: {fields.explain(refusal)}")
-        info = fields.parse_object(answer.body)
+            (response,) = yield (_request(INFO[generation]),)
+        if response.status != 200:
+            # If both fail, the first attempt was most likely the right generation.
+            raise Malformed(f"{INFO[first]}: {fields.explain(first_response)}")
+        info = fields.parse_object(response.body)
         reading = _reading(info if generation == 2 else fields.part(info, "data"), generation)
-        looks = is_on(node, "check_exposed", default=False)
-        paths = (*([ROUTES] if generation == 2 else []), *([PEERS[generation]] if looks else []))
-        answers = yield tuple(replace(_question(path), parallel=True, optional=True) for path in paths)
-        further = dict(zip(paths, answers, strict=True))
-        peers, features = further.get(PEERS[generation]), reading.features
+        check_exposed = is_on(node, "check_exposed", default=False)
+        paths = (*([ROUTES] if generation == 2 else []), *([PEERS[generation]] if check_exposed else []))
+        responses = yield tuple(replace(_request(path), parallel=True, optional=True) for path in paths)
+        by_path = dict(zip(paths, responses, strict=True))
+        peers, features = by_path.get(PEERS[generation]), reading.features
         reading = replace(
             reading,
-            features=_with_routes(features, further[ROUTES]) if ROUTES in further else features,
+            features=_with_routes(features, by_path[ROUTES]) if ROUTES in by_path else features,
             healthy=reading.healthy if is_on(node, "health", default=True) else None,
             exposed=("peers",) if peers is not None and peers.status == 200 else (),
         )
-        return Told(reading, {} if generation == first else {"generation": generation})
+        return ProbeResult(reading, {} if generation == first else {"generation": generation})
 
 
-def _question(path: str) -> Question:
+def _request(path: str) -> Question:
     return Question(method="GET", path=path, headers={"Accept": "application/json"})
 
 
-def _with_routes(features: tuple[str, ...] | None, answer: Answer) -> tuple[str, ...] | None:
-    """The features with the routes; None where the node keeps these to itself, since it may have any plug-in then."""
-    if features is None or answer.status != 200:
+def _with_routes(features: tuple[str, ...] | None, response: Answer) -> tuple[str, ...] | None:
+    """The features plus the routes; None if the routes are hidden, because the node may then have any plug-in."""
+    if features is None or response.status != 200:
         return None
     try:
-        routes = fields.optional_texts(fields.parse_object(answer.body), "routes")
+        routes = fields.optional_strings(fields.parse_object(response.body), "routes")
     except Malformed:
         return None
     return None if routes is None else (*features, *routes)
@@ -114,23 +121,23 @@ def _reading(info: Mapping[str, Any], generation: int) -> Reading:
         height = fields.integer(confirmed, "index")
         latest = fields.integer(fields.part(status, "latestMilestone"), "index")
         time = fields.optional_integer(confirmed, "timestamp")
-        chain = fields.optional_text(fields.part(info, "protocol"), "networkName")
+        chain = fields.optional_string(fields.part(info, "protocol"), "networkName")
     else:
         status = info
         height = fields.integer(info, "confirmedMilestoneIndex")
         latest = fields.integer(info, "latestMilestoneIndex")
-        # Only the newest milestone that the node has heard of has a time there; confirmed it is a moment later.
+        # Only the latest known milestone has a timestamp here; it is confirmed a moment later.
         time = fields.optional_integer(info, "latestMilestoneTimestamp")
-        chain = fields.optional_text(info, "networkId")
-    features, healthy = fields.optional_texts(info, "features"), status.get("isHealthy")
+        chain = fields.optional_string(info, "networkId")
+    features, healthy = fields.optional_strings(info, "features"), status.get("isHealthy")
     return Reading(
         height=height,
-        # After a start a node has confirmed what its database holds, and heard of nothing yet.
+        # After a restart a node has confirmed what its database holds, but has not seen a latest milestone yet.
         claimed_tip=max(height, latest),
         chain=chain,
-        app=fields.optional_text(info, "name"),
-        version=fields.optional_text(info, "version"),
-        # 0 and nothing: no milestone came since the node's snapshot.
+        app=fields.optional_string(info, "name"),
+        version=fields.optional_string(info, "version"),
+        # 0 or missing: no milestone since the node's snapshot.
         head_time=Instant(float(time)) if time else None,
         features=features and tuple(REMOTE_POW if word.lower() == POW else word for word in features),
         healthy=healthy if isinstance(healthy, bool) else None,

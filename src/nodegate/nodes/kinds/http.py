@@ -1,9 +1,8 @@
-"""Kind `http`: any HTTP service, judged by the status and the body of one request.
+"""Kind `http`: any HTTP service, health-checked by the status and body of one response.
 
 Options: `path` (default: the URL's own) is appended to the path of the node's URL and may carry a query;
 `method` (default GET); `expect_status` (default "200-299") has statuses and ranges such as "200,204,300-399";
-`expect_body` is a text that the body must contain. A redirect is not followed: list its status if it is what
-the service should answer."""
+`expect_body` is a string that the body must contain. Redirects are not followed: list the status if one is expected."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ from collections.abc import Mapping
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Criteria, Node, Question, Reading, Scalar, Traffic
 from nodegate.common.ports import Conventions
-from nodegate.nodes.kinds.adapter import Check, Conversation, KindAdapter, Told, must_be
+from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, must_be
 from nodegate.nodes.kinds.fields import quote
 
 METHODS = ("GET", "HEAD", "OPTIONS", "POST")
@@ -23,10 +22,10 @@ _RANGE = re.compile(r"([1-5]\d\d)(?:-([1-5]\d\d))?")
 _PATH = re.compile(r"/[!\"$-~]*")
 
 
-def statuses(value: Scalar) -> tuple[range, ...]:
-    """`200`, `"200,204"`, `"200-299,404"` as ranges. Raises Malformed with what is wrong."""
+def parse_statuses(value: Scalar) -> tuple[range, ...]:
+    """Parse `200`, `"200,204"` or `"200-299,404"` into ranges. Raises Malformed."""
     if isinstance(value, bool):
-        raise Malformed("write a status, not a truth value")
+        raise Malformed("write a status, not a boolean")
     ranges = []
     for part in str(value).split(","):
         match = _RANGE.fullmatch(part.strip())
@@ -37,9 +36,9 @@ def statuses(value: Scalar) -> tuple[range, ...]:
     return tuple(ranges)
 
 
-def _status_fault(value: Scalar) -> str | None:
+def _validate_statuses(value: Scalar) -> str | None:
     try:
-        statuses(value)
+        parse_statuses(value)
     except Malformed as error:
         return str(error)
     return None
@@ -47,17 +46,17 @@ def _status_fault(value: Scalar) -> str | None:
 
 class Http(KindAdapter):
     kind = "http"
-    # Methods are HTTP's own here; the data plane knows without help which of them are idempotent.
+    # Methods are plain HTTP methods here; the data plane already knows which are idempotent.
     traffic = Traffic()
-    # A service says nothing of itself that could be compared, so there is nothing to demand by default.
+    # A service reports nothing comparable about itself, so there are no default criteria.
     criteria = Criteria()
 
     conventions = Conventions(label="any HTTP service", peers="an HTTP service has no peers")
 
-    _options: Mapping[str, Check] = {
+    _options: Mapping[str, OptionValidator] = {
         "path": must_be("a path such as /health", lambda value: _PATH.fullmatch(str(value))),
         "method": must_be(f"one of {', '.join(METHODS)}", lambda value: value in METHODS),
-        "expect_status": _status_fault,
+        "expect_status": _validate_statuses,
         "expect_body": must_be("the text to look for", lambda value: isinstance(value, str) and value),
     }
 
@@ -65,23 +64,29 @@ class Http(KindAdapter):
         """See `nodegate.common.ports.Adapter.faults`."""
         found = super().faults(node)
         if node.options.get("method") == "HEAD" and "expect_body" in node.options:
-            found += ("expect_body: the answer to HEAD has no body; use method GET",)
+            found += ("expect_body: a response to HEAD has no body; use method GET",)
         return found
 
-    def conversation(self, node: Node) -> Conversation[Told]:
-        """One request. The reading says whether the answer is the expected one, `note` what is not."""
-        (answer,) = yield (
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
+        """Send one request. The reading's `note` explains an unexpected response."""
+        (response,) = yield (
             Question(
                 method=str(node.options.get("method", "GET")),
                 path=str(node.options.get("path", "")),
                 headers={"Accept": "*/*"},
             ),
         )
-        wanted = node.options.get("expect_status", DEFAULT_STATUS)
-        if not any(answer.status in allowed for allowed in statuses(wanted)):
-            place = f" (redirect to {quote(answer.location)})" if answer.location else ""
-            return Told(Reading(expected=False, note=f"status {answer.status}{place}, expected {wanted}"))
-        sought = str(node.options.get("expect_body", ""))
-        if sought.encode() not in answer.body:
-            return Told(Reading(expected=False, note=f"the body does not contain {quote(sought)}"))
-        return Told(Reading())
+        expected_status = node.options.get("expect_status", DEFAULT_STATUS)
+        if not any(response.status in allowed for allowed in parse_statuses(expected_status)):
+            redirect = f" (redirect to {quote(response.location)})" if response.location else ""
+            return ProbeResult(
+                Reading(
+                    expected=False, note=f"status {response.status}{redirect}, expected {expected_status}"
+                )
+            )
+        expected_body = str(node.options.get("expect_body", ""))
+        if expected_body.encode() not in response.body:
+            return ProbeResult(
+                Reading(expected=False, note=f"the body does not contain {quote(expected_body)}")
+            )
+        return ProbeResult(Reading())

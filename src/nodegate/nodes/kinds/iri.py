@@ -2,10 +2,10 @@
 
 Field names, status codes and error bodies are those of IRI 1.4 to 1.8: every request needs the header
 X-IOTA-API-Version (else 400 "Invalid API Version"), errors are `{"error": …}` or `{"exception": …}`, a
-command in the node's remote limit answers 401 (HORNET and proxies: 403).
+command in the node's remote limit gets 401 (HORNET and proxies: 403).
 
 Options: `check_exposed` (default false) also tries the commands that should be closed to the public; `pow`
-(default false) says that the node offers proof of work, so that attachToTangle is meant to be open;
+(default false) declares that the node offers proof of work, so attachToTangle is intentionally open;
 `api_version` (default "1") is the header's value."""
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Sca
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import fields
 from nodegate.nodes.kinds.adapter import (
-    Check,
     Conversation,
     KindAdapter,
-    Told,
+    OptionValidator,
+    ProbeResult,
+    boolean,
     is_on,
     must_be,
-    truth,
     whole_number,
 )
 
 ATTACH = "attachToTangle"
 INTERRUPT = "interruptAttachingToTangle"
-# IRI's own default remote limit, without INTERRUPT. They are tried without parameters, which makes all of them fail after
-# the limit was passed and before anything is done.
-LIMITED = ("getNeighbors", "addNeighbors", "removeNeighbors", ATTACH)
+# IRI's default remote limit, without INTERRUPT. They are sent without parameters, so they fail after the limit check
+# and before they have any effect.
+RESTRICTED_COMMANDS = ("getNeighbors", "addNeighbors", "removeNeighbors", ATTACH)
 REMOTE_POW = "RemotePOW"
-BLOCKED = frozenset({401, 403})
-# No answer, and a proxy's own: they say nothing about whether the node would refuse the command.
-UNCLEAR = frozenset({0, 429, 502, 503, 504})
+BLOCKED_STATUSES = frozenset({401, 403})
+# No response, or a proxy's error: inconclusive as to whether the node would refuse the command.
+INCONCLUSIVE_STATUSES = frozenset({0, 429, 502, 503, 504})
 
 
-# IRI counts itself as not synchronised then, though getNodeInfo looks well: "The subtangle has not been updated yet"
-# is its answer to getTransactionsToApprove, getInclusionStates and getBalances.
+# In this state IRI considers itself unsynchronised although getNodeInfo looks fine: getTransactionsToApprove,
+# getInclusionStates and getBalances fail with "The subtangle has not been updated yet".
 _AT_SNAPSHOT = "has processed no milestone since its snapshot: it refuses getTransactionsToApprove and all that needs one"
 
 
@@ -52,12 +52,12 @@ def _is_header(value: Scalar) -> bool:
 
 class Iri(KindAdapter):
     kind = "iri"
-    # The policy does not have it, because strangers may not ask that.
+    # The policy does not mark getNeighbors as idempotent, because it denies it.
     traffic = Traffic(affinity=True, method_key="command", idempotent=frozenset({"getNeighbors"}))
-    # max_lag: IRI calls itself synchronised up to one milestone behind, and so did node_check. min_peers:
-    # without any neighbour nothing new is heard; node_check's registrations asked for one. max_latency:
-    # between the 1 s and the 3 s that node_check meant for a getNodeInfo.
-    criteria = Criteria(max_lag=1, min_peers=1, max_latency=Seconds(2.0))
+    # max_lag: IRI counts as synchronised up to one milestone behind, as it did for node_check. min_peers: without a
+    # neighbour a node receives nothing new; node_check's registrations required one. max_latency: between
+    # node_check's 1 s and 3 s for getNodeInfo.
+    criteria = Criteria(unit="milestone", max_lag=1, min_peers=1, max_latency=Seconds(2.0))
 
     conventions = Conventions(
         port=14265,
@@ -70,17 +70,17 @@ class Iri(KindAdapter):
         label="IOTA (IRI)",
     )
 
-    _options: Mapping[str, Check] = {
-        "check_exposed": truth,
-        "pow": truth,
+    _options: Mapping[str, OptionValidator] = {
+        "check_exposed": boolean,
+        "pow": boolean,
         "api_version": must_be('a short string such as "1"', _is_header),
         "maxconn_pow": whole_number,
     }
 
-    def conversation(self, node: Node) -> Conversation[Told]:
-        """getNodeInfo, then the commands that may be closed. Some take seconds; none has to be answered."""
-        (answer,) = yield (_command(node, "getNodeInfo"),)
-        info = _info(answer)
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
+        """Send getNodeInfo, then the commands that may be blocked. Those are optional, and some take seconds."""
+        (response,) = yield (_command(node, "getNodeInfo"),)
+        info = _info(response)
         height = fields.integer(info, "latestSolidSubtangleMilestoneIndex")
         tip = fields.integer(info, "latestMilestoneIndex")
         if height > tip:
@@ -90,29 +90,29 @@ class Iri(KindAdapter):
         offers_pow = is_on(node, "pow", default=False)
         names: tuple[str, ...] = ()
         if is_on(node, "check_exposed", default=False):
-            names = LIMITED
+            names = RESTRICTED_COMMANDS
         elif offers_pow and info.get("features") is None:
-            names = (ATTACH,)  # before 1.5.6 there is no list of features: only trying tells
-        answers = yield tuple(replace(_command(node, name), optional=True) for name in names)
-        limits = {name: _is_open(answer) for name, answer in zip(names, answers, strict=True)}
-        if names == LIMITED and limits[ATTACH] is False:
-            # This cancels the proof of work that a node does for others: where clients may attach, it would disturb them.
-            (answer,) = yield (replace(_command(node, INTERRUPT), optional=True),)
-            limits[INTERRUPT] = _is_open(answer)
-        meant = {ATTACH} if offers_pow else set()
+            names = (ATTACH,)  # before 1.5.6 there is no feature list, so try the command
+        responses = yield tuple(replace(_command(node, name), optional=True) for name in names)
+        limits = {name: _is_open(response) for name, response in zip(names, responses, strict=True)}
+        if names == RESTRICTED_COMMANDS and limits[ATTACH] is False:
+            # This cancels running proof of work, so it is sent only where clients cannot attach.
+            (response,) = yield (replace(_command(node, INTERRUPT), optional=True),)
+            limits[INTERRUPT] = _is_open(response)
+        intended = {ATTACH} if offers_pow else set()
         reading = Reading(
             height=height,
             claimed_tip=tip,
             peers=fields.integer(info, "neighbors"),
-            chain=fields.optional_text(info, "coordinatorAddress"),
+            chain=fields.optional_string(info, "coordinatorAddress"),
             app=fields.text(info, "appName"),
             version=fields.text(info, "appVersion"),
-            exposed=tuple(name for name, is_open in limits.items() if is_open and name not in meant),
+            exposed=tuple(name for name, is_open in limits.items() if is_open and name not in intended),
             features=_features(info, limits),
             expected=height != _snapshot(info),
             note=_AT_SNAPSHOT if height == _snapshot(info) else "",
         )
-        return Told(reading)
+        return ProbeResult(reading)
 
 
 def _command(node: Node, name: str) -> Question:
@@ -123,33 +123,33 @@ def _command(node: Node, name: str) -> Question:
     return Question(headers=headers, body=json.dumps({"command": name}).encode())
 
 
-def _info(answer: Answer) -> Mapping[str, Any]:
-    """The fields of a getNodeInfo. Raises Malformed with the node's own words for any error."""
-    if answer.status != 200:
-        raise Malformed(f"getNodeInfo: {fields.explain(answer)}")
-    info = fields.parse_object(answer.body)
+def _info(response: Answer) -> Mapping[str, Any]:
+    """Parse a getNodeInfo response. Raises Malformed with the node's error message."""
+    if response.status != 200:
+        raise Malformed(f"getNodeInfo: {fields.explain(response)}")
+    info = fields.parse_object(response.body)
     if info.keys() & {"error", "exception"}:
-        raise Malformed(f"getNodeInfo: {fields.explain(answer)}")
+        raise Malformed(f"getNodeInfo: {fields.explain(response)}")
     return info
 
 
 def _snapshot(info: Mapping[str, Any]) -> int | None:
-    """The milestone of the snapshot that the node began with: a local or, in old releases, the global one."""
+    """The milestone of the node's initial snapshot: a local one or, in old releases, the global one."""
     local = fields.optional_integer(info, "lastSnapshottedMilestoneIndex")
     return fields.optional_integer(info, "milestoneStartIndex") if local is None else local
 
 
-def _is_open(answer: Answer) -> bool | None:
-    """Whether the node took the command, None when the answer does not tell."""
-    if answer.status in BLOCKED:
+def _is_open(response: Answer) -> bool | None:
+    """Return True if the node accepted the command, None if the response is inconclusive."""
+    if response.status in BLOCKED_STATUSES:
         return False
-    if answer.status in UNCLEAR or 300 <= answer.status < 400:
+    if response.status in INCONCLUSIVE_STATUSES or 300 <= response.status < 400:
         return None
-    return not (answer.status in {400, 404} and b"is unknown" in answer.body)
+    return not (response.status in {400, 404} and b"is unknown" in response.body)
 
 
 def _features(info: Mapping[str, Any], limits: Mapping[str, bool | None]) -> tuple[str, ...] | None:
-    declared = fields.optional_texts(info, "features")
+    declared = fields.optional_strings(info, "features")
     if declared is None and limits.get(ATTACH) is not None:
         return (REMOTE_POW,) if limits[ATTACH] else ()
     return declared

@@ -1,8 +1,8 @@
-"""JSON-RPC 2.0 over HTTP: calls as bytes, answers as results; batches and single calls.
+"""JSON-RPC 2.0 over HTTP: encodes calls and parses responses, batched or single.
 
-Ids are the call's place, counted from 1. Read leniently is what can have one meaning only: an id given back
-as a text, answers in any order, `"error": null` beside a result, an error that is a mere text, no `jsonrpc`.
-Malformed is what could have two: another call's id, both a result and an error, neither of them."""
+A call's id is its position, counted from 1. Unambiguous deviations are tolerated: an id returned as a string, replies
+in any order, `"error": null` next to a result, an error that is a plain string, a missing `jsonrpc`. Ambiguous ones are
+malformed: another call's id, both a result and an error, or neither."""
 
 from __future__ import annotations
 
@@ -13,50 +13,47 @@ from typing import Any
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Question
-from nodegate.nodes.kinds.fields import described, parse, parse_beginning, quote
+from nodegate.nodes.kinds.fields import describe_value, parse, parse_truncated, quote
 
 HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
-    """One method with its parameters."""
-
     method: str
     params: tuple[Any, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """What came back for one call: a result (which may be null), or in words why there is none."""
+    """The reply to one call: a result (which may be null), or an error message."""
 
     method: str
     result: Any = None
     error: str | None = None
 
     def value(self) -> Any:
-        """The result. Raises Malformed with the node's own words for an error."""
+        """The result. Raises Malformed with the node's error message."""
         if self.error is not None:
             raise Malformed(f"{self.method}: {self.error}")
         return self.result
 
 
 def batch(calls: Sequence[Call]) -> Question:
-    """All calls in one request."""
-    question = _question([_request(call, number) for number, call in enumerate(calls, start=1)])
-    return replace(question, calls=len(calls))
+    request = _http_request([_request(call, number) for number, call in enumerate(calls, start=1)])
+    return replace(request, calls=len(calls))
 
 
 def single(call: Call) -> Question:
     """One call in one request; its id is 1."""
-    return _question(_request(call, 1))
+    return _http_request(_request(call, 1))
 
 
-def read_batch(calls: Sequence[Call], answer: Answer) -> tuple[Reply, ...] | None:
-    """The replies in the order of `calls`, missing ones as errors. None for what is no array of them."""
+def parse_batch(calls: Sequence[Call], response: Answer) -> tuple[Reply, ...] | None:
+    """The replies in the order of `calls`, missing ones as errors; None if the body is not an array of replies."""
     found: dict[int, Reply] = {}
     try:
-        if not isinstance(value := _parsed(answer), list):
+        if not isinstance(value := _parse_body(response), list):
             return None
         for element in value:
             number = _id(element) if isinstance(element, dict) else None
@@ -66,21 +63,21 @@ def read_batch(calls: Sequence[Call], answer: Answer) -> tuple[Reply, ...] | Non
     except Malformed:
         return None
     return tuple(
-        found.get(number) or Reply(method=call.method, error="no answer to it in the batch")
+        found.get(number) or Reply(method=call.method, error="missing from the batch response")
         for number, call in enumerate(calls, start=1)
     )
 
 
-def read_single(call: Call, answer: Answer) -> Reply:
-    """The reply to one call; whatever is no answer to it is an error in words."""
+def parse_single(call: Call, response: Answer) -> Reply:
+    """The reply to one call; an invalid response becomes an error reply."""
     try:
-        value = _parsed(answer)
+        value = _parse_body(response)
         if not isinstance(value, dict):
-            raise Malformed(f"one object was expected, the answer begins {quote(answer.body)}")
-        # An error may carry the id null when the server could not read the request's (specification, 5), and the
-        # id of a long answer may stand behind what was read of it.
-        if _id(value) != 1 and not (value.get("id") is None and ("error" in value or answer.partial)):
-            raise Malformed(f"the answer's id is {described(value.get('id'))}, not 1")
+            raise Malformed(f"one object was expected, the response begins {quote(response.body)}")
+        # An error may have a null id if the server could not parse the request's (specification, section 5), and the
+        # id of a large response may have been truncated.
+        if _id(value) != 1 and not (value.get("id") is None and ("error" in value or response.partial)):
+            raise Malformed(f"the response's id is {describe_value(value.get('id'))}, not 1")
         return _reply(call, value)
     except Malformed as error:
         return Reply(method=call.method, error=str(error))
@@ -90,27 +87,27 @@ def _request(call: Call, number: int) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": number, "method": call.method, "params": list(call.params)}
 
 
-def _question(body: Any) -> Question:
-    # Of a long answer the beginning will do: blocks of busy chains have megabytes of transactions. Single calls do
-    # not wait for each other: far away, each takes half a second with its handshake.
+def _http_request(body: Any) -> Question:
+    # A truncated response is enough: blocks of busy chains have megabytes of transactions. Single calls run in
+    # parallel: to a distant node each takes half a second with its handshake.
     data = json.dumps(body, separators=(",", ":")).encode()
     return Question(headers=HEADERS, body=data, partial=True, parallel=True)
 
 
-def _parsed(answer: Answer) -> Any:
-    """The body as JSON; servers differ in the status they give an error, so its body counts first."""
-    good = 200 <= answer.status < 300
+def _parse_body(response: Answer) -> Any:
+    """Parse the body as JSON. Servers use different statuses for errors, so an error in the body takes precedence."""
+    is_success = 200 <= response.status < 300
     try:
-        value = parse_beginning(answer.body) if answer.partial else parse(answer.body)
+        value = parse_truncated(response.body) if response.partial else parse(response.body)
     except Malformed as error:
-        raise Malformed(str(error) if good else f"status {answer.status}, {error}") from error
-    if not good and not (isinstance(value, dict) and value.get("error") is not None):
-        raise Malformed(f"status {answer.status}, body {quote(answer.body)}")
+        raise Malformed(str(error) if is_success else f"status {response.status}, {error}") from error
+    if not is_success and not (isinstance(value, dict) and value.get("error") is not None):
+        raise Malformed(f"status {response.status}, body {quote(response.body)}")
     return value
 
 
 def _id(element: Mapping[str, Any]) -> int | None:
-    """The id as the number that was sent, None when it is another thing. Some servers give it back as a text."""
+    """The id as an integer, else None. Some servers return it as a string."""
     number = element.get("id")
     if isinstance(number, str) and number.isascii() and number.isdecimal() and len(number) < 10:
         return int(number)
@@ -123,14 +120,14 @@ def _reply(call: Call, element: Mapping[str, Any]) -> Reply:
     if error is None and "result" in element:
         return Reply(method=call.method, result=result)
     if error is None or result is not None:
-        raise Malformed("the answer has both or neither of result and error")
-    return Reply(method=call.method, error=_words(error))
+        raise Malformed("the response has both or neither of result and error")
+    return Reply(method=call.method, error=_format_error(error))
 
 
-def _words(error: Any) -> str:
-    """An error in words: its code and text, or what stands there instead of them."""
+def _format_error(error: Any) -> str:
+    """Format an error as its code and message, or describe what was sent instead."""
     if not isinstance(error, dict):
-        return f"error {quote(error) if isinstance(error, str) else described(error)}"
+        return f"error {quote(error) if isinstance(error, str) else describe_value(error)}"
     code, message = error.get("code"), error.get("message")
     number = f"{code} " if type(code) is int and abs(code) < 2**63 else ""
-    return f"error {number}{quote(message) if isinstance(message, str) else 'without a text'}"
+    return f"error {number}{quote(message) if isinstance(message, str) else 'without a message'}"

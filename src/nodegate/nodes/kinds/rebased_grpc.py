@@ -1,5 +1,5 @@
 """Kind `rebased-grpc`: the gRPC API of IOTA Rebased's full nodes, which speaks HTTP/2 only. `GetServiceInfo`
-tells more than the JSON-RPC: also the oldest checkpoint that the node has."""
+reports more than the JSON-RPC: it includes the node's oldest checkpoint."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Reading, Seconds, Traffic
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import protobuf
-from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, Told
-from nodegate.nodes.kinds.fields import MAX_TEXT, quote
+from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
+from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
 from nodegate.nodes.kinds.rebased import PEERS
 
 _LEDGER: Final = "/iota.grpc.v1.ledger_service.LedgerService"
 _SERVICE_INFO: Final = f"{_LEDGER}/GetServiceInfo"
 _HEADERS: Final = {"content-type": "application/grpc", "te": "trailers"}
-_PREFIX: Final = 5
+_PREFIX_BYTES: Final = 5
 """Bytes before each message: whether it is compressed, and its length."""
 
-# Numbers of the answer's fields, and the names by which they are asked for.
+# Field numbers in the response, and their names in the read mask.
 _CHAIN, _EPOCH, _HEIGHT, _TIME, _LOWEST, _SERVER = 1, 3, 4, 5, 6, 8
 _MASK: Final = (
     "chain_id", "epoch", "executed_checkpoint_height", "executed_checkpoint_timestamp", "lowest_available_checkpoint", "server",
@@ -39,7 +39,7 @@ class RebasedGrpc(KindAdapter):
         ),
         counts_hops=True,
     )
-    criteria = Criteria(max_lag=50, max_latency=Seconds(2.0), max_head_age=Seconds(60.0))
+    criteria = Criteria(unit="checkpoint", max_lag=50, max_latency=Seconds(2.0), max_head_age=Seconds(60.0))
 
     conventions = Conventions(
         port=50051,
@@ -50,13 +50,12 @@ class RebasedGrpc(KindAdapter):
         peers=PEERS,
     )
 
-    def conversation(self, node: Node) -> Conversation[Told]:
-        """One call."""
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
         mask = b"".join(protobuf.field(1, name.encode()) for name in _MASK)
         message = protobuf.field(1, mask)
-        body = b"\0" + len(message).to_bytes(_PREFIX - 1) + message
-        (answer,) = yield (Question(path=_SERVICE_INFO, headers=_HEADERS, body=body, http2=True),)
-        info = protobuf.fields(_message(answer))
+        body = b"\0" + len(message).to_bytes(_PREFIX_BYTES - 1) + message
+        (response,) = yield (Question(path=_SERVICE_INFO, headers=_HEADERS, body=body, http2=True),)
+        info = protobuf.fields(_message(response))
         epoch, lowest, server = info.get(_EPOCH), info.get(_LOWEST), info.get(_SERVER)
         app, _, version = _text(server).partition("/")
         reading = Reading(
@@ -68,20 +67,20 @@ class RebasedGrpc(KindAdapter):
             app=app or None,
             version=version.partition("-")[0] or None,
         )
-        return Told(reading)
+        return ProbeResult(reading)
 
 
-def _message(answer: Answer) -> bytes:
-    """The message in an answer. Raises Malformed with the node's own words for an error."""
-    if answer.status != 200:
-        raise Malformed(f"status {answer.status}, body {quote(answer.body)}")
-    if (code := answer.headers.get("grpc-status", "0")) != "0":
+def _message(response: Answer) -> bytes:
+    """Extract the message from a response. Raises Malformed with the node's error message."""
+    if response.status != 200:
+        raise Malformed(f"status {response.status}, body {quote(response.body)}")
+    if (code := response.headers.get("grpc-status", "0")) != "0":
         raise Malformed(
-            f"gRPC status {quote(code)}: {quote(unquote(answer.headers.get('grpc-message', '')))}"
+            f"gRPC status {quote(code)}: {quote(unquote(response.headers.get('grpc-message', '')))}"
         )
-    prefix, message = answer.body[:_PREFIX], answer.body[_PREFIX:]
-    if len(prefix) < _PREFIX or prefix[0] or int.from_bytes(prefix[1:]) != len(message):
-        raise Malformed(f"one whole gRPC message was expected, the answer begins {quote(answer.body)}")
+    prefix, message = response.body[:_PREFIX_BYTES], response.body[_PREFIX_BYTES:]
+    if len(prefix) < _PREFIX_BYTES or prefix[0] or int.from_bytes(prefix[1:]) != len(message):
+        raise Malformed(f"one whole gRPC message was expected, the response begins {quote(response.body)}")
     return message
 
 
@@ -92,7 +91,7 @@ def _first(message: int | bytes | None) -> int | bytes | None:
 
 def _number(value: int | bytes | None, name: str) -> int:
     if not isinstance(value, int):
-        raise Malformed(f"{name} is {'missing' if value is None else 'no number'}")
+        raise Malformed(f"{name} is {'missing' if value is None else 'not a number'}")
     return value
 
 
@@ -102,6 +101,6 @@ def _identifier(digest: int | bytes | None) -> str | None:
 
 
 def _text(value: int | bytes | None) -> str:
-    """A printable text, "" for what is none."""
+    """A printable string, else ""."""
     text = value.decode(errors="replace") if isinstance(value, bytes) else ""
-    return text if len(text) <= MAX_TEXT and text.isprintable() else ""
+    return text if len(text) <= MAX_STRING_LENGTH and text.isprintable() else ""

@@ -1,1 +1,1 @@
-"""Probes nodes: schedule, connections, and limits on time and size of answers."""
+"""Node probes: scheduling, connections, timeouts and response size limits."""

@@ -1,8 +1,7 @@
-"""Chooses the IP address of a node to probe: names are resolved regularly, but the chosen address stays.
+"""DNS resolution for probes: names are resolved regularly, but the chosen address is sticky.
 
-An address that has answered stays as long as its name still resolves to it, so that probes, verdicts and the
-server in HAProxy concern the same machine. After a failed lookup the last known addresses stay: a broken name
-server must not empty the pool."""
+An address that has responded is kept while its name resolves to it, so that probes, health state and HAProxy's server
+refer to the same machine. A failed lookup keeps the last known addresses: a broken name server must not empty the pool."""
 
 from __future__ import annotations
 
@@ -14,19 +13,19 @@ from dataclasses import dataclass, field
 
 from nodegate.common.model import Failure, FailureKind
 
-# Seconds a lookup is good for: the usual time to live of records that change on purpose is 30 to 60.
-LOOKUP_AGE = 30.0
-# Failures in a row after which another address of the name may be tried: by then the verdict has fallen
-# (default after three), so the change takes nothing out of service.
-PATIENCE = 5
+# Seconds for which a lookup is cached: records that are meant to change usually have a TTL of 30 to 60.
+LOOKUP_TTL = 30.0
+# Consecutive failures before another address of the name is tried. By then the node is down (after three by
+# default), so the switch takes nothing out of service.
+MAX_FAILURES = 5
 
-# Answers of getaddrinfo that say "there is no such name", as opposed to "ask again later".
+# getaddrinfo errors that mean "no such name", as opposed to "try again later".
 _NO_SUCH_NAME = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", -5)})
 
 
 @dataclass(slots=True)
 class _Name:
-    """What is known of one host name; `looked_up` is loop time."""
+    """The resolver state of one host name; `looked_up` is loop time."""
 
     addresses: tuple[str, ...] = ()
     looked_up: float = float("-inf")
@@ -36,7 +35,7 @@ class _Name:
 
 @dataclass(slots=True)
 class _Choice:
-    """The address in use for one host and port, and how often it failed since it last answered."""
+    """The address in use for one host and port, and its consecutive failures."""
 
     address: str
     failures: int = 0
@@ -53,45 +52,43 @@ class Addresses:
     async def candidates(self, host: str, port: int) -> tuple[str, ...] | Failure:
         """The addresses of the name `host` to try, in order: only the one in use if there is one, else all."""
         name = self._names.setdefault(host, _Name())
-        if asyncio.get_running_loop().time() - name.looked_up > LOOKUP_AGE:
+        if asyncio.get_running_loop().time() - name.looked_up > LOOKUP_TTL:
             await self._refresh(host, name)
         if not name.addresses:
             return Failure(kind=FailureKind.NAME, text=name.failure or f"the name {host} has no address")
         choice = self._choices.get((host, port))
         if choice is not None and choice.address in name.addresses:
-            if choice.failures < PATIENCE:
+            if choice.failures < MAX_FAILURES:
                 return (choice.address,)
             after = name.addresses.index(choice.address) + 1
             return name.addresses[after:] + name.addresses[:after]
         return name.addresses
 
-    def worked(self, host: str, port: int, address: str) -> None:
-        """The address answered: it is the one in use from now on."""
+    def record_success(self, host: str, port: int, address: str) -> None:
+        """Record a response: this address is used from now on."""
         if host != address:
             self._choices[host, port] = _Choice(address)
 
-    def failed(self, host: str, port: int, address: str) -> None:
-        """The address could not be reached, or did not answer."""
+    def record_failure(self, host: str, port: int, address: str) -> None:
+        """Record that the address was unreachable or did not respond."""
         choice = self._choices.get((host, port))
-        if choice is not None and choice.failures < PATIENCE:
+        if choice is not None and choice.failures < MAX_FAILURES:
             choice.failures += choice.address == address
         elif host != address:
-            # Nothing proven is in use: begin with the next one, since a silent address uses up a whole probe.
-            self._choices[host, port] = _Choice(address, failures=PATIENCE)
+            # No working address is in use: start with the next one, since a silent address uses up a whole probe.
+            self._choices[host, port] = _Choice(address, failures=MAX_FAILURES)
 
     def keep(self, hosts: set[str]) -> None:
-        """Forget all hosts but these."""
         self._names = {host: name for host, name in self._names.items() if host in hosts}
         self._choices = {key: choice for key, choice in self._choices.items() if key[0] in hosts}
 
     def close(self) -> None:
-        """Give up all lookups that are under way."""
         for name in self._names.values():
             if name.lookup is not None:
                 name.lookup.cancel()
 
     async def _refresh(self, host: str, name: _Name) -> None:
-        """One lookup at a time per name, shared by all who wait; it goes on if one of them gives up."""
+        """Start one lookup per name, shared by all waiters; it continues if one of them is cancelled."""
         if name.lookup is None:
             name.lookup = asyncio.create_task(self._look_up(host, name))
         if not name.addresses:
@@ -114,11 +111,10 @@ class Addresses:
 
 
 async def resolve(host: str) -> tuple[str, ...]:
-    """All addresses of `host` in the system's order of preference. Raises OSError or UnicodeError. In a
-    thread of its own, which does not keep the process: the usual pool is joined at exit, and a name server
-    that does not answer would hold up `nodegate check` for half a minute."""
+    """All addresses of `host` in the system's order of preference. Raises OSError or UnicodeError. Uses a daemon
+    thread: the default pool is joined at exit, so a dead name server would block `nodegate check` for half a minute."""
     result: Future[tuple[str, ...]] = Future()
-    result.set_running_or_notify_cancel()  # nobody can stop a lookup
+    result.set_running_or_notify_cancel()  # a lookup cannot be cancelled
 
     def work() -> None:
         try:

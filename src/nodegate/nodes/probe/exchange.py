@@ -1,7 +1,7 @@
 """One HTTP exchange with a node, bounded in time and bytes, whatever the other side does.
 
 No redirect is followed, no proxy taken from the environment, no cookie kept, nothing decompressed. Each
-exchange opens a connection of its own: a node that cannot accept any is what clients would meet."""
+exchange opens a new connection, because clients would also fail on a node that cannot accept any."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ class Deadline:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Exchanged:
-    """`address` was asked last (None: none was). Without a connection the node never saw the question."""
+class ExchangeResult:
+    """`address` is the last one tried, if any. Unless `connected`, the node never saw the request."""
 
     outcome: Answer | Failure
     address: str | None
@@ -55,21 +55,20 @@ class Exchanged:
 
 @dataclass(slots=True)
 class _Stage:
-    """How far an exchange has come, for the words of a timeout; `connected_at` is by `perf_counter`: an event loop's
-    own clock may stand still for a whole turn of it."""
+    """Progress for the timeout message. `connected_at` uses `perf_counter`: the loop's clock may stand still."""
 
-    doing: str
+    timeout_message: str
     address: str | None = None
     connected_at: float | None = None
 
     def connect(self) -> None:
-        """The connection stands: from now on it is the node's own time."""
+        """Mark the connection as established: from now on, time counts as the node's latency."""
         self.connected_at = perf_counter()
-        self.doing = "connected, but there was no answer"
+        self.timeout_message = "connected, but no response"
 
 
 class Exchanger:
-    """Asks nodes. An async context manager, for one event loop."""
+    """The HTTP client for probes. An async context manager, for one event loop."""
 
     def __init__(self, *, max_bytes: int) -> None:
         self._max_bytes = max_bytes
@@ -97,29 +96,30 @@ class Exchanger:
             await self._session.close()
 
     def keep(self, hosts: set[str]) -> None:
-        """Forget the addresses of all hosts but these."""
         self._addresses.keep(hosts)
 
-    async def ask(self, target: Target, question: Question, deadline: Deadline) -> Exchanged:
-        """One question to one node. Every fault of the node or of the way to it is a Failure. Raises
-        Unavailable when this machine cannot ask (no file descriptors, no memory)."""
-        stage = _Stage(doing=f"the name {target.host} was not resolved")
+    async def send(self, target: Target, request: Question, deadline: Deadline) -> ExchangeResult:
+        """Send one request to one node. Node and network errors are returned as a Failure. Raises Unavailable if
+        this machine cannot probe (out of file descriptors or memory)."""
+        stage = _Stage(timeout_message=f"the name {target.host} was not resolved")
         try:
             async with asyncio.timeout(None) as timeout:
-                end = asyncio.get_running_loop().call_at(deadline.at, _end, timeout, deadline.at)
+                end = asyncio.get_running_loop().call_at(deadline.at, _expire, timeout, deadline.at)
                 try:
-                    outcome = await self._ask_candidates(target, question, stage)
+                    outcome = await self._try_addresses(target, request, stage)
                 finally:
                     end.cancel()
         except TimeoutError:
             if stage.address is not None:
-                self._addresses.failed(target.asked, target.port, stage.address)
-            text = f"{stage.doing} within {deadline.seconds:g} s"
+                self._addresses.record_failure(target.connect_host, target.port, stage.address)
+            text = f"{stage.timeout_message} within {deadline.seconds:g} s"
             outcome = Failure(kind=FailureKind.TIMEOUT, text=text)
-        return Exchanged(outcome=outcome, address=stage.address, connected=stage.connected_at is not None)
+        return ExchangeResult(
+            outcome=outcome, address=stage.address, connected=stage.connected_at is not None
+        )
 
-    async def _ask_candidates(self, target: Target, question: Question, stage: _Stage) -> Answer | Failure:
-        candidates: tuple[str, ...] | Failure = (target.asked,)
+    async def _try_addresses(self, target: Target, request: Question, stage: _Stage) -> Answer | Failure:
+        candidates: tuple[str, ...] | Failure = (target.connect_host,)
         if not target.literal and target.pinned is None:
             candidates = await self._addresses.candidates(target.host, target.port)
         if isinstance(candidates, Failure):
@@ -127,34 +127,34 @@ class Exchanger:
         outcome: Answer | Failure = Failure(kind=FailureKind.NAME, text=f"{target.host} has no address")
         for address in candidates:
             stage.address, stage.connected_at = address, None
-            stage.doing = f"no connection to {host_port(address, target.port)}"
+            stage.timeout_message = f"no connection to {host_port(address, target.port)}"
             try:
-                outcome = await self._exchange(target, address, question, stage)
+                outcome = await self._exchange(target, address, request, stage)
             except TimeoutError:
                 raise
             except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
                 outcome = failure_of(error, host_port(address, target.port))
             if isinstance(outcome, Answer):
-                self._addresses.worked(target.asked, target.port, address)
+                self._addresses.record_success(target.connect_host, target.port, address)
                 break
-            self._addresses.failed(target.asked, target.port, address)
+            self._addresses.record_failure(target.connect_host, target.port, address)
             if outcome.kind is not FailureKind.REFUSED:
                 break
         return outcome
 
     async def _exchange(
-        self, target: Target, address: str, question: Question, stage: _Stage
+        self, target: Target, address: str, request: Question, stage: _Stage
     ) -> Answer | Failure:
         assert self._session is not None, "enter the Exchanger first"
-        path = question.path.replace(KEY, target.key) if question.absolute else target.path + question.path
-        if question.http2:
-            return await self._over_http2(target, address, path, question, stage)
+        path = request.path.replace(KEY, target.key) if request.absolute else target.path + request.path
+        if request.http2:
+            return await self._over_http2(target, address, path, request, stage)
         started = perf_counter()
         async with self._session.request(
-            question.method,
+            request.method,
             _url(target.scheme, host_port(address, target.port), path),
-            data=question.body or None,
-            headers={**question.headers, **target.headers, "Host": target.host_header},
+            data=request.body or None,
+            headers={**request.headers, **target.headers, "Host": target.host_header},
             allow_redirects=False,
             ssl=system_context() if target.tls is True else target.tls,
             server_hostname=None if target.literal else target.host,
@@ -164,11 +164,11 @@ class Exchanger:
             if coding.lower() != "identity":
                 return Failure(
                     kind=FailureKind.MALFORMED,
-                    text=f"the answer is compressed ({quote(coding, 20)}) although that was not asked for",
+                    text=f"the response is compressed ({quote(coding, 20)}) although that was not requested",
                 )
-            # The answer to HEAD tells the length of a body that does not come.
-            length = None if question.method == "HEAD" else response.content_length
-            body = await self._read(response, length, stage, partial=question.partial)
+            # A response to HEAD has a Content-Length but no body.
+            length = None if request.method == "HEAD" else response.content_length
+            body = await self._read(response, length, stage, partial=request.partial)
             if isinstance(body, Failure):
                 return body
             begun = started if stage.connected_at is None else stage.connected_at
@@ -182,12 +182,12 @@ class Exchanger:
             )
 
     async def _over_http2(
-        self, target: Target, address: str, path: str, question: Question, stage: _Stage
+        self, target: Target, address: str, path: str, request: Question, stage: _Stage
     ) -> Answer | Failure:
         from nodegate.nodes.probe import http2  # few gateways need it
 
         try:
-            response = await http2.exchange(target, address, path, question, self._max_bytes, stage.connect)
+            response = await http2.exchange(target, address, path, request, self._max_bytes, stage.connect)
         except Malformed as error:
             return Failure(kind=FailureKind.MALFORMED, text=str(error))
         if len(response.body) > self._max_bytes:
@@ -201,15 +201,15 @@ class Exchanger:
         )
 
     def _too_large(self) -> Failure:
-        return Failure(kind=FailureKind.TOO_LARGE, text=f"the answer has more than {self._max_bytes} bytes")
+        return Failure(kind=FailureKind.TOO_LARGE, text=f"the response has more than {self._max_bytes} bytes")
 
     async def _read(
         self, response: aiohttp.ClientResponse, length: int | None, stage: _Stage, *, partial: bool
     ) -> bytes | Failure:
-        """The body; of one that is too long the beginning where `partial` will do, else a failure."""
+        """Read the body. An oversized one is truncated with `partial`, and a failure otherwise."""
         body = bytearray()
         if partial or length is None or length <= self._max_bytes:
-            stage.doing = "the answer was not complete"
+            stage.timeout_message = "the response was not complete"
             async for chunk in response.content.iter_any():
                 body += chunk
                 if len(body) > self._max_bytes:
@@ -220,15 +220,14 @@ class Exchanger:
         return bytes(body) if partial else self._too_large()
 
 
-def _end(timeout: asyncio.Timeout, at: float) -> None:
-    """End an exchange that had until `at`. If that is noticed late, the machine was busy, and the answer may be there unread:
-    it gets as much longer."""
+def _expire(timeout: asyncio.Timeout, at: float) -> None:
+    """Time out an exchange with the deadline `at`. If this runs late, the machine was busy and the response may be
+    waiting unread, so the deadline is extended by the delay."""
     now = asyncio.get_running_loop().time()
     timeout.reschedule(now + (now - at))
 
 
 def _connection_trace() -> aiohttp.TraceConfig:
-    """Tells the stage of an exchange when its connection stands."""
     trace = aiohttp.TraceConfig()
 
     async def connected(
@@ -243,15 +242,15 @@ def _connection_trace() -> aiohttp.TraceConfig:
 
 
 @lru_cache(maxsize=16_384)
-def _url(scheme: str, place: str, path: str) -> URL:
+def _url(scheme: str, address: str, path: str) -> URL:
     """Parsed once: it costs as much as a tenth of a probe."""
-    return URL(f"{scheme}://{place}{path}", encoded=True)
+    return URL(f"{scheme}://{address}{path}", encoded=True)
 
 
-# What this machine lacks, not the node: no verdict may come of it.
-_OUR_FAULT = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-# How a connection attempt can fail, and whose next address is worth a try.
-_CONNECT: dict[int, tuple[FailureKind, str]] = {
+# Local resource shortages, which must not affect a node's health state.
+_LOCAL_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+# Connection errors; after REFUSED the next address is tried.
+_CONNECT_ERRORS: dict[int, tuple[FailureKind, str]] = {
     errno.ECONNREFUSED: (FailureKind.REFUSED, "connection refused"),
     errno.EHOSTUNREACH: (FailureKind.REFUSED, "no route to the host"),
     errno.ENETUNREACH: (FailureKind.REFUSED, "network unreachable"),
@@ -264,23 +263,23 @@ _CONNECT: dict[int, tuple[FailureKind, str]] = {
 }
 
 
-def failure_of(error: Exception, place: str) -> Failure:
-    """What went wrong, in words. Raises Unavailable when it is this machine's fault."""
+def failure_of(error: Exception, address: str) -> Failure:
+    """Convert an exception to a Failure. Raises Unavailable for a local resource shortage."""
     cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
     if isinstance(cause, ssl.SSLError) or isinstance(error, aiohttp.ClientSSLError):
         return Failure(kind=FailureKind.TLS, text=_tls_error_text(cause))
     if isinstance(error, aiohttp.ClientResponseError):
-        return Failure(kind=FailureKind.MALFORMED, text=f"the answer is not HTTP: {quote(error.message)}")
+        return Failure(kind=FailureKind.MALFORMED, text=f"the response is not HTTP: {quote(error.message)}")
     if isinstance(error, (aiohttp.ServerDisconnectedError, asyncio.IncompleteReadError)):
-        return Failure(kind=FailureKind.CLOSED, text="connection closed without an answer")
+        return Failure(kind=FailureKind.CLOSED, text="connection closed without a response")
     if isinstance(error, aiohttp.ClientPayloadError):
-        return Failure(kind=FailureKind.CLOSED, text="connection closed in the middle of the answer")
+        return Failure(kind=FailureKind.CLOSED, text="connection closed in the middle of the response")
     number = cause.errno if isinstance(cause, OSError) and cause.errno is not None else 0
-    if number in _OUR_FAULT:
+    if number in _LOCAL_ERRNOS:
         raise Unavailable(f"this machine cannot probe: {os.strerror(number)}") from error
-    kind, words = _CONNECT.get(number, (FailureKind.CLOSED, ""))
-    words = words or (os.strerror(number) if number > 0 else quote(str(cause) or "connection lost"))
-    return Failure(kind=kind, text=f"{words} ({place})")
+    kind, message = _CONNECT_ERRORS.get(number, (FailureKind.CLOSED, ""))
+    message = message or (os.strerror(number) if number > 0 else quote(str(cause) or "connection lost"))
+    return Failure(kind=kind, text=f"{message} ({address})")
 
 
 def _tls_error_text(error: Exception) -> str:
@@ -290,6 +289,8 @@ def _tls_error_text(error: Exception) -> str:
     if isinstance(inner, Exception):
         return _tls_error_text(inner)
     reason = getattr(error, "reason", None) or "handshake refused"
-    words = str(reason).replace("_", " ").lower()
-    hint = "; does the node speak plain HTTP?" if "wrong version" in words or "record layer" in words else ""
-    return f"the TLS handshake failed: {words}{hint}"
+    message = str(reason).replace("_", " ").lower()
+    hint = (
+        "; does the node speak plain HTTP?" if "wrong version" in message or "record layer" in message else ""
+    )
+    return f"the TLS handshake failed: {message}{hint}"

@@ -1,4 +1,4 @@
-"""One request over HTTP/2 on a connection of its own, for nodes that speak nothing else."""
+"""One HTTP/2 request on a new connection, for nodes that support nothing else."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from nodegate.common.model import Question
 from nodegate.common.systemfile.pem import client_context
 from nodegate.nodes.probe.target import Target
 
-_CHUNK = 65_536
+_CHUNK_BYTES = 65_536
 
 
 @dataclass(slots=True)
 class Response:
-    """What has come so far. `headers` has those behind the body, too."""
+    """The response so far. `headers` includes trailers."""
 
     headers: dict[str, str] = field(default_factory=dict)
     body: bytearray = field(default_factory=bytearray)
-    whole: bool = False
+    complete: bool = False
 
 
 @lru_cache(maxsize=8)
 def tls_context(verified: ssl.SSLContext | bool) -> ssl.SSLContext:
-    """A context that offers HTTP/2. One that a pool brought along is changed: all its nodes are of this kind."""
+    """A context that offers HTTP/2. A pool's own context is modified in place: all its nodes are of this kind."""
     context = verified if isinstance(verified, ssl.SSLContext) else client_context(None)
     if verified is False:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -42,16 +42,16 @@ def tls_context(verified: ssl.SSLContext | bool) -> ssl.SSLContext:
 
 
 async def exchange(
-    target: Target, address: str, path: str, question: Question, max_bytes: int, connected: Callable[[], None]
+    target: Target, address: str, path: str, request: Question, max_bytes: int, connected: Callable[[], None]
 ) -> Response:
     """Send a request and read its response up to a little more than `max_bytes`. `connected` is called once the
-    connection stands. Raises OSError and IncompleteReadError as streams do, Malformed for what is not HTTP/2."""
+    connection is established. Raises OSError, IncompleteReadError, and Malformed for another protocol."""
     tls = tls_context(target.tls) if target.scheme == "https" else None
     name = None if tls is None else address if target.literal else target.host
     reader, writer = await asyncio.open_connection(address, target.port, ssl=tls, server_hostname=name)
     head = {
-        ":method": question.method, ":scheme": target.scheme, ":authority": target.host_header, ":path": path or "/",
-        "user-agent": f"nodegate/{__version__}", **question.headers,
+        ":method": request.method, ":scheme": target.scheme, ":authority": target.host_header, ":path": path or "/",
+        "user-agent": f"nodegate/{__version__}", **request.headers,
     }  # fmt: skip
     try:
         connected()
@@ -60,32 +60,30 @@ async def exchange(
         client.send_headers(
             1, [*head.items(), *((name.lower(), value) for name, value in target.headers.items())]
         )
-        client.send_data(1, question.body, end_stream=True)
+        client.send_data(1, request.body, end_stream=True)
         response = Response()
-        while not response.whole and len(response.body) <= max_bytes:
+        while not response.complete and len(response.body) <= max_bytes:
             writer.write(client.data_to_send())
-            if not (data := await reader.read(_CHUNK)):
+            if not (data := await reader.read(_CHUNK_BYTES)):
                 raise asyncio.IncompleteReadError(bytes(response.body), None)
-            if data.startswith(
-                b"HTTP/1"
-            ):  # to an HTTP/2 reader that is the beginning of a frame of megabytes
-                raise Malformed("the answer is HTTP/1, not HTTP/2")
+            if data.startswith(b"HTTP/1"):  # h2 would read this as the start of a huge frame
+                raise Malformed("the response is HTTP/1, not HTTP/2")
             for event in client.receive_data(data):
-                _take(response, client, event)
+                _handle_event(response, client, event)
         return response
     except h2.exceptions.ProtocolError as error:
-        raise Malformed(f"the answer is not HTTP/2: {error}") from error
+        raise Malformed(f"the response is not HTTP/2: {error}") from error
     finally:
         writer.transport.abort()
 
 
-def _take(response: Response, client: h2.connection.H2Connection, event: h2.events.Event) -> None:
+def _handle_event(response: Response, client: h2.connection.H2Connection, event: h2.events.Event) -> None:
     if isinstance(event, h2.events.ResponseReceived | h2.events.TrailersReceived):
         response.headers |= {str(name): str(value) for name, value in event.headers or ()}
     elif isinstance(event, h2.events.DataReceived):
         response.body += event.data or b""
         client.acknowledge_received_data(event.flow_controlled_length or 0, 1)
     elif isinstance(event, h2.events.StreamEnded):
-        response.whole = True
-    elif isinstance(event, h2.events.StreamReset | h2.events.ConnectionTerminated) and not response.whole:
+        response.complete = True
+    elif isinstance(event, h2.events.StreamReset | h2.events.ConnectionTerminated) and not response.complete:
         raise ConnectionResetError("the node ended the request")

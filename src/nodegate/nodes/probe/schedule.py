@@ -1,8 +1,8 @@
 """Schedules the probes of all nodes. Pure: the time is passed in.
 
-Each node has its own grid of times, one interval apart, so that a slow answer does not shift the next
-question; the jitter is taken from a digest of the node's id and the number of the cycle, so it is the same
-after every start and needs no random numbers. Nothing here costs more than O(log nodes) per probe."""
+Each node has its own grid of times, one interval apart, so that a slow response does not shift the next probe. The
+jitter comes from a hash of the node's id and the cycle number, so it is the same after every start and needs no random
+numbers. Nothing here costs more than O(log nodes) per probe."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from nodegate.common.settings import ProbeSettings
 
 # How fast a batch of new nodes gets its first probes: at once for a few (a lone node must not wait), within
 # a second for up to a thousand, and never more than a thousand a second.
-FIRST_STEP = 0.05
-FIRST_WITHIN = 1.0
-FIRST_RATE = 1000.0
+FIRST_PROBE_STEP = 0.05
+FIRST_PROBE_WINDOW = 1.0
+FIRST_PROBE_RATE = 1000.0
 # Probes of failing nodes often take the whole timeout. They may hold half of the slots, so that a dead rack
 # cannot starve the probes of all others just when those matter most.
 FAILING_SHARE = 0.5
 
-USUAL_RATE = 500.0
-"""Probes a second, from which on nodes are asked less often. They take a quarter to a half of a core."""
+TARGET_PROBE_RATE = 500.0
+"""Probes per second above which the interval is stretched. They take a quarter to a half of a core."""
 
-PROVEN = 3
-"""Probes in a row that must have passed before a node is asked as seldom as its interval says."""
+MIN_SUCCESSES = 3
+"""Consecutive successful probes before a node's own, longer interval applies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +42,7 @@ class Start:
 
 @dataclass(slots=True)
 class _Entry:
-    """One node. `base` is its place on the grid, `ticket` tells its valid heap entry from stale ones."""
+    """One node. `base` is its time on the grid; `ticket` distinguishes its valid heap entry from stale ones."""
 
     phase: float
     base: float = 0.0
@@ -55,20 +55,19 @@ class _Entry:
     again: bool = False
     failing_since: float | None = None
     doublings: int = 0
-    good: int = 0  # probes in a row that have passed
+    successes: int = 0  # consecutive successful probes
 
 
 _Heap = list[tuple[float, int, str]]
 
 
 class Schedule:
-    """The times of all nodes. Never hands out a node that is already in flight. `intervals` are those of nodes that are to be
-    asked seldom, once they have proven to be healthy. While there are very many nodes, all are asked less often, but at least
-    every `longest` seconds."""
+    """The probe times of all nodes. Never returns a node that is already in flight. `intervals` are longer per-node
+    intervals, used once a node has proven healthy. In large fleets the interval stretches up to `max_interval` seconds."""
 
-    def __init__(self, settings: ProbeSettings, longest: float = 0.0) -> None:
+    def __init__(self, settings: ProbeSettings, max_interval: float = 0.0) -> None:
         self._settings = settings
-        self._longest = longest
+        self._max_interval = max_interval
         self._entries: dict[str, _Entry] = {}
         self._first: _Heap = []
         self._healthy: _Heap = []
@@ -76,7 +75,7 @@ class Schedule:
         self._heaps = (self._first, self._healthy, self._failing)
         self._tickets = 0
         self._failing_in_flight = 0
-        self._failing_room = max(1, int(settings.concurrency * FAILING_SHARE))
+        self._max_failing_in_flight = max(1, int(settings.concurrency * FAILING_SHARE))
         self.intervals: Mapping[str, Seconds] = {}
 
     def __len__(self) -> int:
@@ -85,17 +84,19 @@ class Schedule:
     @property
     def interval(self) -> Seconds:
         """Seconds between two probes of one node now."""
-        return Seconds(max(self._settings.interval, min(self._longest, len(self._entries) / USUAL_RATE)))
+        return Seconds(
+            max(self._settings.interval, min(self._max_interval, len(self._entries) / TARGET_PROBE_RATE))
+        )
 
     def update(self, node_ids: Iterable[str], now: Instant) -> None:
-        """Take on the nodes that are new, forget those that are gone, leave the others' times alone."""
+        """Add new nodes and drop removed ones; the others keep their times."""
         wanted = set(node_ids)
         for node_id in self._entries.keys() - wanted:
-            self._land(self._entries.pop(node_id))
+            self._clear_in_flight(self._entries.pop(node_id))
         fresh = wanted - self._entries.keys()
         self._entries |= {node_id: _Entry(phase=_fraction(node_id, 0)) for node_id in fresh}
-        interval, soonest = self.interval, min(FIRST_WITHIN, FIRST_STEP * len(fresh))
-        spread = min(interval, max(soonest, len(fresh) / FIRST_RATE))
+        interval, soonest = self.interval, min(FIRST_PROBE_WINDOW, FIRST_PROBE_STEP * len(fresh))
+        spread = min(interval, max(soonest, len(fresh) / FIRST_PROBE_RATE))
         for node_id in fresh:
             entry = self._entries[node_id]
             entry.base = now + entry.phase * interval
@@ -104,7 +105,7 @@ class Schedule:
             self._compact()
 
     def soon(self, node_id: str, now: Instant) -> None:
-        """Ask the node now, or right after the probe that is in flight; an unknown node is nobody's."""
+        """Schedule the node now, or right after its probe in flight. Unknown nodes are ignored."""
         entry = self._entries.get(node_id)
         if entry is None:
             return
@@ -113,11 +114,10 @@ class Schedule:
         elif entry.due > now or not entry.first:
             self._put(node_id, entry, now, first=True)
 
-    def start(self, now: Instant, room: int) -> list[Start]:
-        """Take the nodes that are due, at most `room`; they count as in flight until `done` is called. Those that are new or
-        that somebody waits for go first, then those that are longest overdue."""
+    def start(self, now: Instant, capacity: int) -> list[Start]:
+        """Take up to `capacity` due nodes, in flight until `done`: new and urgent first, then the most overdue."""
         started: list[Start] = []
-        while len(started) < room and (node_id := self._pop(now)) is not None:
+        while len(started) < capacity and (node_id := self._pop(now)) is not None:
             entry = self._entries[node_id]
             entry.in_flight = True
             entry.counted_failing = entry.failing_since is not None
@@ -128,12 +128,12 @@ class Schedule:
         return started
 
     def done(self, node_id: str, now: Instant, *, ok: bool | None, again_in: Seconds | None = None) -> None:
-        """`ok` None: it said nothing of the node. `again_in` None: the node's grid tells when."""
+        """Finish a probe. `ok` None: it was inconclusive. `again_in` None: follow the node's grid."""
         entry = self._entries.get(node_id)
         if entry is None or not entry.in_flight:
             return
-        self._land(entry)
-        entry.good = entry.good + 1 if ok else 0 if ok is False else entry.good
+        self._clear_in_flight(entry)
+        entry.successes = entry.successes + 1 if ok else 0 if ok is False else entry.successes
         if ok:
             entry.failing_since, entry.doublings = None, 0
         elif ok is False and entry.failing_since is None:
@@ -145,24 +145,24 @@ class Schedule:
         self._put(node_id, entry, now if again else due, first=again)
 
     def next_due(self) -> Instant | None:
-        """When `start` will have something to give; None: not before a `done`, `soon` or `update`."""
+        """When `start` will next return a node; None: not before a `done`, `soon` or `update`."""
         heads = [heap[0][0] for heap in self._open_heaps() if self._clean(heap)]
         return Instant(min(heads)) if heads else None
 
     def _next(self, node_id: str, entry: _Entry, now: float) -> float:
-        """The next time on the node's grid; for the long dead a growing pause, within its bound."""
+        """The next time on the node's grid, or a capped exponential backoff for a node that has long been failing."""
         settings = self._settings
-        seldom = self.intervals.get(node_id, self.interval)
-        interval = seldom if entry.good >= PROVEN else self.interval
+        node_interval = self.intervals.get(node_id, self.interval)
+        interval = node_interval if entry.successes >= MIN_SUCCESSES else self.interval
         entry.cycle += 1
         spread = settings.jitter * _fraction(node_id, entry.cycle)
         if entry.failing_since is not None and now - entry.failing_since >= settings.backoff_after:
-            longest = max(seldom, settings.backoff_max)
-            pause = min(longest, settings.interval * 2.0 ** min(entry.doublings + 1, 32))
+            max_backoff = max(node_interval, settings.backoff_max)
+            backoff = min(max_backoff, settings.interval * 2.0 ** min(entry.doublings + 1, 32))
             entry.doublings += 1
-            # The grid goes on behind the pause, so that a healed node falls back into step.
-            entry.base = now + pause
-            return now + pause * (1 - spread)
+            # The grid resumes after the backoff, so that a recovered node falls back into step.
+            entry.base = now + backoff
+            return now + backoff * (1 - spread)
         steps = max(1, math.floor((now - entry.base) / interval) + 1)
         if entry.base <= now:
             entry.base += steps * interval
@@ -182,10 +182,10 @@ class Schedule:
         return heapq.heappop(heap)[2]
 
     def _open_heaps(self) -> tuple[_Heap, ...]:
-        return self._heaps[: 2 if self._failing_in_flight >= self._failing_room else 3]
+        return self._heaps[: 2 if self._failing_in_flight >= self._max_failing_in_flight else 3]
 
     def _clean(self, heap: _Heap) -> bool:
-        """Drop stale heads; whether anything is left."""
+        """Drop stale entries from the top; return True if any entry is left."""
         while heap and not self._is_valid(heap[0]):
             heapq.heappop(heap)
         return bool(heap)
@@ -199,7 +199,7 @@ class Schedule:
             heap[:] = [item for item in heap if self._is_valid(item)]
             heapq.heapify(heap)
 
-    def _land(self, entry: _Entry) -> None:
+    def _clear_in_flight(self, entry: _Entry) -> None:
         self._failing_in_flight -= entry.counted_failing
         entry.in_flight = entry.counted_failing = False
 

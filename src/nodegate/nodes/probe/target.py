@@ -1,4 +1,4 @@
-"""Whom probes ask, where, and how the node's pool says that it is reached."""
+"""Probe targets: a node's address, its pool's connection settings, and its learned options."""
 
 from __future__ import annotations
 
@@ -11,22 +11,21 @@ from urllib.parse import urlsplit
 
 from nodegate.common.addresses import is_address, url_port
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.kind_names import no_kind
+from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model import Instant, Node, Scalar, Seconds, probe_interval
-from nodegate.common.model.usage import WHOLE_PROBE_EVERY
+from nodegate.common.model.usage import PROBES_PER_FULL_PROBE
 from nodegate.common.ports import Adapter
 from nodegate.common.settings import Settings
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.systemfile.pem import client_context
-from nodegate.common.systemfile.text import Unusable
+from nodegate.common.systemfile.text import UnusableFile
 from nodegate.core.planner.upstream import host_header, upstream_of
 from nodegate.nodes.kinds import adapters, option_faults
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
-    """What a pool says about how its nodes are reached: the TLS context to verify with (None: the system's
-    authorities) and the Host header (None: that of the node's URL)."""
+    """A pool's connection settings: the TLS context (None: system CAs) and the Host header (None: from the URL)."""
 
     tls: ssl.SSLContext | None = None
     host: str | None = None
@@ -41,18 +40,18 @@ def upstreams_of(settings: Settings) -> dict[str, Upstream]:
 
 
 @cache
-def tls_context(authorities: Path | None) -> ssl.SSLContext:
+def tls_context(ca_file: Path | None) -> ssl.SSLContext:
     """A context that verifies against the PEM file, None: the system's. It is read once. Raises Unavailable, naming the file."""
     try:
-        return client_context(authorities)
-    except Unusable as error:
-        raise Unavailable(f"{authorities}: {error}") from error
+        return client_context(ca_file)
+    except UnusableFile as error:
+        raise Unavailable(f"{ca_file}: {error}") from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """Where a node's API is. `literal`: `host` is an IP address. `pinned` is the only address that is asked,
-    None: what the host resolves to. `headers` are the node's own, `key` stands in paths for `{key}`."""
+    """The endpoint of a node's API. `literal`: `host` is an IP address. `pinned` is the only address to probe (None:
+    resolve the host). `headers` are the node's own; `key` replaces `{key}` in paths."""
 
     scheme: str
     host: str
@@ -66,13 +65,13 @@ class Target:
     key: str = field(default=KEY, repr=False)
 
     @property
-    def asked(self) -> str:
-        """The name or the address whose addresses are tried: what others make of the name says nothing of a pinned one."""
+    def connect_host(self) -> str:
+        """The key for address selection: results for the host name do not apply to a pinned address."""
         return self.pinned or self.host
 
     @classmethod
     def of(cls, node: Node, upstream: Upstream | None = None) -> Target:
-        """The target of `node`, reached as its pool says. Raises Malformed as `upstream_of`."""
+        """The target of `node`, with its pool's connection settings. Raises Malformed like `upstream_of`."""
         upstream, sent = upstream or Upstream(), upstream_of(node)
         parts = urlsplit(node.url)
         verified = upstream.tls if upstream.tls is not None else True
@@ -90,14 +89,14 @@ class Target:
         )
 
 
-GOOD_FOR = Seconds(3600.0)
-"""Seconds until learned options expire, because nodes are updated and providers change their plans. Those of nodes that are
-asked seldom are good for `WHOLE_PROBE_EVERY` probes: to learn them takes many calls."""
+LEARNED_OPTIONS_TTL = Seconds(3600.0)
+"""Seconds until learned options expire, because nodes are upgraded and providers change their plans. For rarely probed
+nodes they last a fixed number of probes instead, because learning takes many calls."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Subject:
-    """A node with data that is computed once for all its probes; `fault` says why it cannot be probed."""
+    """A node with data that is computed once for all its probes; `fault` explains why it cannot be probed."""
 
     node: Node
     adapter: Adapter | None
@@ -107,22 +106,24 @@ class Subject:
     _until: float = 0.0
 
     def learn(self, options: Mapping[str, Scalar], now: Instant) -> None:
-        """Ask the node with these options from now on."""
         if options:
             interval = probe_interval(self.node.provider, Seconds(0.0))
-            self._learned, self._until = options, now + max(GOOD_FOR, WHOLE_PROBE_EVERY * interval)
+            self._learned, self._until = (
+                options,
+                now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval),
+            )
 
-    def asked(self, now: Instant) -> Node:
-        """The node as it is to be asked now: what was learned counts less than the options of its record."""
+    def with_learned_options(self, now: Instant) -> Node:
+        """The node with its learned options; the record's own options take precedence."""
         learned = self._learned if now < self._until else {}
         return replace(self.node, options={**learned, **self.node.options}) if learned else self.node
 
 
 def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:
-    """What is known of `node` before it is asked; `upstreams` by pool say how nodes are reached."""
+    """Validate `node` and prepare it for probing; `upstreams` are the connection settings by pool."""
     adapter = adapters().get(node.kind)
     if adapter is None:
-        faults: tuple[str, ...] = (no_kind(node.kind, adapters()),)
+        faults: tuple[str, ...] = (unknown_kind_message(node.kind, adapters()),)
     else:
         try:
             faults = tuple(f"option {fault}" for fault in option_faults(adapter, node))
@@ -133,14 +134,14 @@ def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:
         target = Target.of(node, upstream)
     except Malformed as error:
         faults = (*faults, str(error))
-        target = Target.of(replace(node, key=None), upstream)  # which is not asked
+        target = Target.of(replace(node, key=None), upstream)  # never probed
     return Subject(node=node, adapter=adapter, target=target, fault="; ".join(faults) or None)
 
 
-def asked_differently(before: Node, after: Node) -> bool:
-    """Whether an observation of `before` says nothing about `after`."""
+def probe_config_changed(before: Node, after: Node) -> bool:
+    """Return True if the change invalidates observations of `before`."""
 
-    def asked(node: Node) -> tuple[object, ...]:
+    def probe_config(node: Node) -> tuple[object, ...]:
         return node.url, node.kind, node.pool, node.tls_verify, dict(node.options), node.address, node.headers
 
-    return asked(before) != asked(after)
+    return probe_config(before) != probe_config(after)

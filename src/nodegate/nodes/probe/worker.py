@@ -26,30 +26,30 @@ from nodegate.common.ports import Clock
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import PACKAGE
 from nodegate.nodes.probe.exchange import Exchanger
-from nodegate.nodes.probe.once import failed, probe_once
+from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.schedule import Schedule, Start
-from nodegate.nodes.probe.target import Subject, Upstream, asked_differently, subject_of
+from nodegate.nodes.probe.target import Subject, Upstream, probe_config_changed, subject_of
 
 __all__ = ["ProbeStats", "Prober", "probe_once"]
 
 log = logging.getLogger("nodegate.probe")
 
-# Seconds between two looks at the schedule at least: many starts per look are cheaper than one each.
-SHORTEST_PAUSE = 0.01
-# Probes that a look starts at most. A machine that is short of CPU makes fewer looks, and so has fewer probes in flight:
-# with many of them each would take longer than a node may.
-STARTS = 10
-# Seconds for which one kind of complaint is not repeated in the log.
-LOG_AGAIN = 60.0
-# Seconds until a node is asked again that has refused a probe because it had enough requests.
-AFTER_REFUSAL = Seconds(5.0)
-# Lateness samples that are kept until somebody takes them.
+# Minimum seconds between scheduler ticks: starting many probes per tick is cheaper than one each.
+MIN_TICK_INTERVAL = 0.01
+# Maximum probes started per tick. A machine short of CPU ticks less often and so has fewer probes in flight; with many,
+# each would exceed the latency limit.
+MAX_STARTS_PER_TICK = 10
+# Seconds before the same kind of error is logged again.
+LOG_REPEAT_INTERVAL = 60.0
+# Seconds until a node that rate limited a probe is probed again.
+RATE_LIMIT_BACKOFF = Seconds(5.0)
+# Maximum lateness samples kept until they are collected.
 MAX_SAMPLES = 20_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeStats:
-    """`probes` are finished ones by kind and "reading", a failure's kind, or "fault" for our own."""
+    """`probes` counts finished probes by kind and outcome: "reading", a failure's kind, or "fault" (internal error)."""
 
     nodes: int
     in_flight: int
@@ -59,9 +59,9 @@ class ProbeStats:
 class Prober:
     """Runs the probes. All methods are for the event loop's thread.
 
-    `on_observation` is called with each new observation. `upstreams` (by pool) say how nodes are reached.
-    `longest` is as for `Schedule`. Where gateways share their probes, `may_skip` says whether another one
-    asks a node that is due, and `record_own` is told of each own probe."""
+    `on_observation` is called with each new observation. `upstreams` (by pool) define how nodes are reached.
+    `max_interval` is as for `Schedule`. Where gateways share probes, `may_skip` returns True if another gateway covers
+    a due node, and `record_own` is called with each local observation."""
 
     def __init__(
         self,
@@ -70,13 +70,13 @@ class Prober:
         on_observation: Callable[[Observation], None] | None = None,
         *,
         upstreams: Mapping[str, Upstream] | None = None,
-        longest: float = 0.0,
+        max_interval: float = 0.0,
     ) -> None:
         self._settings = settings
         self._clock = clock
         self._on_observation = on_observation
         self._upstreams = upstreams or {}
-        self._schedule = Schedule(settings, longest)
+        self._schedule = Schedule(settings, max_interval)
         self._subjects: dict[str, Subject] = {}
         self._observations: dict[str, Observation] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -89,7 +89,7 @@ class Prober:
         self._urgent: set[str] = set()
         self.may_skip: Callable[[Node, Instant], bool] = lambda node, now: False
         self.record_own: Callable[[Node, Observation], None] = lambda node, observation: None
-        self._resting: frozenset[str] = frozenset()
+        self._throttled: frozenset[str] = frozenset()
 
     @property
     def observations(self) -> Mapping[str, Observation]:
@@ -97,7 +97,6 @@ class Prober:
         return dict(self._observations)
 
     def stats(self) -> ProbeStats:
-        """The counts now."""
         return ProbeStats(nodes=len(self._schedule), in_flight=len(self._tasks), probes=dict(self._counts))
 
     def take_lateness(self) -> tuple[Seconds, ...]:
@@ -107,8 +106,8 @@ class Prober:
         return samples
 
     def update(self, inventory: Inventory) -> frozenset[str]:
-        """Take on the nodes of `inventory`. What was seen of a node that is gone, or that is now to be asked
-        differently, is forgotten; the others keep their times. Returns whom nothing is known of any more."""
+        """Switch to the nodes of `inventory`. Observations of removed nodes, and of those whose probe config changed,
+        are dropped; the others keep their times. Returns the ids of the dropped ones."""
         now = self._clock.now()
         before = self._subjects
         forgotten = set()
@@ -129,7 +128,7 @@ class Prober:
                 forgotten.add(node_id)
                 if (task := self._tasks.pop(node_id, None)) is not None:
                     task.cancel()
-            elif current is not subject and asked_differently(subject.node, current.node):
+            elif current is not subject and probe_config_changed(subject.node, current.node):
                 forgotten.add(node_id)
                 self._schedule.soon(node_id, now)
         for node_id in forgotten:
@@ -140,21 +139,20 @@ class Prober:
         return frozenset(forgotten)
 
     def probe_soon(self, node_id: str) -> None:
-        """Ask the node at once, or right after the probe that is in flight."""
+        """Probe the node at once, or right after its probe in flight."""
         self._urgent.add(node_id)
         self._schedule.soon(node_id, self._clock.now())
         self._wake.set()
 
-    def rest(self, node_ids: Iterable[str]) -> None:
-        """Leave these nodes alone, whose providers want no probes now, and ask those that have rested."""
-        before, self._resting = self._resting, frozenset(node_ids)
-        for node_id in before - self._resting:
+    def set_throttled(self, node_ids: Iterable[str]) -> None:
+        """Pause probes of these nodes, which their providers throttle, and probe those whose cooldown has ended."""
+        before, self._throttled = self._throttled, frozenset(node_ids)
+        for node_id in before - self._throttled:
             self.probe_soon(node_id)
 
     @property
-    def resting(self) -> frozenset[str]:
-        """The nodes that are left alone."""
-        return self._resting
+    def throttled(self) -> frozenset[str]:
+        return self._throttled
 
     def add_observation(self, observation: Observation) -> None:
         """Add an observation that was made elsewhere, unless a newer one is known."""
@@ -165,7 +163,7 @@ class Prober:
                 self._on_observation(observation)
 
     async def run(self) -> None:
-        """Probe until cancelled. May be run again afterwards; what was seen is kept."""
+        """Probe until cancelled. May be run again afterwards; observations are kept."""
         try:
             async with Exchanger(max_bytes=self._settings.max_bytes) as exchanger:
                 self._exchanger = exchanger
@@ -174,37 +172,39 @@ class Prober:
                         self._start_due(exchanger)
                         await self._pause()
                 finally:
-                    await self._abandon()
+                    await self._cancel_all()
         finally:
             self._exchanger = None
 
     def _start_due(self, exchanger: Exchanger) -> None:
         self._wake.clear()
         now = self._clock.now()
-        for start in self._schedule.start(now, min(STARTS, self._settings.concurrency - len(self._tasks))):
-            if start.node_id in self._resting or self._is_left_to_others(start.node_id, now):
+        for start in self._schedule.start(
+            now, min(MAX_STARTS_PER_TICK, self._settings.concurrency - len(self._tasks))
+        ):
+            if start.node_id in self._throttled or self._is_probed_by_peer(start.node_id, now):
                 self._schedule.done(start.node_id, now, ok=None)
                 continue
             self._lateness.append(start.lateness)
             self._tasks[start.node_id] = asyncio.create_task(self._probe(start, exchanger))
 
-    def _is_left_to_others(self, node_id: str, now: Instant) -> bool:
+    def _is_probed_by_peer(self, node_id: str, now: Instant) -> bool:
         if node_id in self._urgent:
             self._urgent.discard(node_id)
             return False
         return self.may_skip(self._subjects[node_id].node, now)
 
     async def _pause(self) -> None:
-        """Until the next start is due, or something changed."""
+        """Sleep until the next probe is due, or something changes."""
         due = self._schedule.next_due() if len(self._tasks) < self._settings.concurrency else None
         self._waiting_until = float("inf") if due is None else due
         with suppress(TimeoutError):
-            delay = None if due is None else max(SHORTEST_PAUSE, due - self._clock.now())
+            delay = None if due is None else max(MIN_TICK_INTERVAL, due - self._clock.now())
             async with asyncio.timeout(delay):
                 await self._wake.wait()
 
     async def _probe(self, start: Start, exchanger: Exchanger) -> None:
-        """One probe. An internal error is logged and says nothing about the node, which is probed again."""
+        """One probe. An internal error is logged and not held against the node, which is probed again."""
         subject = self._subjects[start.node_id]
         ok: bool | None = None
         outcome = "fault"
@@ -221,16 +221,18 @@ class Prober:
         finally:
             if self._tasks.get(start.node_id) is asyncio.current_task():
                 self._counts[subject.node.kind, outcome] += 1
-                self._finish(start.node_id, ok, AFTER_REFUSAL if outcome == FailureKind.LIMITED else None)
+                self._finish(
+                    start.node_id, ok, RATE_LIMIT_BACKOFF if outcome == FailureKind.LIMITED else None
+                )
 
     async def _observe(self, subject: Subject, exchanger: Exchanger) -> Observation:
         node, began = subject.node, self._clock.now()
         if subject.adapter is None or subject.fault is not None:
-            return failed(node, self._clock, began, subject.fault or "no adapter")
+            return failed_observation(node, self._clock, began, subject.fault or "no adapter")
         try:
             return await probe_once(
                 subject.adapter,
-                subject.asked(began),
+                subject.with_learned_options(began),
                 self._settings,
                 self._clock,
                 exchanger=exchanger,
@@ -240,19 +242,19 @@ class Prober:
         except Unavailable:
             raise
         except Exception as error:
-            # A fault of nodegate itself says nothing about the node; a kind whose package fails is down with it.
+            # A bug in nodegate is not held against the node, but a failing plug-in marks its nodes down.
             if (package := package_of(node.kind)) in {"", PACKAGE}:
                 raise
             self._log_internal_error(node, error, trace=True)
-            text = f"the package {package} has a fault: {type(error).__name__}: {error}"
-            return failed(node, self._clock, began, text)
+            text = f"the package {package} failed: {type(error).__name__}: {error}"
+            return failed_observation(node, self._clock, began, text)
 
     def _store(self, subject: Subject, observation: Observation) -> None:
-        """Keep the observation, unless the node was changed or removed while it was being asked."""
+        """Store the observation, unless the node was changed or removed during the probe."""
         current = self._subjects.get(subject.node.id)
-        if current is None or asked_differently(subject.node, current.node):
+        if current is None or probe_config_changed(subject.node, current.node):
             return
-        if not _is_no_news(observation, self._observations):
+        if not _is_inconclusive(observation, self._observations):
             self._observations[observation.node_id] = observation
         self.record_own(current.node, observation)
         if self._on_observation is not None:
@@ -266,8 +268,8 @@ class Prober:
         if was_full or (due is not None and due < self._waiting_until):
             self._wake.set()
 
-    async def _abandon(self) -> None:
-        """Give up all probes in flight; their nodes are due again."""
+    async def _cancel_all(self) -> None:
+        """Cancel all probes in flight; their nodes are due again."""
         tasks, self._tasks = self._tasks, {}
         for node_id, task in tasks.items():
             task.cancel()
@@ -278,17 +280,19 @@ class Prober:
         """Log an internal error, at most once a minute per kind of node and error, because it may affect all nodes."""
         key = (node.kind, type(error).__name__)
         now = self._clock.now()
-        if now - self._logged_at.get(key, float("-inf")) < LOG_AGAIN:
+        if now - self._logged_at.get(key, float("-inf")) < LOG_REPEAT_INTERVAL:
             return
         self._logged_at[key] = now
         package = package_of(node.kind) or "nodegate"
-        words = f"{type(error).__name__}: {error}" if trace else str(error)
-        where = f"probe of node {node.id} (kind {node.kind}) failed by a fault of the package {package}"
-        log.error("%s: %s", where, words, exc_info=error if trace else None)
+        message = f"{type(error).__name__}: {error}" if trace else str(error)
+        where = (
+            f"probe of node {node.id} (kind {node.kind}) failed because of an error in the package {package}"
+        )
+        log.error("%s: %s", where, message, exc_info=error if trace else None)
 
 
-def _is_no_news(observation: Observation, known: Mapping[str, Observation]) -> bool:
-    """Whether a node that was found healthy or ill before only says that it has had enough requests."""
+def _is_inconclusive(observation: Observation, known: Mapping[str, Observation]) -> bool:
+    """Return True for a rate-limited probe of a node that already has an observation."""
     outcome = observation.outcome
     limited = isinstance(outcome, Failure) and outcome.kind is FailureKind.LIMITED
     return limited and observation.node_id in known

@@ -1,1 +1,1 @@
-"""The registries, where nodes are declared, and the documents in which people write them."""
+"""Node registries, and the document formats in which nodes are declared."""

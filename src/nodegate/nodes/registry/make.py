@@ -13,7 +13,7 @@ from nodegate.common.ports import Clock
 from nodegate.common.redaction import CONSUL_TOKEN
 from nodegate.common.settings import RegistrySettings, Settings
 from nodegate.common.systemfile.pem import client_context
-from nodegate.common.systemfile.text import Unusable, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
@@ -21,23 +21,23 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 
 SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
-MEMORY_FILE = "inventory.json"
+CACHE_FILE = "inventory.json"
 
 
 def make_registry(
     settings: Settings, directory: Path, clock: Clock, environ: Mapping[str, str]
 ) -> RecoverableRegistry | ReplicatedRegistry | ConsulRegistry:
-    """Nothing is asked yet. Raises Unavailable for certificates that cannot be used."""
+    """Create the registry without contacting it. Raises Unavailable for unusable certificates."""
     if settings.registry.gateways:
         return ReplicatedRegistry(ReplicatedKeys(directory / REPLICATED_FILE, clock), clock)
     if not settings.registry.consul_urls:
         return RecoverableRegistry(directory / SQLITE_FILE, clock)
     client = make_client(settings.registry, environ)
-    return ConsulRegistry(client, clock, settings.registry, settings.fabio, memory=directory / MEMORY_FILE)
+    return ConsulRegistry(client, clock, settings.registry, settings.fabio, cache_file=directory / CACHE_FILE)
 
 
 def make_client(settings: RegistrySettings, environ: Mapping[str, str]) -> ConsulClient:
-    """The client of the Consul that `settings` name. Raises Unavailable for certificates that cannot be used."""
+    """Create the Consul client. Raises Unavailable for unusable certificates."""
     return ConsulClient(
         settings.base_urls,
         token=_token(settings, environ),
@@ -49,7 +49,7 @@ def make_client(settings: RegistrySettings, environ: Mapping[str, str]) -> Consu
 
 def _token(settings: RegistrySettings, environ: Mapping[str, str]) -> str | Callable[[], str | None] | None:
     if settings.token_file is not None:
-        return partial(_read_token, settings.token_file)  # a changed one counts at once
+        return partial(_read_token, settings.token_file)  # re-read for every request
     if settings.token is not None:
         return settings.token.get_secret_value()
     return environ.get(CONSUL_TOKEN) or None
@@ -59,7 +59,7 @@ def _read_token(path: Path) -> str:
     """Raises Unavailable, naming the file, when it cannot be read."""
     try:
         return read_text(path).strip()
-    except Unusable as error:
+    except UnusableFile as error:
         raise Unavailable(f"registry.token_file {path} cannot be used: {error}") from error
 
 
@@ -68,5 +68,5 @@ def _tls(settings: RegistrySettings) -> ssl.SSLContext | None:
         return None
     try:
         return client_context(settings.tls_ca, settings.tls_certificate)
-    except Unusable as error:
+    except UnusableFile as error:
         raise Unavailable(f"registry.tls_ca or registry.tls_certificate: {error}") from error

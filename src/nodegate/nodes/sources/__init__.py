@@ -1,2 +1,2 @@
-"""Sources of nodes: what lists nodes beside the registry, from nodegate.toml to the APIs of clusters.
-`NodeSource` in `common/ports.py` says what each must do; `examples/node-source` has a simple one."""
+"""Service discovery: sources of nodes other than the registry, from nodegate.toml to Kubernetes.
+`NodeSource` in `common/ports.py` is their interface; `examples/node-source` has a simple one."""

@@ -1,4 +1,4 @@
-"""The sources `dns://NAME:PORT`, where each address of the name is a node, and `dns+srv://NAME`, where each SRV record is."""
+"""DNS discovery: `dns://NAME:PORT` gives one node per address, `dns+srv://NAME` one per SRV record."""
 
 from __future__ import annotations
 
@@ -11,51 +11,51 @@ from nodegate.common.addresses import host_port, is_address, split_host_port
 from nodegate.common.errors import Unavailable
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.probe.addresses import resolve
-from nodegate.nodes.sources.workload import short
+from nodegate.nodes.sources.workload import make_node_id
 
-LOOKUP_EVERY = 5.0
-"""Seconds between two lookups; the system's resolver may have a cache of its own."""
-LINGER = 60.0
-"""Seconds that a node stays after the last answer with it: many servers give only some of a name's addresses at a time.
-Probes notice much earlier that a node is gone."""
-PATIENCE = 4.0
-"""Seconds for all servers to answer one question."""
-_TIERS = 9
-_USUAL_WEIGHT = 100
+LOOKUP_INTERVAL = 5.0
+"""Seconds between lookups; the system resolver may have its own cache."""
+LINGER_SECONDS = 60.0
+"""Seconds that a node stays after it last appeared in a response, since many servers return only some of a name's
+addresses at a time. Probes detect a dead node much earlier."""
+QUERY_TIMEOUT = 4.0
+"""Seconds for one query, across all name servers."""
+_MAX_TIER = 9
+_DEFAULT_WEIGHT = 100
 
-Found = Mapping[str, Mapping[str, object]]
-"""Nodes by what tells them apart."""
+NodesByKey = Mapping[str, Mapping[str, object]]
+"""Nodes by a unique key."""
 
 
 class DnsSource:
-    """A name, as the system's resolver knows it. `tls`: the nodes speak HTTPS, with certificates for the name."""
+    """The addresses of a name, from the system resolver. `tls`: the nodes use HTTPS, with certificates for the name."""
 
     options: tuple[str, ...] = ("tls",)
 
     def __init__(self, settings: SourceSettings) -> None:
-        place = urlsplit(settings.url)
+        url = urlsplit(settings.url)
         tls = settings.options.get("tls", False)
         if not isinstance(tls, bool):
-            raise ValueError("`tls` is true or false")
-        self._host, self._port, self._path, self._tls = place.hostname or "", place.port, place.path, tls
+            raise ValueError("`tls` must be true or false")
+        self._host, self._port, self._path, self._tls = url.hostname or "", url.port, url.path, tls
         self._check(settings)
 
     def _check(self, settings: SourceSettings) -> None:
-        if not self._host or self._port is None:  # a port that is none raises ValueError itself
+        if not self._host or self._port is None:  # urlsplit itself raises ValueError for an invalid port
             raise ValueError(f"write dns://NAME:PORT, not {settings.url}")
 
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
-        """All nodes of the last minute. Raises Unavailable when the name does not resolve."""
+        """Yield the nodes seen in the last minute. Raises Unavailable if the name does not resolve."""
         loop = asyncio.get_running_loop()
         seen: dict[str, tuple[float, Mapping[str, object]]] = {}
         while True:
             found, now = await self._look_up(), loop.time()
-            seen = {name: one for name, one in seen.items() if now - one[0] < LINGER}
+            seen = {name: one for name, one in seen.items() if now - one[0] < LINGER_SECONDS}
             seen |= {name: (now, node) for name, node in found.items()}
             yield [seen[name][1] for name in sorted(seen)]
-            await asyncio.sleep(LOOKUP_EVERY)
+            await asyncio.sleep(LOOKUP_INTERVAL)
 
-    async def _look_up(self) -> Found:
+    async def _look_up(self) -> NodesByKey:
         try:
             addresses = await resolve(self._host)
         except (OSError, UnicodeError) as error:
@@ -65,7 +65,7 @@ class DnsSource:
     def _node(self, address: str) -> Mapping[str, object]:
         assert self._port is not None
         if not self._tls:
-            # Nodes such as geth answer requests for an address, and refuse those for names that they do not know.
+            # Nodes such as geth accept an IP address as the Host header, but refuse unknown names.
             return {"url": f"http://{host_port(address, self._port)}{self._path}"}
         return {
             "id": f"{address.replace(':', '-').strip('-')}-{self._port}", "address": address,
@@ -74,8 +74,8 @@ class DnsSource:
 
 
 class SrvSource(DnsSource):
-    """The SRV records of a name. The best priority is the first tier. `server` is the name server to ask, as HOST:PORT;
-    without it those of the system. `tls`: the nodes speak HTTPS, with certificates for the names in the records."""
+    """The SRV records of a name; the best priority is tier 1. `server` is the name server, as HOST:PORT (default: the
+    system's). `tls`: the nodes use HTTPS, with certificates for the names in the records."""
 
     options = ("tls", "server")
 
@@ -88,12 +88,12 @@ class SrvSource(DnsSource):
             raise ValueError("`server` is the address and port of a name server, such as 127.0.0.1:8600")
         self._server = split_host_port(str(server)) if server else None
 
-    async def _look_up(self) -> Found:
+    async def _look_up(self) -> NodesByKey:
         from dns.exception import DNSException
 
         resolver = self._resolver()
         try:
-            # Over UDP some servers, such as Consul, give only a few records, and others each time.
+            # Over UDP some servers, such as Consul, return only a few records, and different ones each time.
             records = list(await resolver.resolve(self._host, "SRV", search=True, tcp=True))
             targets = {str(record.target) for record in records}
             addresses = dict(
@@ -103,13 +103,13 @@ class SrvSource(DnsSource):
             reason = " ".join(str(error).split())
             raise Unavailable(f"the name {self._host} has no SRV records: {reason}") from error
         tiers = {priority: tier for tier, priority in enumerate(sorted({one.priority for one in records}), 1)}
-        most = max(one.weight for one in records)
+        max_weight = max(one.weight for one in records)
         found: dict[str, Mapping[str, object]] = {}
         for one in records:
             name, address = str(one.target).rstrip("."), addresses[str(one.target)]
             found[f"{name}:{one.port}"] = {
-                "id": short(name, one.port), "tier": min(_TIERS, tiers[one.priority]),
-                "weight": round(_USUAL_WEIGHT * one.weight / most) if most else _USUAL_WEIGHT,
+                "id": make_node_id(name, one.port), "tier": min(_MAX_TIER, tiers[one.priority]),
+                "weight": round(_DEFAULT_WEIGHT * one.weight / max_weight) if max_weight else _DEFAULT_WEIGHT,
                 **(
                     {"url": f"https://{name}:{one.port}{self._path}", "address": address}
                     if self._tls
@@ -119,11 +119,11 @@ class SrvSource(DnsSource):
         return found
 
     def _resolver(self) -> Any:
-        """One that reads the system's configuration anew."""
+        """A new resolver, which re-reads the system's configuration."""
         from dns.asyncresolver import Resolver
 
         resolver = Resolver(configure=self._server is None)
-        resolver.lifetime = PATIENCE
+        resolver.lifetime = QUERY_TIMEOUT
         if self._server is not None:
             resolver.nameservers, resolver.port = [self._server[0]], self._server[1]
         return resolver
@@ -131,5 +131,5 @@ class SrvSource(DnsSource):
 
 async def _address(resolver: Any, name: str) -> str:
     """The first address of `name`. Raises DNSException when it has none."""
-    answer = await resolver.resolve_name(name, tcp=True)
-    return str(next(answer.addresses()))
+    response = await resolver.resolve_name(name, tcp=True)
+    return str(next(response.addresses()))

@@ -1,19 +1,18 @@
-"""Creates the sources that the settings name."""
+"""Creates the sources from the settings."""
 
 from __future__ import annotations
 
 from nodegate.common.documents import Document, KeyPath
 from nodegate.common.errors import BadDocument, Fault, Malformed
-from nodegate.common.kind_names import SOURCES, claims, load
+from nodegate.common.kind_names import SOURCES, installed_plugins, load
 from nodegate.common.ports import NodeSource
 from nodegate.common.settings import Settings, SourceSettings
 from nodegate.common.suggestions import did_you_mean
 
 
 def make_sources(settings: Settings, document: Document | None = None) -> tuple[NodeSource, ...]:
-    """The sources of `[[sources]]`, in their order. Nothing is asked yet. Raises BadDocument for schemes that
-    no package brings and options that a source does not take; the faults have lines when the `document` that
-    the settings came from is given."""
+    """Create the sources of `[[sources]]`, in order, without contacting them. Raises BadDocument for unknown schemes
+    and options; the errors have line numbers if the settings' `document` is given."""
     origin = document or Document(file="nodegate.toml", data={}, lines={})
     sources: list[NodeSource] = []
     faults: list[Fault] = []
@@ -27,24 +26,24 @@ def make_sources(settings: Settings, document: Document | None = None) -> tuple[
     return tuple(sources)
 
 
-def _source(settings: SourceSettings, document: Document, place: KeyPath) -> NodeSource:
-    """The source of the table at `place`. Raises BadDocument."""
-    scheme, url = settings.scheme, (*place, "url")
-    if scheme not in (known := claims(SOURCES)):
-        words = f"{scheme}:// is no source of nodes; known: {', '.join(known) or 'none installed'}{did_you_mean(scheme, known)}"
-        raise BadDocument([document.fault(url, words)])
+def _source(settings: SourceSettings, document: Document, path: KeyPath) -> NodeSource:
+    """Create the source of the table at `path`. Raises BadDocument."""
+    scheme, url = settings.scheme, (*path, "url")
+    if scheme not in (known := installed_plugins(SOURCES)):
+        message = f"{scheme}:// is not a source of nodes; known: {', '.join(known) or 'none installed'}{did_you_mean(scheme, known)}"
+        raise BadDocument([document.fault(url, message)])
     try:
-        made = load(SOURCES, scheme)
-        names = sorted({"url", "pool", "kind", *made.options})
-        words = f"is no key of {scheme}:// sources; known: {', '.join(names)}"
-        if faults := [document.fault((*place, key), words) for key in settings.options if key not in names]:
+        source_type = load(SOURCES, scheme)
+        names = sorted({"url", "pool", "kind", *source_type.options})
+        message = f"is not a key of {scheme}:// sources; known: {', '.join(names)}"
+        if faults := [document.fault((*path, key), message) for key in settings.options if key not in names]:
             raise BadDocument(faults)
-        source: NodeSource = made(settings)
+        source: NodeSource = source_type(settings)
     except BadDocument:
         raise
     except (Malformed, ValueError) as error:
         raise BadDocument([document.fault(url, str(error))]) from error
     except Exception as error:  # a plug-in may fail in any way
-        words = f"{scheme}:// sources cannot be used: {type(error).__name__}: {error}"
-        raise BadDocument([document.fault(url, words)]) from error
+        message = f"{scheme}:// sources cannot be used: {type(error).__name__}: {error}"
+        raise BadDocument([document.fault(url, message)]) from error
     return source

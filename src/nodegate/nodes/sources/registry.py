@@ -1,4 +1,4 @@
-"""The nodes of all sources, laid over the registry. Those of nodegate.toml are the first source, which never changes."""
+"""Merges the nodes of all sources with the registry's. nodegate.toml is the first source, and never changes."""
 
 from __future__ import annotations
 
@@ -9,119 +9,118 @@ from dataclasses import fields, replace
 from nodegate.common.errors import Conflict, Refused
 from nodegate.common.model import Intent, Inventory, Loss, Node, Source
 from nodegate.common.ports import Registry
-from nodegate.nodes.registry.embedded.losses import Recoverable, named
-from nodegate.nodes.registry.records.pools import names_by_place, place_in_pool
-from nodegate.nodes.sources.watch import Listed, SourceWatch, few
+from nodegate.nodes.registry.embedded.losses import Recoverable, format_ids
+from nodegate.nodes.registry.records.pools import endpoint_key, ids_by_endpoint
+from nodegate.nodes.sources.watch import SourceList, SourceWatch, truncate_errors
 
 _OVERLAYS = frozenset({Source.FILE, Source.DISCOVERED})
-"""The registry's records of such nodes hold an operator's intent, those of DISCOVERED the weight, too."""
+"""Registry records with these sources are overlays: they hold an operator's intent, and DISCOVERED also the weight."""
 _MAY_DIFFER: Mapping[Source, frozenset[str]] = {
     Source.FILE: frozenset({"intent", "version", "source"}),
     Source.DISCOVERED: frozenset({"intent", "version", "source", "weight"}),
 }
 
-_GONE: Mapping[Source, str] = {
+_LISTED_BY: Mapping[Source, str] = {
     Source.FILE: "declared in nodegate.toml or by `up --node`",
     Source.DISCOVERED: "listed by any source",
 }
-CANNOT_GO: Mapping[Source, str] = {
-    Source.FILE: "is declared in nodegate.toml or by `up --node`: take it out there and restart, or drain it",
-    Source.DISCOVERED: "comes from one of the sources of nodegate.toml: take it out there, or drain it",
+NOT_REMOVABLE: Mapping[Source, str] = {
+    Source.FILE: "is declared in nodegate.toml or by `up --node`: remove it there and restart, or drain it",
+    Source.DISCOVERED: "comes from one of the sources of nodegate.toml: remove it there, or drain it",
 }
 """Why a node cannot be removed by command, by its source."""
 
 
-def merged(lists: Sequence[Listed]) -> tuple[dict[str, Node], tuple[str, ...]]:
-    """The nodes of all lists by id, and what is wrong. A node that two of them have is the first one's; a fault says so. Pure."""
+def merge_lists(lists: Sequence[SourceList]) -> tuple[dict[str, Node], tuple[str, ...]]:
+    """Merge the lists into nodes by id, and errors. For a duplicate node the first list wins, with an error. Pure."""
     nodes: dict[str, Node] = {}
     owners: dict[str, str] = {}
-    places: dict[Hashable, str] = {}
+    endpoints: dict[Hashable, str] = {}
     faults: list[str] = []
     for listed in lists:
         faults += listed.faults
-        again: list[str] = []
+        duplicates: list[str] = []
         for node in listed.nodes:
-            place = place_in_pool(node)
-            taken = node.id if node.id in nodes else places.get(place)
+            endpoint = endpoint_key(node)
+            taken = node.id if node.id in nodes else endpoints.get(endpoint)
             if taken is None or (node.source is Source.FILE and node.id not in nodes):
                 nodes[node.id], owners[node.id] = node, listed.name
-                places.setdefault(place, node.id)
+                endpoints.setdefault(endpoint, node.id)
             else:
-                again.append(
-                    f"{listed.name}: node {node.id!r} ({node.url}) is left out: {owners[taken]} has {taken!r} "
+                duplicates.append(
+                    f"{listed.name}: node {node.id!r} ({node.url}) is ignored: {owners[taken]} has {taken!r} "
                     f"({nodes[taken].url}) already"
                 )
-        faults += few(again, listed.name)
+        faults += truncate_errors(duplicates, listed.name)
     return nodes, tuple(faults)
 
 
 class SourcedRegistry(Registry):
-    """`ports.Registry` that shows the nodes of `declared` (nodegate.toml's) and of `sources` beside those of `inner`.
+    """`ports.Registry` that adds the nodes of `declared` (from nodegate.toml) and `sources` to those of `inner`.
 
-    Such a node is its source's to describe. What an operator wants of it is kept in `inner` as an overlay, a record with
-    the source FILE or DISCOVERED. An overlay whose node is no longer listed waits for the node's return and is not shown:
-    a node that was drained does not serve again because a line of the file was commented out for an hour.
-    """
+    Only its source can define such a node. An operator's changes are stored in `inner` as an overlay: a record with the
+    source FILE or DISCOVERED. An overlay whose node is no longer listed is hidden but kept, so that a drained node does
+    not serve again just because its line in the file was commented out for an hour."""
 
     def __init__(
         self, inner: Recoverable, declared: Sequence[Node] = (), sources: Sequence[SourceWatch] = ()
     ) -> None:
         self._inner = inner
         own = tuple(replace(node, source=Source.FILE, version=0) for node in declared)
-        self._declared = Listed(name="nodegate.toml", nodes=own)
+        self._declared = SourceList(name="nodegate.toml", nodes=own)
         self._sources = sources
-        self._merged, self._faults = merged([self._declared])
+        self._merged, self._faults = merge_lists([self._declared])
         self._changes = 0
         self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter of the old one wakes
         for source in sources:
             source.changed = self._merge
 
     async def start(self) -> None:
-        """Read all sources for the first time. One that does not answer holds this up for seconds only."""
+        """Read all sources for the first time. An unresponsive one delays this by a few seconds at most."""
         await asyncio.gather(*(source.start() for source in self._sources))
         self._merge()
 
     async def run(self) -> None:
-        """Follow all sources for ever."""
         async with asyncio.TaskGroup() as tasks:
             for source in self._sources:
                 tasks.create_task(source.run())
 
     def _merge(self) -> None:
-        self._merged, self._faults = merged([self._declared, *(source.listed for source in self._sources)])
+        self._merged, self._faults = merge_lists(
+            [self._declared, *(source.listed for source in self._sources)]
+        )
         self._changes += 1
         self._changed.set()
         self._changed = asyncio.Event()
 
     async def read(self) -> Inventory:
-        """All nodes now. A source's goes before the registry's of that id, with a fault."""
-        return self.over(await self._inner.read())
+        """Read all nodes. A source's node shadows a registry node with the same id, with an error."""
+        return self.merge_into(await self._inner.read())
 
-    def over(self, inner: Inventory) -> Inventory:
-        """The sources' nodes laid over an inventory of the inner registry."""
+    def merge_into(self, inner: Inventory) -> Inventory:
         records = {node.id: node for node in inner.nodes}
         nodes = {node.id: node for node in inner.nodes if node.source not in _OVERLAYS}
         faults = [*inner.faults, *self._faults]
-        again: list[str] = []
-        places = names_by_place(nodes.values()) if self._sources else {}
+        duplicates: list[str] = []
+        endpoints = ids_by_endpoint(nodes.values()) if self._sources else {}
         for node_id, listed in self._merged.items():
-            known = places.get(place_in_pool(listed), ()) if listed.source is Source.DISCOVERED else ()
+            known = endpoints.get(endpoint_key(listed), ()) if listed.source is Source.DISCOVERED else ()
             if known and node_id not in known:
-                words = f"the registry has {listed.url} as {known[0]!r}; remove that one to serve this"
-                again.append(f"node {node_id!r} of a source is left out: {words}")
+                message = f"the registry has {listed.url} as {known[0]!r}; remove that one to serve this"
+                duplicates.append(f"node {node_id!r} of a source is ignored: {message}")
                 continue
             record = records.get(node_id)
             nodes[node_id] = listed
             if record is None:
                 continue
             if record.source not in _OVERLAYS:
-                faults.append(_shadowed(record, listed))
+                faults.append(_shadowed_message(record, listed))
                 continue
             if record.intent is Intent.REMOVE:
-                words = CANNOT_GO[listed.source]
-                faults.append(f"overlay of node {node_id!r}: {words}; it is drained instead")
-            nodes[node_id] = _overlaid(listed, record)
-        faults += few(again, "sources")
+                message = NOT_REMOVABLE[listed.source]
+                faults.append(f"overlay of node {node_id!r}: {message}; it is drained instead")
+            nodes[node_id] = _apply_overlay(listed, record)
+        faults += truncate_errors(duplicates, "sources")
         states = tuple(source.listed.state for source in self._sources)
         return replace(
             inner, nodes=tuple(nodes[node_id] for node_id in sorted(nodes)), faults=tuple(faults),
@@ -129,12 +128,11 @@ class SourcedRegistry(Registry):
         )  # fmt: skip
 
     async def changed(self, after: int) -> int:
-        """As the inner registry's; a change of a source counts, too."""
         if not self._sources:
             return await self._inner.changed(after - self._changes) + self._changes
-        changes, news = self._changes, self._changed
+        changes, event = self._changes, self._changed
         waiting = (
-            asyncio.create_task(self._inner.changed(after - changes)), asyncio.create_task(news.wait())
+            asyncio.create_task(self._inner.changed(after - changes)), asyncio.create_task(event.wait())
         )  # fmt: skip
         try:
             await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
@@ -146,35 +144,35 @@ class SourcedRegistry(Registry):
                 task.cancel()
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """As the inner registry's. Raises Refused for any change of a source's node but to intent serve or drain, or to the
-        weight of a discovered one, and for one that no source lists any more."""
+        """Store the nodes. For a source's node, raises Refused if it is no longer listed, or if anything changes but
+        its intent (serve or drain) or a discovered node's weight."""
         records = {node.id: node for node in (await self._inner.read()).nodes}
         stored = await self._inner.put_all([self._storable(node, records.get(node.id)) for node in nodes])
         listed = self._merged
-        return tuple(_overlaid(listed[node.id], node) if node.id in listed else node for node in stored)
+        return tuple(_apply_overlay(listed[node.id], node) if node.id in listed else node for node in stored)
 
     async def delete(self, node_id: str, version: int) -> None:
-        """As the inner registry's. Raises Refused for a source's node."""
+        """Delete from the inner registry. Raises Refused for a source's node."""
         if (listed := self._merged.get(node_id)) is not None:
-            raise Refused(f"node {node_id!r} {CANNOT_GO[listed.source]}")
+            raise Refused(f"node {node_id!r} {NOT_REMOVABLE[listed.source]}")
         await self._inner.delete(node_id, version)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Let go what the registry has lost, and what sources list no more; the ids."""
+        """Drop the nodes that the registry has lost or that emptied sources no longer list; return their ids."""
         gone = tuple(node_id for source in self._sources for node_id in source.confirm())
         return (*gone, *await self._inner.confirm())
 
     async def restore(self) -> tuple[str, ...]:
-        """As the inner registry's; no source can be written."""
+        """Restore the inner registry's lost nodes; sources are read-only."""
         return await self._inner.restore()
 
     def _loss(self, inner: Loss | None) -> Loss | None:
-        """The inner registry's loss, and that of sources which list no node any more."""
+        """The inner registry's loss, plus that of sources which have become empty."""
         for listed in (source.listed for source in self._sources if source.listed.emptied):
             ids = tuple(sorted(node.id for node in listed.nodes))
             text = (
-                f"{listed.name} lists no node any more: those that it had stay as before ({named(ids)}). They go when it has "
-                "others, or with `nodegate registry confirm`"
+                f"{listed.name} no longer lists any node: its previous nodes stay in use ({format_ids(ids)}) until it lists "
+                "others, or you run `nodegate registry confirm`"
             )
             inner = Loss(nodes=ids, text=text) if inner is None else Loss(
                 nodes=tuple(sorted({*inner.nodes, *ids})), text=f"{inner.text}; {text}"
@@ -182,23 +180,25 @@ class SourcedRegistry(Registry):
         return inner
 
     def _storable(self, node: Node, record: Node | None) -> Node:
-        """What the inner registry gets for `node`, where it has `record`."""
+        """The record to write for `node`, given the existing `record`."""
         listed = self._merged.get(node.id)
         is_overlay = record is not None and record.source in _OVERLAYS
         if listed is None:
-            if node.source in _GONE:
-                raise Refused(f"node {node.id!r} is not {_GONE[node.source]} any more: add it as a new node")
+            if node.source in _LISTED_BY:
+                raise Refused(
+                    f"node {node.id!r} is not {_LISTED_BY[node.source]} any more: add it as a new node"
+                )
             return (
                 replace(node, version=record.version) if record and is_overlay and not node.version else node
             )
-        overlay = _overlay(node, listed)
+        overlay = _make_overlay(node, listed)
         if record is not None and not is_overlay:
-            raise Conflict(_shadowed(record, listed))
+            raise Conflict(_shadowed_message(record, listed))
         return overlay
 
 
-def _overlay(node: Node, listed: Node) -> Node:
-    """The record of what an operator wants of a source's node. What is as the source says is no wish of his."""
+def _make_overlay(node: Node, listed: Node) -> Node:
+    """The overlay for an operator's changes to a source's node. Values equal to the source's are not overrides."""
     differing = [
         field.name
         for field in fields(Node)
@@ -210,21 +210,20 @@ def _overlay(node: Node, listed: Node) -> Node:
         if listed.source is Source.FILE:
             raise Refused(
                 f"node {node.id!r} is declared in nodegate.toml or by `up --node`: change {names} there and restart; "
-                "by command only its intent can be changed"
+                "commands can change only its intent"
             )
         raise Refused(
-            f"node {node.id!r} comes from one of the sources of nodegate.toml: change {names} there; by command only its "
-            "intent and weight can be changed"
+            f"node {node.id!r} comes from one of the sources of nodegate.toml: change {names} there; commands can change "
+            "only its intent and weight"
         )
     if node.intent is Intent.REMOVE:
-        raise Refused(f"node {node.id!r} {CANNOT_GO[listed.source]}")
+        raise Refused(f"node {node.id!r} {NOT_REMOVABLE[listed.source]}")
     intent = Intent.SERVE if node.intent is listed.intent else node.intent
     source = Source.FILE if node.weight == listed.weight else Source.DISCOVERED
     return replace(node, intent=intent, source=source)
 
 
-def _overlaid(listed: Node, record: Node) -> Node:
-    """A source's node with what an operator wants of it."""
+def _apply_overlay(listed: Node, record: Node) -> Node:
     return replace(
         listed,
         intent=listed.intent if record.intent is Intent.SERVE else Intent.DRAIN,
@@ -233,9 +232,11 @@ def _overlaid(listed: Node, record: Node) -> Node:
     )
 
 
-def _shadowed(record: Node, listed: Node) -> str:
-    where, its = ("nodegate.toml", "the file") if listed.source is Source.FILE else ("a source", "the source")
+def _shadowed_message(record: Node, listed: Node) -> str:
+    where, origin = (
+        ("nodegate.toml", "the file") if listed.source is Source.FILE else ("a source", "the source")
+    )
     return (
         f"node {record.id!r} is declared in {where} as {listed.url} and in the registry as {record.url} "
-        f"(intent {record.intent}); {its}'s is in force. Give that one another id, or take it out of {its}"
+        f"(intent {record.intent}); {origin}'s is active. Give that one another id, or remove it from {origin}"
     )

@@ -1,4 +1,4 @@
-"""Keeps the last good list of one source, whatever becomes of the source."""
+"""Source watch: follows one source, and keeps its last good list while it fails."""
 
 from __future__ import annotations
 
@@ -24,30 +24,29 @@ from nodegate.nodes.registry.saver import Saver
 
 log = logging.getLogger("nodegate.sources")
 
-SILENCE = 90.0
-"""Seconds without a list after which a source is called anew; it has to give one each minute."""
-FIRST_LIST = 5.0
-"""Seconds that a start waits for a source. The list of an earlier run is in force until it answers."""
-FIRST_DELAY, LONGEST_DELAY = 0.5, 15.0
-"""Seconds until a source is asked again after failures."""
-KEEP_EVERY = 60.0
-"""Seconds between two writes of an unchanged list, which tell a later start how old it is."""
-ASK_EVERY = 1.0
-"""Seconds between two questions to nodes of which nobody says what they are."""
-LAST_STAYS = 600.0
-"""Seconds that the last nodes of a pool stay, draining, after their end. Mostly the next one is on its way, and meanwhile
-clients are to hear that the pool has no node, not that there is no such pool."""
-SHOWN = 3
-"""So many unusable nodes of a source are explained."""
+LIST_TIMEOUT = 90.0
+"""Seconds without a list after which a source is restarted; it must yield one every minute."""
+FIRST_LIST_TIMEOUT = 5.0
+"""Seconds that startup waits for a source. Until it responds, the previous run's list is active."""
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.5, 15.0
+"""Bounds of the backoff after a source fails, in seconds."""
+SAVE_INTERVAL = 60.0
+"""Seconds between saves of an unchanged list, so that the next start knows its age."""
+DETECT_INTERVAL = 1.0
+"""Seconds between probes of nodes whose kind is unknown."""
+LAST_NODE_GRACE_SECONDS = 600.0
+"""Seconds that a pool's last nodes stay, draining, after they are delisted. A replacement is usually starting, and
+meanwhile clients should learn that the pool has no node, not that it does not exist."""
+MAX_ERRORS_SHOWN = 3
+"""Unusable nodes per source whose errors are shown in full."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Listed:
-    """What a source lists. `nodes` are those in force: its last good list. `read_at` is when that was last seen to be true,
-    None before the first one. `faults` tell of nodes that cannot be used, `error` why the source cannot be read now.
-    `emptied`: it lists no node any more, which nobody has confirmed. `kindless` are the URLs of nodes of which nobody says
-    what they are, by pool. `ended` are the last nodes of their pools, with when the source listed them no more. `read` has what
-    the nodes were made from."""
+class SourceList:
+    """A source's state. `nodes` is its last good list, last confirmed at `read_at` (None: never). `faults` describe
+    unusable nodes, and `error` why the source cannot be read now. `emptied`: it lists no node, and no operator has
+    confirmed that. `kindless` has the URLs of nodes of unknown kind, by pool. `ended` has the last nodes of their
+    pools, with the time when they were delisted. `parsed` caches each node with its input."""
 
     name: str
     nodes: tuple[Node, ...] = ()
@@ -57,30 +56,29 @@ class Listed:
     emptied: bool = False
     kindless: Mapping[str, Sequence[str]] = field(default_factory=dict)
     ended: Mapping[str, Instant] = field(default_factory=dict)
-    read: Mapping[str, tuple[Mapping[str, object], Node]] = field(default_factory=dict, repr=False)
+    parsed: Mapping[str, tuple[Mapping[str, object], Node]] = field(default_factory=dict, repr=False)
 
     @property
     def state(self) -> SourceState:
-        """For people."""
         return SourceState(url=self.name, nodes=len(self.nodes), read_at=self.read_at, error=self.error)
 
 
-def updated(
-    before: Listed,
+def update_list(
+    before: SourceList,
     found: Sequence[Mapping[str, object]],
     now: Instant,
     settings: SourceSettings,
     kinds: Mapping[str, str] | None = None,
-) -> Listed:
-    """`before` after the source has listed `found`. `kinds` are those of the nodes of which nobody says it, by pool; what its
-    nodes were, a pool's are. A node that cannot be understood any more stays as it was. Pure."""
+) -> SourceList:
+    """The state after the source has listed `found`. `kinds` are default kinds by pool; otherwise a pool keeps the
+    kind of its previous nodes. A node whose entry has become invalid keeps its previous state. Pure."""
     known = {node.id: node for node in before.nodes}
     kinds = {**{node.pool: node.kind for node in before.nodes}, **(kinds or {})}
     defaults = {"pool": settings.pool, **({} if settings.kind is None else {"kind": settings.kind})}
     nodes: list[Node] = []
     faults: list[str] = []
     kindless: dict[str, list[str]] = {}
-    read: dict[str, tuple[Mapping[str, object], Node]] = {}
+    parsed: dict[str, tuple[Mapping[str, object], Node]] = {}
     for each in found:
         name = str(each.get("id") or each.get("url"))
         file = f"{before.name}: node {name}"
@@ -91,43 +89,44 @@ def updated(
                 raise BadDocument.at(file, str(fields["fault"]))
             if fields["kind"] is None and "url" in fields:
                 kindless.setdefault(str(fields["pool"]), []).append(str(fields["url"]))
-                raise BadDocument.at(
-                    file, "it does not answer as a node of any kind yet; set `kind` to take it unasked"
-                )
-            was = before.read.get(name)
-            if was is None or was[0] != fields:  # to check thousands of nodes takes a second
+                raise BadDocument.at(file, "its kind has not been detected yet; set `kind` to skip detection")
+            entry = before.parsed.get(name)
+            if entry is None or entry[0] != fields:  # validating thousands of nodes takes a second
                 node = new_node(fields, file=file, model=TextNodeDocument)
-                was = fields, replace(node, source=Source.DISCOVERED)
+                entry = fields, replace(node, source=Source.DISCOVERED)
         except BadDocument as error:
             faults.append(str(error.faults[0]))
-            former = known.get(name)
-            nodes += [] if former is None else [former]
+            previous = known.get(name)
+            nodes += [] if previous is None else [previous]
         else:
-            read[name] = was
-            nodes.append(was[1])
+            parsed[name] = entry
+            nodes.append(entry[1])
     emptied = not nodes and any(node.intent is not Intent.DRAIN for node in before.nodes)
     pools = {node.pool for node in nodes}
     ended = {
         node.id: since
         for node in before.nodes
         if node.intent is Intent.DRAIN and node.pool not in pools
-        and now - (since := before.ended.get(node.id, now)) < LAST_STAYS
+        and now - (since := before.ended.get(node.id, now)) < LAST_NODE_GRACE_SECONDS
     }  # fmt: skip
     nodes += [known[name] for name in ended]
-    return Listed(
-        name=before.name, nodes=before.nodes if emptied else tuple(nodes), read_at=now, faults=few(faults, before.name),
-        emptied=emptied, kindless=kindless, ended=ended, read=read,
+    return SourceList(
+        name=before.name, nodes=before.nodes if emptied else tuple(nodes), read_at=now, faults=truncate_errors(faults, before.name),
+        emptied=emptied, kindless=kindless, ended=ended, parsed=parsed,
     )  # fmt: skip
 
 
-def few(faults: Sequence[str], name: str) -> tuple[str, ...]:
-    """The first faults of the source `name`, and how many nodes have others."""
-    rest = len(faults) - SHOWN
-    return (*faults[:SHOWN], *([f"{name}: {rest} more nodes cannot be used"] if rest > 0 else []))
+def truncate_errors(faults: Sequence[str], name: str) -> tuple[str, ...]:
+    """The first errors of the source `name`, and a count of the others."""
+    remaining = len(faults) - MAX_ERRORS_SHOWN
+    return (
+        *faults[:MAX_ERRORS_SHOWN],
+        *([f"{name}: {remaining} more nodes cannot be used"] if remaining > 0 else []),
+    )
 
 
 class SourceWatch:
-    """Follows one source. `listed` is kept in `directory`, too. `changed`: more than its age is new."""
+    """Follows one source, and saves `listed` in `directory`. `changed` is called when more than its age changes."""
 
     def __init__(
         self,
@@ -137,43 +136,43 @@ class SourceWatch:
         directory: Path,
         kinds: Mapping[str, str] | None = None,
     ) -> None:
-        """`kinds` are those that the settings give to pools."""
-        self.listed = Listed(name=without_secrets(settings.url))
+        """`kinds` are the pools' kinds from the settings."""
+        self.listed = SourceList(name=without_secrets(settings.url))
         self.changed: Callable[[], None] = lambda: None
         self._settings = settings
         self._source = source
         self._clock = clock
-        # Lists may have keys of nodes; support bundles take no file with such a name.
+        # Lists may contain API keys; support bundles skip files with this name.
         name = sha256(settings.model_dump_json().encode()).hexdigest()[:16]
         self._file = directory / f"{name}-inventory.json"
-        self._kept_at = clock.now()
-        self._saver = Saver(partial(asyncio.to_thread, self._keep), clock)
+        self._saved_at = clock.now()
+        self._saver = Saver(partial(asyncio.to_thread, self._save), clock)
         self._found: Sequence[Mapping[str, object]] | None = None
         self._kinds = dict(kinds or {})
 
     async def start(self) -> None:
-        """Take over the list of an earlier run, and wait a moment for the first one of this."""
+        """Load the previous run's list, and wait briefly for the first new one."""
         await asyncio.to_thread(self._load)
         await self._follow(first=True)
-        await self._ask_kinds()
+        await self._detect_kinds()
         await self._saver.finish()
 
     async def run(self) -> None:
-        """Follow the source for ever, and find out what its nodes are."""
+        """Follow the source and detect its nodes' kinds, until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._follow_forever())
-                tasks.create_task(self._ask_forever())
+                tasks.create_task(self._detect_forever())
         finally:
             await self._saver.finish()
 
-    async def _ask_forever(self) -> None:
+    async def _detect_forever(self) -> None:
         while True:
-            await asyncio.sleep(ASK_EVERY)
-            await self._ask_kinds()
+            await asyncio.sleep(DETECT_INTERVAL)
+            await self._detect_kinds()
 
-    async def _ask_kinds(self) -> None:
-        """Ask nodes of which nobody says what they are: one of a pool that answers tells it for all."""
+    async def _detect_kinds(self) -> None:
+        """Probe the nodes of unknown kind; one that responds determines the kind for its pool."""
         for pool, urls in self.listed.kindless.items():
             if (kind := await kind_of(urls, self._clock)) is not None:
                 log.info("%s: the nodes of pool %s are of kind %s", self.listed.name, pool, kind)
@@ -182,17 +181,17 @@ class SourceWatch:
                 self._set(self._updated(self._found or (), at))
 
     async def _follow_forever(self) -> None:
-        delay = FIRST_DELAY
+        delay = MIN_RETRY_DELAY
         while True:
             before = self.listed.read_at
             await self._follow()
             if self.listed.read_at != before:
-                delay = FIRST_DELAY
+                delay = MIN_RETRY_DELAY
             await asyncio.sleep(delay)
-            delay = min(LONGEST_DELAY, delay * 2)
+            delay = min(MAX_RETRY_DELAY, delay * 2)
 
     def confirm(self) -> tuple[str, ...]:
-        """The source is right to list no node any more; returns the ids of those that go with that."""
+        """Accept that the source is empty; return the ids of the nodes that are dropped."""
         if not self.listed.emptied:
             return ()
         gone = tuple(node.id for node in self.listed.nodes)
@@ -200,79 +199,74 @@ class SourceWatch:
         return gone
 
     async def _follow(self, *, first: bool = False) -> None:
-        """Take its lists until it fails, or only the first one."""
-        patience = FIRST_LIST if first else SILENCE
+        """Apply the source's lists until it fails, or only the first one."""
+        timeout = FIRST_LIST_TIMEOUT if first else LIST_TIMEOUT
         try:
             async with aclosing(self._source.lists()) as lists:
                 while True:
-                    async with asyncio.timeout(patience):
+                    async with asyncio.timeout(timeout):
                         found = await anext(lists)
-                    self._take(found)
+                    self._apply(found)
                     if first:
                         return
         except StopAsyncIteration:
             self._fail("it has ended")
         except TimeoutError as error:
-            self._fail(str(error) or f"no answer within {patience:g} s")
+            self._fail(str(error) or f"no response within {timeout:g} s")
         except Exception as error:  # a plug-in may fail in any way
-            self._fail(_words(error))
+            self._fail(_describe_error(error))
 
-    def _take(self, found: Sequence[Mapping[str, object]]) -> None:
+    def _apply(self, found: Sequence[Mapping[str, object]]) -> None:
         now = self._clock.now()
-        leave = any(now - since >= LAST_STAYS for since in self.listed.ended.values())
-        if found == self._found and not self.listed.error and not leave:
+        expired = any(now - since >= LAST_NODE_GRACE_SECONDS for since in self.listed.ended.values())
+        if found == self._found and not self.listed.error and not expired:
             self.listed = replace(self.listed, read_at=now)
-            if now - self._kept_at >= KEEP_EVERY:
-                self._saver.soon()
+            if now - self._saved_at >= SAVE_INTERVAL:
+                self._saver.schedule()
         else:
             self._set(self._updated(found, now))
             self._found = found
 
-    def _updated(self, found: Sequence[Mapping[str, object]], now: Instant) -> Listed:
-        return updated(self.listed, found, now, self._settings, self._kinds)
+    def _updated(self, found: Sequence[Mapping[str, object]], now: Instant) -> SourceList:
+        return update_list(self.listed, found, now, self._settings, self._kinds)
 
-    def _fail(self, words: str) -> None:
-        if words != self.listed.error:
-            log.warning(
-                "%s: %s; its last list stays in force (%d nodes)",
-                self.listed.name,
-                words,
-                len(self.listed.nodes),
-            )
-            self._set(replace(self.listed, error=words))
+    def _fail(self, message: str) -> None:
+        if message != self.listed.error:
+            count = len(self.listed.nodes)
+            log.warning("%s: %s; its last list stays active (%d nodes)", self.listed.name, message, count)
+            self._set(replace(self.listed, error=message))
 
-    def _set(self, listed: Listed) -> None:
+    def _set(self, listed: SourceList) -> None:
         if listed.nodes is not self.listed.nodes:
-            self._saver.soon()
+            self._saver.schedule()
         self.listed = listed
         self.changed()
 
-    # The list for the next start
+    # Persistence
 
-    def _keep(self) -> None:
-        listed, self._kept_at = self.listed, self._clock.now()
-        kept = {"read_at": listed.read_at, "nodes": {node.id: write_record(node) for node in listed.nodes}}
+    def _save(self) -> None:
+        listed, self._saved_at = self.listed, self._clock.now()
+        saved = {"read_at": listed.read_at, "nodes": {node.id: write_record(node) for node in listed.nodes}}
         try:
             self._file.parent.mkdir(mode=0o700, exist_ok=True)
-            write_private(self._file, json.dumps(kept))
+            write_private(self._file, json.dumps(saved))
         except (OSError, NodegateError) as error:
-            log.warning("%s: its list is not kept for the next start: %s", listed.name, error)
+            log.warning("%s: cannot save its list for the next start: %s", listed.name, error)
 
     def _load(self) -> None:
         try:
             text = read_private(self._file)
             if text is not None:
-                kept = json.loads(text)
+                saved = json.loads(text)
                 nodes = (
-                    read_record(record, node_id=name, version=0) for name, record in kept["nodes"].items()
+                    read_record(record, node_id=name, version=0) for name, record in saved["nodes"].items()
                 )
-                self.listed = replace(self.listed, nodes=tuple(nodes), read_at=Instant(kept["read_at"]))
+                self.listed = replace(self.listed, nodes=tuple(nodes), read_at=Instant(saved["read_at"]))
         except (NodegateError, ValueError, KeyError, TypeError, AttributeError) as error:
             log.warning("%s: the list of an earlier run cannot be read: %s", self.listed.name, error)
 
 
-def _words(error: Exception) -> str:
-    """What went wrong, in one line."""
+def _describe_error(error: Exception) -> str:
     if isinstance(error, BadDocument) and len(error.faults) > 1:
         return f"{error.faults[0]} (and {len(error.faults) - 1} more)"
     text = " ".join(str(error).split())

@@ -1,4 +1,4 @@
-"""What a container or pod says of itself, as a node: its labels and its ports. Pure."""
+"""Converts a container's or pod's labels and ports to a node. Pure."""
 
 from __future__ import annotations
 
@@ -10,18 +10,28 @@ from nodegate.common.addresses import host_port
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.kinds import adapters, conventions_of
 
-LABEL = "nodegate."
-"""What the labels for nodegate begin with: `nodegate.pool`, `nodegate.weight`…"""
+LABEL_PREFIX = "nodegate."
+"""Prefix of nodegate's labels: `nodegate.pool`, `nodegate.weight`…"""
 _FIELDS = frozenset({"kind", "pool", "weight", "tier", "maxconn"})
-"""What labels may say of a node. Headers and keys are for those who may write nodegate.toml."""
-_HERE = frozenset({"port", "path"})
+"""Node fields that labels may set. Headers and keys can be set only in nodegate.toml."""
+_URL_LABELS = frozenset({"port", "path"})
 
-ENGINE = frozenset({"auth-rpc", "authrpc", "engine", "engine-api", "engine-rpc"})
-"""Names of the port over which a beacon node controls its execution node. No client may reach it."""
+ENGINE_PORT_NAMES = frozenset({"auth-rpc", "authrpc", "engine", "engine-api", "engine-rpc"})
+"""Names of the Engine API port, over which a beacon node controls its execution node. Clients must not reach it."""
 _ENGINE_PORT = 8551
-_PREFERRED = ("http-rpc", "rpc", "json-rpc", "jsonrpc", "http-jsonrpc", "rpc-http", "http-api", "api", "http")
-"""Names of ports for clients, the best one first."""
-_LONGEST = 63
+_CLIENT_PORT_NAMES = (
+    "http-rpc",
+    "rpc",
+    "json-rpc",
+    "jsonrpc",
+    "http-jsonrpc",
+    "rpc-http",
+    "http-api",
+    "api",
+    "http",
+)
+"""Names of client ports, in order of preference."""
+_MAX_ID_CHARS = 63
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,17 +46,21 @@ class Port:
 
 
 def checked_port(settings: SourceSettings) -> str:
-    """The option `port`, a name or a number; "" without one. Raises ValueError."""
+    """Validate the `port` option, a name or a number; "" if it is not set. Raises ValueError."""
     port = settings.options.get("port", "")
-    if isinstance(port, bool | float | list) or port in ENGINE:
-        why = "which no client may reach" if port in ENGINE else "which is neither name nor number"
+    if isinstance(port, bool | float | list) or port in ENGINE_PORT_NAMES:
+        why = "which no client may reach" if port in ENGINE_PORT_NAMES else "which is neither name nor number"
         raise ValueError(f"`port` is {port!r}, {why}: write the port for clients, such as http-rpc or 8545")
     return str(port)
 
 
 def own_labels(labels: Mapping[str, str]) -> dict[str, str]:
-    """Those for nodegate, without their beginning. One without a value says nothing."""
-    return {key.removeprefix(LABEL): text for key, text in labels.items() if key.startswith(LABEL) and text}
+    """nodegate's labels, without their prefix. Empty labels are ignored."""
+    return {
+        key.removeprefix(LABEL_PREFIX): text
+        for key, text in labels.items()
+        if key.startswith(LABEL_PREFIX) and text
+    }
 
 
 def node_at(
@@ -58,51 +72,55 @@ def node_at(
     port: str,
     kind: str | None,
 ) -> dict[str, object]:
-    """The node `name` at `address`. `port` and `kind` count where its `own_labels` do not say them."""
+    """The node `name` at `address`. `port` and `kind` are defaults that `labels` override."""
     try:
-        if unknown := sorted(labels.keys() - _FIELDS - _HERE):
-            known = ", ".join(LABEL + key for key in sorted(_FIELDS | _HERE))
-            raise ValueError(f"the label {LABEL}{unknown[0]} is none of {known}")
-        found = chosen_port(ports, labels.get("port", port), labels.get("kind", kind))
+        if unknown := sorted(labels.keys() - _FIELDS - _URL_LABELS):
+            known = ", ".join(LABEL_PREFIX + key for key in sorted(_FIELDS | _URL_LABELS))
+            raise ValueError(f"the label {LABEL_PREFIX}{unknown[0]} is not one of {known}")
+        found = choose_port(ports, labels.get("port", port), labels.get("kind", kind))
     except ValueError as error:
-        return {"id": short(name), "fault": str(error)}
+        return {"id": make_node_id(name), "fault": str(error)}
     path = labels.get("path", "").strip("/")
     return {
-        "id": short(name, found), "url": f"http://{host_port(address, found)}{'/' if path else ''}{path}",
+        "id": make_node_id(name, found), "url": f"http://{host_port(address, found)}{'/' if path else ''}{path}",
         **{key: text for key, text in labels.items() if key in _FIELDS},
     }  # fmt: skip
 
 
-def short(name: str, port: int | None = None) -> str:
-    """The id NAME-PORT. One that is too long keeps its beginning, and stays the only one of its kind."""
-    end = "" if port is None else f"-{port}"
-    if len(name) + len(end) > _LONGEST:
-        mark = sha256(name.encode()).hexdigest()[:8]
-        name = f"{name[: _LONGEST - len(end) - 9]}-{mark}"
-    return name + end
+def make_node_id(name: str, port: int | None = None) -> str:
+    """The id NAME-PORT. A name that is too long is truncated, with a hash to keep it unique."""
+    suffix = "" if port is None else f"-{port}"
+    if len(name) + len(suffix) > _MAX_ID_CHARS:
+        digest = sha256(name.encode()).hexdigest()[:8]
+        name = f"{name[: _MAX_ID_CHARS - len(suffix) - 9]}-{digest}"
+    return name + suffix
 
 
-def chosen_port(ports: Collection[Port], wanted: str, kind: str | None) -> int:
-    """The port for clients: the `wanted` one, else by names and habits of the `kind`. Raises ValueError."""
+def choose_port(ports: Collection[Port], wanted: str, kind: str | None) -> int:
+    """Choose the client port: the `wanted` one, or else by name or the kind's default port. Raises ValueError."""
     named = {port.name: port.number for port in ports if port.name}
-    engine = {port.number for port in ports if port.name in ENGINE}
-    if wanted in ENGINE or (wanted.isdecimal() and int(wanted) in engine):
+    engine = {port.number for port in ports if port.name in ENGINE_PORT_NAMES}
+    if wanted in ENGINE_PORT_NAMES or (wanted.isdecimal() and int(wanted) in engine):
         raise ValueError(
-            f"its port {wanted} is for its beacon node alone, and never served: name the port for clients"
+            f"its port {wanted} is the Engine API, which is never served: set the port for clients"
         )
     if wanted in named:
         return named[wanted]
     if wanted.isdecimal() and 0 < int(wanted) < 65536:
         return int(wanted)
     shown = ", ".join(sorted(map(str, ports)))
-    has = f"; it has {shown}" if shown else "; it names none"
+    hint = f"; it has {shown}" if shown else "; it names none"
     if wanted:
-        raise ValueError(f"it has no port {wanted!r}{has}")
-    for name in _PREFERRED:
+        raise ValueError(f"it has no port {wanted!r}{hint}")
+    for name in _CLIENT_PORT_NAMES:
         if name in named:
             return named[name]
-    left = {port.number for port in ports if port.name not in ENGINE and port.number != _ENGINE_PORT}
-    usual = left & {conventions_of(one).port for one in ([kind] if kind else adapters())}
-    if len(usual) != 1 and len(left) != 1:
-        raise ValueError(f"which port is for clients is not known: set `port`, or the label {LABEL}port{has}")
-    return (usual or left).pop()
+    candidates = {
+        port.number for port in ports if port.name not in ENGINE_PORT_NAMES and port.number != _ENGINE_PORT
+    }
+    defaults = candidates & {conventions_of(one).port for one in ([kind] if kind else adapters())}
+    if len(defaults) != 1 and len(candidates) != 1:
+        raise ValueError(
+            f"cannot determine the port for clients: set `port`, or the label {LABEL_PREFIX}port{hint}"
+        )
+    return (defaults or candidates).pop()

@@ -1,1 +1,1 @@
-"""gRPC's calls that HAProxy cannot carry alone: those of browsers, and streams that stay open."""
+"""gRPC calls that HAProxy cannot carry alone: gRPC-Web from browsers, and long-lived streams."""

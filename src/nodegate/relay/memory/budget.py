@@ -42,7 +42,6 @@ class MemoryBudget:
         self._waiters: list[_Waiter] = []
 
     def reserve(self, client: str) -> Reservation:
-        """An empty reservation that counts for `client`."""
         return Reservation(self, client)
 
     def _allows(self, held: int, used: int) -> bool:

@@ -9,7 +9,7 @@ from aiohttp import web
 from nodegate.relay.memory.budget import WAIT_TIMEOUT, Reservation
 
 MAX_BODY_BYTES = 4_194_304
-"""The most that a policy may allow for a body that is judged as a whole."""
+"""The largest body that a policy may allow, where the guard validates it whole."""
 
 UPLOAD_TIMEOUT = 10.0
 """Seconds that an upload may fall behind `MIN_UPLOAD_RATE`."""
@@ -19,8 +19,7 @@ MIN_UPLOAD_RATE = 16_384
 
 
 async def read_body(request: web.BaseRequest, reservation: Reservation, max_bytes: int) -> bytes:
-    """The body, or more than `max_bytes` of it. The reservation grows as the bytes arrive. Raises OverBudget, and TimeoutError for
-    an upload that stalls."""
+    """The body, or over `max_bytes` of it, reserved as it arrives. Raises OverBudget, or TimeoutError on a stall."""
     clock = asyncio.get_running_loop().time
     body, allowance, waited = bytearray(), UPLOAD_TIMEOUT, 0.0
     try:

@@ -1,1 +1,1 @@
-"""Requests that a node cannot take as they are: large bodies, split batches and block ranges, broadcasts."""
+"""Requests that cannot go to a node as they are: large bodies, split batches and block ranges, broadcasts."""

@@ -1,4 +1,4 @@
-"""Transactions that go to several nodes at once: one that hangs, or that its peers do not hear, must not hold them up."""
+"""Broadcasts: sends a transaction to several nodes at once, so that a hung or badly peered node cannot delay it."""
 
 from __future__ import annotations
 
@@ -10,23 +10,29 @@ from pathlib import Path
 import aiohttp
 from aiohttp import web
 
-from nodegate.haproxy.guard.verdict import NO_ID, Place, read
-from nodegate.relay.jsonrpc import OVER_BUDGET, member
+from nodegate.haproxy.guard.decision import NO_ID, Decision
+from nodegate.relay.jsonrpc import OVER_BUDGET, json_field
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.reads import Reads
-from nodegate.relay.requests.responses import CHUNK_BYTES, NOT_ANSWERED, REQUEST_BYTES, Answer, failure
-from nodegate.relay.requests.sender import ANSWER_HEADERS, Sender
+from nodegate.relay.reads import NodeClient
+from nodegate.relay.requests.responses import (
+    CHUNK_BYTES,
+    MISSING_RESPONSE,
+    REQUEST_BYTES,
+    HttpResponse,
+    failure,
+)
+from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
-TRIES = 4
-"""How many times as many requests are sent at most as nodes are wanted: HAProxy may pick the same one again."""
+MAX_ATTEMPTS_PER_NODE = 4
+"""Requests per wanted node, at most: HAProxy may pick the same node again."""
 
 
 class Broadcasts:
-    """`place` is where HAProxy takes calls for a certain node."""
+    """`path` is HAProxy's socket for calls to a specific node."""
 
-    def __init__(self, place: Path) -> None:
-        self._place = place
-        self._reads: dict[str, Reads] = {}
+    def __init__(self, path: Path) -> None:
+        self._socket_path = path
+        self._reads: dict[str, NodeClient] = {}
         self._copies: set[asyncio.Task[None]] = set()
 
     async def close(self) -> None:
@@ -35,69 +41,69 @@ class Broadcasts:
         for reads in self._reads.values():
             await reads.session.close()
 
-    async def answer(self, sender: Sender, text: str, body: bytes) -> web.StreamResponse:
-        """The first good answer to a call that the guard lets pass with the verdict `text`, which says how many nodes get it; that of the
-        client's own node when there is none."""
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+        """Send an allowed call to the decided number of nodes; the first success wins, else the client's own node."""
         if (reads := self._reads.get(sender.pool)) is None:
-            reads = self._reads[sender.pool] = Reads(sender.pool, self._place)
-        verdict, good = read(text), asyncio.get_running_loop().create_future()
-        nodes = verdict.fact(Place.NODES)
-        # The copies go on when the client has its response, so they have a reservation of their own.
+            reads = self._reads[sender.pool] = NodeClient(sender.pool, self._socket_path)
+        assert decision.allowed is not None
+        nodes, accepted = decision.allowed.nodes, asyncio.get_running_loop().create_future()
+        # The copies outlive the client's request, so they have their own reservation.
         reservation = sender.reservation.budget.reserve(sender.reservation.client)
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
-            copies = asyncio.create_task(_send(reads, body, verdict.id, nodes, good))
+            copies = asyncio.create_task(_send_copies(reads, body, decision.id, nodes, accepted))
             self._copies.add(copies)
             copies.add_done_callback(self._copies.discard)
             copies.add_done_callback(lambda _: reservation.release())
         else:
-            good.set_result(b"")
-        own = asyncio.create_task(_ask(sender, text, body))
+            accepted.set_result(b"")
+        own = asyncio.create_task(_send_as_client(sender, decision, body))
         try:
-            await asyncio.wait((own, good), return_when=asyncio.FIRST_COMPLETED)
-            is_first = own.done() and _is_good(own.result(), verdict.id)
-            response = own.result() if is_first else await good or await own
+            await asyncio.wait((own, accepted), return_when=asyncio.FIRST_COMPLETED)
+            is_first = own.done() and _is_accepted(own.result(), decision.id)
+            response = own.result() if is_first else await accepted or await own
         finally:
             own.cancel()
-        if verdict.id == NO_ID:
-            return web.Response(headers=ANSWER_HEADERS)
+        if decision.id == NO_ID:
+            return web.Response(headers=RESPONSE_HEADERS)
         return await sender.relay(
-            Answer(status=HTTPStatus.OK, headers=ANSWER_HEADERS, text=response), verdict.id
+            HttpResponse(status=HTTPStatus.OK, headers=RESPONSE_HEADERS, body=response), decision.id
         )
 
 
-async def _ask(sender: Sender, text: str, body: bytes) -> bytes | bytearray:
+async def _send_as_client(sender: Sender, decision: Decision, body: bytes) -> bytes | bytearray:
     try:
-        return (await sender.ask(body, text)).text
+        return (await sender.fetch(body, decision)).body
     except (aiohttp.ClientError, OSError):
-        return failure(NOT_ANSWERED).text
+        return failure(MISSING_RESPONSE).body
     except OverBudget:
-        return failure(OVER_BUDGET).text
+        return failure(OVER_BUDGET).body
 
 
-def _is_good(answer: bytes | bytearray, call_id: str) -> bool:
-    """Whether a node has taken the transaction. Others may know it already from that one, and say so as an error."""
-    if len(answer) > CHUNK_BYTES or member(answer, "result") is None:
+def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:
+    """True if the node accepted the transaction. Other nodes may already have it by gossip, and return an error."""
+    if len(response) > CHUNK_BYTES or json_field(response, "result") is None:
         return False
-    return call_id == NO_ID or member(answer, "id") == json.loads(call_id)
+    return call_id == NO_ID or json_field(response, "id") == json.loads(call_id)
 
 
-async def _send(reads: Reads, body: bytes, call_id: str, nodes: int, good: asyncio.Future[bytes]) -> None:
-    """Send a transaction to so many nodes, as far as there are. `good` gets the first good answer, or an empty
-    one."""
+async def _send_copies(
+    reads: NodeClient, body: bytes, call_id: str, nodes: int, accepted: asyncio.Future[bytes]
+) -> None:
+    """Send a transaction to up to `nodes` distinct nodes. `accepted` gets the first success, or else b""."""
     reached: set[str] = set()
 
-    async def to(number: int) -> None:
-        node, answer = await reads.send(body, number)
+    async def send_to(number: int) -> None:
+        node, response = await reads.send(body, number)
         reached.add(node)
-        if _is_good(answer, call_id) and not good.done():
-            good.set_result(answer)
+        if _is_accepted(response, call_id) and not accepted.done():
+            accepted.set_result(response)
 
     try:
         number = 1
-        while len(reached - {""}) < nodes and number <= TRIES * nodes:
-            further = range(number, number + nodes - len(reached - {""}))
-            await asyncio.gather(*map(to, further))
-            number = further.stop
+        while len(reached - {""}) < nodes and number <= MAX_ATTEMPTS_PER_NODE * nodes:
+            numbers = range(number, number + nodes - len(reached - {""}))
+            await asyncio.gather(*map(send_to, numbers))
+            number = numbers.stop
     finally:
-        if not good.done():
-            good.set_result(b"")
+        if not accepted.done():
+            accepted.set_result(b"")

@@ -1,5 +1,5 @@
-"""IRI's transactions by their hashes, in lists whose answers do not fit into HAProxy's buffers. A node gives nines for what it does not
-have: others are asked for that, as `history.lua` does for short lists."""
+"""IRI's getTrytes, for lists whose responses exceed HAProxy's buffer. A node returns all nines for a transaction that
+it lacks; those are fetched from other nodes, as `history.lua` does for short lists."""
 
 from __future__ import annotations
 
@@ -12,51 +12,59 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.haproxy.guard.verdict import in_lane, without_cost
-from nodegate.relay.jsonrpc import to_bytes
+from nodegate.haproxy.guard.decision import Decision
+from nodegate.relay.jsonrpc import json_field, to_bytes
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.responses import BodyWriter
-from nodegate.relay.requests.sender import ANSWER_HEADERS, Sender
+from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
-TRYTES = 2673
+TRANSACTION_TRYTES = 2673
 
-NODES_ASKED = 4
-"""How often others are asked for what one does not have: none tells what it has."""
+MAX_REFETCHES = 4
+"""Further requests for missing transactions: nodes do not report which ones they have."""
 
-PATIENCE = 15.0
-"""Seconds for that. What is not there by then is not waited for."""
+REFETCH_TIMEOUT = 15.0
+"""Seconds for all of those. Anything still missing then stays missing."""
 
-_TRANSACTION = re.compile(rb'"([9A-Z]{%d})"' % TRYTES)
-_NOTHING = b"9" * TRYTES
+_TRANSACTION = re.compile(f"[9A-Z]{{{TRANSACTION_TRYTES}}}")
+_MISSING = "9" * TRANSACTION_TRYTES
 
 
-async def answer_transactions(sender: Sender, text: str, body: bytes) -> web.StreamResponse:
-    """The answer to a call that the guard lets pass with the verdict `text`; as one node gives it where the memory budget allows no more.
-    Raises OverBudget, and what aiohttp does."""
+async def handle_get_trytes(sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+    """Handle an allowed call. If the memory budget is short, return the first node's response as it is. Raises
+    OverBudget and aiohttp's errors."""
     call = json.loads(body)
     hashes = call.get("hashes", [])
-    answer = await sender.ask(body, text)
-    has_memory = sender.reservation.try_grow(2 * len(answer.text))  # for two copies
-    theirs = _TRANSACTION.findall(answer.text) if has_memory else []
-    if len(theirs) != len(hashes) or _NOTHING not in theirs:
-        return await sender.relay(answer)
-    found = dict(zip(hashes, theirs, strict=True))
+    response = await sender.fetch(body, decision)
+    has_memory = sender.reservation.try_grow(2 * len(response.body))  # for two copies
+    transactions = _transactions(response.body) if hashes and has_memory else []
+    if len(transactions) != len(hashes) or _MISSING not in transactions:
+        return await sender.relay(response)
+    found = dict(zip(hashes, transactions, strict=True))
     with suppress(TimeoutError):
-        async with asyncio.timeout(PATIENCE):
-            await _fill(sender, in_lane(without_cost(text), HISTORY_LANE), call, found)
-    places = iter(hashes)
-    whole = _TRANSACTION.sub(lambda _: b'"%s"' % found[next(places)], answer.text)
-    writer = BodyWriter(sender.request, ANSWER_HEADERS)
-    await writer.write(whole)
+        async with asyncio.timeout(REFETCH_TIMEOUT):
+            await _fill(sender, decision.without_cost().in_lane(HISTORY_LANE), call, found)
+    merged = to_bytes(json.loads(response.body) | {"trytes": [found[name] for name in hashes]})
+    writer = BodyWriter(sender.request, RESPONSE_HEADERS)
+    await writer.write(merged)
     return await writer.end()
 
 
-async def _fill(sender: Sender, text: str, call: dict[str, object], found: dict[str, bytes]) -> None:
-    """Put what other nodes have in place of nines in `found`."""
-    for _ in range(NODES_ASKED):
-        missing = [name for name, each in found.items() if each == _NOTHING]
+def _transactions(response: bytes | bytearray) -> list[str]:
+    """The transactions in a response to getTrytes; none unless all are well-formed."""
+    items = json_field(response, "trytes")
+    is_valid = isinstance(items, list) and all(
+        isinstance(each, str) and _TRANSACTION.fullmatch(each) for each in items
+    )
+    return items if is_valid else []
+
+
+async def _fill(sender: Sender, decision: Decision, call: dict[str, object], found: dict[str, str]) -> None:
+    """Replace the missing transactions in `found` with those from other nodes."""
+    for _ in range(MAX_REFETCHES):
+        missing = [name for name, each in found.items() if each == _MISSING]
         if not missing:
             return
         with suppress(OverBudget, aiohttp.ClientError, OSError):
-            theirs = await sender.ask(to_bytes({**call, "hashes": missing}), text)
-            found.update(zip(missing, _TRANSACTION.findall(theirs.text), strict=False))
+            response = await sender.fetch(to_bytes({**call, "hashes": missing}), decision)
+            found.update(zip(missing, _transactions(response.body), strict=False))

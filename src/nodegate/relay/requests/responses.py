@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -17,7 +16,7 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model.refusals import INTERNAL_ERROR
-from nodegate.relay.jsonrpc import OVER_BUDGET, Buffer, errors, member, problem
+from nodegate.relay.jsonrpc import OVER_BUDGET, Buffer, error_object, error_responses, json_field
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.scanner import Piece, Scanner
 
@@ -39,9 +38,7 @@ MAX_BUFFERED_BYTES = 16 * 2**20
 MAX_CALLS = 10_000
 """More than any policy allows in a batch."""
 
-NOT_ANSWERED = problem(INTERNAL_ERROR, "the call was not answered")
-
-_ARRAY = re.compile(rb"\s*\[")
+MISSING_RESPONSE = error_object(INTERNAL_ERROR, "the call was not answered")
 
 
 class BrokenResponse(ConnectionError):
@@ -49,26 +46,26 @@ class BrokenResponse(ConnectionError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
-    """An HTTP response from HAProxy. `text` is all of its body, or the beginning where there is a `rest`."""
+class HttpResponse:
+    """An HTTP response from HAProxy. `body` is complete, or only the beginning if there is a `rest`."""
 
     status: int
     headers: Mapping[str, str]
-    text: bytes | bytearray
+    body: bytes | bytearray
     rest: aiohttp.StreamReader | None = None
 
 
-def failure(error: object) -> Answer:
-    """Stands in for an HTTP response that could not be had."""
-    return Answer(status=HTTPStatus.BAD_GATEWAY, headers={}, text=errors(["null"], error))
+def failure(error: object) -> HttpResponse:
+    """A stand-in for an HTTP response that never arrived."""
+    return HttpResponse(status=HTTPStatus.BAD_GATEWAY, headers={}, body=error_responses(["null"], error))
 
 
 @asynccontextmanager
 async def receive(
     response: aiohttp.ClientResponse, reservation: Reservation, *, whole: bool = False
-) -> AsyncIterator[Answer]:
+) -> AsyncIterator[HttpResponse]:
     """The first chunk of a response, reserved while the context lasts; or the `whole` of it, which stays reserved. Raises OverBudget,
-    and what aiohttp does."""
+    and aiohttp's errors."""
     text, rest, reserved = bytearray(), response.content, 0
     try:
         try:
@@ -87,15 +84,11 @@ async def receive(
             raise
         if whole:
             reserved = 0
-        yield Answer(
-            status=response.status, headers=response.headers, text=text, rest=None if rest.at_eof() else rest
+        yield HttpResponse(
+            status=response.status, headers=response.headers, body=text, rest=None if rest.at_eof() else rest
         )
     finally:
         reservation.release(reserved)
-
-
-def is_array(text: Buffer) -> bool:
-    return _ARRAY.match(text) is not None
 
 
 @lru_cache(maxsize=1)
@@ -111,10 +104,10 @@ async def _take_turn() -> None:
 
 async def chunks_of(text: Buffer) -> AsyncIterator[bytes]:
     """The text in chunks, with a turn of the event loop between them."""
-    for at in range(0, len(text), CHUNK_BYTES):
-        if at:
+    for offset in range(0, len(text), CHUNK_BYTES):
+        if offset:
             await _take_turn()
-        yield bytes(text[at : at + CHUNK_BYTES])
+        yield bytes(text[offset : offset + CHUNK_BYTES])
 
 
 async def ids_in(body: Buffer) -> list[str]:
@@ -142,11 +135,11 @@ def _key(call_id: str | None) -> object:
 
 
 class Responses:
-    """The responses in `answer` to the calls with these `ids`. Duplicates and responses with other ids are dropped. A call without
-    a response gets the error that the answer has for the request as a whole, or `NOT_ANSWERED`."""
+    """Matches the JSON-RPC responses in `http` to the calls with these `ids`, dropping duplicates and other ids. A call
+    without a response gets the error for the request as a whole, if any, or else `MISSING_RESPONSE`."""
 
-    def __init__(self, answer: Answer, ids: Iterable[str], reservation: Reservation) -> None:
-        self._answer = answer
+    def __init__(self, http: HttpResponse, ids: Iterable[str], reservation: Reservation) -> None:
+        self._http = http
         self._reservation = reservation
         self._expected = Counter(map(_key, ids))
         self._received: defaultdict[object, deque[bytes | bytearray]] = defaultdict(deque)
@@ -158,7 +151,7 @@ class Responses:
         self._error: object = None
         self._anonymous: list[bytes] = []
 
-    async def to(self, call_id: str) -> AsyncIterator[bytes]:
+    async def for_call(self, call_id: str) -> AsyncIterator[bytes]:
         """The response to one call, in chunks. Raises BrokenResponse, only for one that could not be held back."""
         key, text = _key(call_id), bytearray()
         while not self._received[key] and (piece := await self._next()):
@@ -182,11 +175,10 @@ class Responses:
                 yield chunk
             self._release(len(response))
         else:
-            yield errors([call_id], self._error or NOT_ANSWERED)
+            yield error_responses([call_id], self._error or MISSING_RESPONSE)
 
     async def finish(self) -> list[bytes]:
-        """Read to the end, because HAProxy would log a client that has left. Returns the errors without an id, such as those for
-        invalid calls."""
+        """Read to the end, or HAProxy logs a client abort. Returns the errors without an id (invalid calls)."""
         text = bytearray()
         while piece := await self._next():
             if len(text) <= SMALL_RESPONSE_BYTES:
@@ -215,7 +207,7 @@ class Responses:
         call_id = piece and piece.id
         while piece and not piece.is_last:
             piece = await self._next()
-        return bytearray(errors([call_id or "null"], OVER_BUDGET))
+        return bytearray(error_responses([call_id or "null"], OVER_BUDGET))
 
     def _keep(self, call_id: str | None, text: bytearray) -> None:
         if call_id is not None and self._expected[key := _key(call_id)] > 0:
@@ -238,17 +230,17 @@ class Responses:
         while not self._pieces and not self._ended:
             if self._scanned >= CHUNK_BYTES:
                 await _take_turn()
-            chunk = bytes(self._answer.text[self._scanned : self._scanned + CHUNK_BYTES])
-            if not chunk and self._answer.rest is not None:
+            chunk = bytes(self._http.body[self._scanned : self._scanned + CHUNK_BYTES])
+            if not chunk and self._http.rest is not None:
                 with suppress(aiohttp.ClientError, OSError):
-                    chunk = await self._answer.rest.read(CHUNK_BYTES)
+                    chunk = await self._http.rest.read(CHUNK_BYTES)
             self._scanned += len(chunk)
             self._ended = not chunk
             self._pieces += self._scanner.feed(chunk)
         return self._pieces.popleft() if self._pieces else None
 
     def _reserve(self, size: int) -> bool:
-        if self._answer.rest is None:  # it is in memory, and reserved
+        if self._http.rest is None:  # it is in memory, and reserved
             return True
         fits = self._reservation.try_grow(size)
         self._reserved += size * fits
@@ -261,7 +253,7 @@ class Responses:
 
 
 def _error_in(text: bytearray) -> object:
-    error = member(text, "error") if len(text) <= SMALL_RESPONSE_BYTES else None
+    error = json_field(text, "error") if len(text) <= SMALL_RESPONSE_BYTES else None
     return error if isinstance(error, dict) else None
 
 

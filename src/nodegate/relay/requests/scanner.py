@@ -1,18 +1,24 @@
-"""Finds the JSON-RPC objects in a body and their ids, chunk by chunk, in linear time and without parsing their contents. Pure."""
+"""The streaming JSON scanner: finds the JSON-RPC objects in a body and their ids, chunk by chunk and in linear time.
+JSON libraries cannot do that without parsing the contents. Pure."""
 
 from __future__ import annotations
 
+import json
 import re
 from typing import NamedTuple
 
 MAX_ID_BYTES = 8192
 """The guard allows ids of 1,024 bytes, and a node may escape each of them."""
 
+MAX_ENVELOPE_BYTES = 65_536
+"""Limit for a response without the items of its result."""
+
 _IN_STRING = rb'[^"\\]*+(?:\\.[^"\\]*+)*'
 _STRING = rb'"%b"' % _IN_STRING
 _FLAT_OBJECT = rb'\{(?:[^"{}]++|%b)*\}' % _STRING
 
 # Each of these matches what can be skipped, which may be nothing.
+_WHITESPACE = re.compile(rb"\s*")
 _TO_QUOTE = re.compile(_IN_STRING, re.DOTALL)
 _TO_OBJECT = re.compile(rb'(?:[^"{]++|%b)*' % _STRING, re.DOTALL)
 _TO_BRACE = re.compile(rb'(?:[^"{}]++|%b|%b)*' % (_STRING, _FLAT_OBJECT), re.DOTALL)
@@ -45,41 +51,68 @@ class Scanner:
     def feed(self, chunk: bytes) -> list[Piece]:
         """The pieces in the next chunk. An empty chunk ends the body."""
         text, pieces = self._undecided + chunk, []
-        start = at = 0
-        while (at := self._skip(text, at)) < len(text) and text[at] != ord("\\"):
-            if text[at] == ord("{"):
+        start = offset = 0
+        while (offset := self._skip(text, offset)) < len(text) and text[offset] != ord("\\"):
+            if text[offset] == ord("{"):
                 if not self._depth:
-                    start, self._id = at, None
+                    start, self._id = offset, None
                 self._depth += 1
-            elif text[at] == ord("}"):
+            elif text[offset] == ord("}"):
                 self._depth -= 1
                 if not self._depth:
-                    pieces.append(Piece(text[start : at + 1], self._id, is_last=True))
+                    pieces.append(Piece(text[start : offset + 1], self._id, is_last=True))
             elif self._in_string or not self._expects_id:
                 self._in_string = not self._in_string
-            elif found := _ID.match(text, at, at + MAX_ID_BYTES):
-                self._id, at = found[1].decode(errors="replace"), found.end() - 1
-            elif chunk and len(text) - at < MAX_ID_BYTES:
+            elif match := _ID.match(text, offset, offset + MAX_ID_BYTES):
+                self._id, offset = match[1].decode(errors="replace"), match.end() - 1
+            elif chunk and len(text) - offset < MAX_ID_BYTES:
                 break
             else:
                 self._in_string = True
-            at += 1
-        self._undecided = text[at:]
-        if self._depth and at > start:
-            pieces.append(Piece(text[start:at], self._id, is_last=False))
+            offset += 1
+        self._undecided = text[offset:]
+        if self._depth and offset > start:
+            pieces.append(Piece(text[start:offset], self._id, is_last=False))
         return pieces
 
     @property
     def _expects_id(self) -> bool:
         return self._depth == 1 and self._id is None
 
-    def _skip(self, text: bytes, at: int) -> int:
+    def _skip(self, text: bytes, offset: int) -> int:
         if self._in_string:
             pattern = _TO_QUOTE
         elif not self._depth:
             pattern = _TO_OBJECT
         else:
             pattern = _TO_BRACE_OR_ID if self._expects_id else _TO_BRACE
-        skipped = pattern.match(text, at)
-        assert skipped is not None
-        return skipped.end()
+        return _end_of(pattern, text, offset)
+
+
+def _end_of(pattern: re.Pattern[bytes], text: bytes | bytearray, start: int) -> int:
+    skipped = pattern.match(text, start)
+    assert skipped is not None
+    return skipped.end()
+
+
+def is_array(text: bytes | bytearray) -> bool:
+    return text.startswith(b"[", _end_of(_WHITESPACE, text, 0))
+
+
+def items_of(response: bytes | bytearray) -> memoryview | None:
+    """The items of a response's result as unparsed JSON, or None unless the result is an array. Only the envelope is
+    parsed: thousands of logs would block the event loop."""
+    start, end = response.find(b"[") + 1, response.rfind(b"]")
+    if not 0 < start <= end or len(response) - (end - start) > MAX_ENVELOPE_BYTES:
+        return None
+    try:
+        envelope = json.loads(response[:start] + response[end:])
+    except (ValueError, RecursionError):
+        return None
+    if (
+        not isinstance(envelope, dict)
+        or envelope.pop("result", None) != []
+        or envelope.keys() - {"jsonrpc", "id"}
+    ):
+        return None
+    return memoryview(response)[_end_of(_WHITESPACE, response, start) : end]

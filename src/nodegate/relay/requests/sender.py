@@ -1,5 +1,5 @@
-"""Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them as requests of that client. HAProxy itself
-sends again what it has in a buffer as a whole; the rest is sent again from here."""
+"""Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them for that client. HAProxy
+retries requests that fit into its buffer; larger ones are retried here."""
 
 from __future__ import annotations
 
@@ -12,66 +12,65 @@ from http import HTTPStatus
 import aiohttp
 from aiohttp import web
 
-from nodegate.common.model import Heights, Past
-from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, HEIGHTS, ID, LOGGED, ROUTE, VERDICT
-from nodegate.haproxy.guard.verdict import Place, without_cost
+from nodegate.common.model import Heights, Retention
+from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, DECISION, HEIGHTS, ID, LOGGED, ROUTE
+from nodegate.haproxy.guard.decision import Decision
 from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.requests.responses import CHUNK_BYTES, Answer, Responses, chunks_of, receive
+from nodegate.relay.requests.responses import CHUNK_BYTES, HttpResponse, Responses, chunks_of, receive
 
-ANSWER_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
-"""Those of an answer that the service has put together. Its parts have their lines in the log."""
+RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
+"""For a response that the relay has assembled. Its parts are already in the access log."""
 
-TRIES = 3
-"""How often is sent what may be sent twice."""
+MAX_ATTEMPTS = 3
+"""For idempotent requests."""
 
-BUFFERED = 8192
-"""Bytes of a body that HAProxy's buffers take for sure."""
+MAX_BUFFERED_BODY_BYTES = 8192
+"""A body up to this size always fits into HAProxy's buffer."""
 
-_OF_CONNECTION = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length"})
-_OF_REQUEST = re.compile(
+_HOP_HEADERS = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length"})
+_DROPPED_REQUEST_HEADERS = re.compile(
     r"accept-encoding|connection|content-length|expect|keep-alive|te|transfer-encoding|upgrade"
     r"|(?:sec-websocket|x-forwarded|x-nodegate)-.*",
     re.IGNORECASE,
 )
-"""Headers of a client that its calls do not have."""
+"""Client headers that are not copied to its calls."""
 
-_OF_ALL = frozenset({"queue", "no-node"})
-"""Rules of HAProxy's that hold for all nodes."""
+_POOL_WIDE_RULES = frozenset({"queue", "no-node"})
+"""HAProxy rules that apply to all nodes, so that a retry cannot help."""
 
 
-def is_failure(status: int, rule: str) -> bool:
-    """Whether HAProxy, too, would try another node after such an answer."""
-    return status in {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE} and rule not in _OF_ALL
+def is_retryable(status: int, rule: str) -> bool:
+    """True if HAProxy, too, would retry on another node after such a response."""
+    return status in {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE} and rule not in _POOL_WIDE_RULES
 
 
 def heights_of(request: web.BaseRequest) -> Heights:
-    """How far its pool is, as `nodegate.haproxy.protocol.wire.heights_text` writes it; the guard has -1 for what is not known."""
+    """The pool's heights, from the header that `nodegate.haproxy.protocol.wire` formats; -1 stands for unknown."""
     head, *past, final = map(int, request.headers[HEIGHTS].split("|"))
     return Heights(
         head=None if head < 0 else head,
-        state=Past(*past[:2]),
-        blocks=Past(*past[2:4]),
-        receipts=Past(*past[4:]),
+        state=Retention(*past[:2]),
+        blocks=Retention(*past[2:4]),
+        receipts=Retention(*past[4:]),
         final=None if final < 0 else final,
     )
 
 
-def identity(headers: Mapping[str, str], verdict: str) -> dict[str, str]:
-    """The headers that tell HAProxy whose request with these `headers` comes back, and what the guard has said of it, if anything."""
+def identity_headers(headers: Mapping[str, str], decision: Decision | None) -> dict[str, str]:
+    """The headers that identify a returning request's client to HAProxy, and carry the guard's decision, if any."""
     own = {name: headers.get(name, "") for name in (CLIENT, ID, ROUTE, CONNECTION)}
-    return own | ({VERDICT: base64.b64encode(verdict.encode()).decode()} if verdict else {})
+    return own | ({DECISION: base64.b64encode(decision.serialize().encode()).decode()} if decision else {})
 
 
-def for_calls(headers: Mapping[str, str], verdict: str = "") -> dict[str, str]:
-    """The headers of a client's request as the calls have them that came with it."""
-    kept = {name: text for name, text in headers.items() if _OF_REQUEST.fullmatch(name) is None}
-    return {**kept, **identity(headers, verdict), "content-type": "application/json"}
+def call_headers(headers: Mapping[str, str], decision: Decision | None = None) -> dict[str, str]:
+    """The headers for calls made on behalf of a client's request with these `headers`."""
+    kept = {name: text for name, text in headers.items() if _DROPPED_REQUEST_HEADERS.fullmatch(name) is None}
+    return {**kept, **identity_headers(headers, decision), "content-type": "application/json"}
 
 
 class Sender:
-    """Sends what a client's `request` needs, as a context manager. `gateway` connects to HAProxy's listener for it anew for each part:
-    after a reload, an open connection leads to the worker that was replaced. Responses count against the request's
-    `reservation`."""
+    """Sends calls on behalf of a client's `request`; responses count against `reservation`. `gateway` opens a new
+    connection for each call, because after a reload an existing one leads to the old worker."""
 
     def __init__(
         self, gateway: aiohttp.ClientSession, request: web.BaseRequest, reservation: Reservation
@@ -83,68 +82,69 @@ class Sender:
 
     @asynccontextmanager
     async def send(
-        self, body: bytes, verdict: str = "", *, whole: bool = False, encoded: bool = False
-    ) -> AsyncIterator[Answer]:
-        """Send a part, with the guard's `verdict` where that is known. The answer has begun, or is there as a `whole`;
-        `encoded`: it comes as the client takes it. When a node fails before that, the part is sent again, if the verdict says
-        that this does no harm. Raises OverBudget, and what aiohttp does."""
-        for left in reversed(range(tries_for(verdict))):
+        self, body: bytes, decision: Decision | None = None, *, whole: bool = False, encoded: bool = False
+    ) -> AsyncIterator[HttpResponse]:
+        """Send a part, with the guard's `decision` if known. Yields the response once it has begun, or is `whole`;
+        if `encoded`, in an encoding that the client accepts. An idempotent part is retried if a node fails before
+        that. Raises OverBudget and aiohttp's errors."""
+        for retries_left in reversed(range(attempts_for(decision))):
             async with AsyncExitStack() as stack:
                 try:
-                    response = await stack.enter_async_context(self._post(body, verdict, encoded=encoded))
-                    answer = await stack.enter_async_context(receive(response, self.reservation, whole=whole))
+                    raw = await stack.enter_async_context(self._post(body, decision, encoded=encoded))
+                    response = await stack.enter_async_context(receive(raw, self.reservation, whole=whole))
                 except (aiohttp.ClientError, OSError):
-                    if not left:
+                    if not retries_left:
                         raise
                 else:
-                    failed = is_failure(answer.status, answer.headers.get("x-nodegate-rule", ""))
-                    if not left or not failed or len(body) <= BUFFERED:
-                        yield answer
+                    failed = is_retryable(response.status, response.headers.get("x-nodegate-rule", ""))
+                    if not retries_left or not failed or len(body) <= MAX_BUFFERED_BODY_BYTES:
+                        yield response
                         return
-            verdict = without_cost(verdict)
+            decision = decision and decision.without_cost()
 
-    async def ask(self, body: bytes, verdict: str = "") -> Answer:
-        """All of the answer. It stays reserved. Raises OverBudget, and what aiohttp does."""
-        async with self.send(body, verdict, whole=True) as answer:
-            return answer
+    async def fetch(self, body: bytes, decision: Decision | None = None) -> HttpResponse:
+        """Send a part and read the whole response, which stays reserved. Raises OverBudget and aiohttp's errors."""
+        async with self.send(body, decision, whole=True) as response:
+            return response
 
-    async def response_to(self, call_id: str, answer: Answer) -> bytes:
-        """The response to a single call in a short answer, or an error in its place."""
-        return b"".join([chunk async for chunk in Responses(answer, [call_id], self.reservation).to(call_id)])
+    async def response_to(self, call_id: str, response: HttpResponse) -> bytes:
+        """Extract one call's response from a small HTTP response, or else an error."""
+        return b"".join(
+            [chunk async for chunk in Responses(response, [call_id], self.reservation).for_call(call_id)]
+        )
 
-    async def relay(self, answer: Answer, call_id: str = "") -> web.StreamResponse:
-        """Pass an answer on as it comes. A short one that lacks the response to the call with `call_id` becomes an error."""
-        response = web.StreamResponse(status=answer.status)
-        for name, text in answer.headers.items():
-            if name.lower() not in _OF_CONNECTION:
-                response.headers.add(name, text)
-        response.headers[LOGGED] = "1"
-        body = answer.text
-        if call_id and answer.rest is None and "content-encoding" not in answer.headers:
-            body, response.content_type = await self.response_to(call_id, answer), "application/json"
-        await response.prepare(self.request)
+    async def relay(self, response: HttpResponse, call_id: str = "") -> web.StreamResponse:
+        """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
+        outgoing = web.StreamResponse(status=response.status)
+        for name, text in response.headers.items():
+            if name.lower() not in _HOP_HEADERS:
+                outgoing.headers.add(name, text)
+        outgoing.headers[LOGGED] = "1"
+        body = response.body
+        if call_id and response.rest is None and "content-encoding" not in response.headers:
+            body, outgoing.content_type = await self.response_to(call_id, response), "application/json"
+        await outgoing.prepare(self.request)
         try:
             async for chunk in chunks_of(body):
-                await response.write(chunk)
-            while answer.rest is not None and (chunk := await answer.rest.read(CHUNK_BYTES)):
-                await response.write(chunk)
+                await outgoing.write(chunk)
+            while response.rest is not None and (chunk := await response.rest.read(CHUNK_BYTES)):
+                await outgoing.write(chunk)
         except (aiohttp.ClientError, OSError):
             if self.request.transport is not None:
-                self.request.transport.abort()  # half an answer must not look like a whole one
+                self.request.transport.abort()  # a partial response must not look complete
             raise
-        await response.write_eof()
-        return response
+        await outgoing.write_eof()
+        return outgoing
 
     def _post(
-        self, body: bytes, verdict: str, *, encoded: bool
+        self, body: bytes, decision: Decision | None, *, encoded: bool
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        headers = for_calls(self.request.headers, verdict)
+        headers = call_headers(self.request.headers, decision)
         if encoded and (accepted := self.request.headers.get("accept-encoding")):
             headers["accept-encoding"] = accepted
         url = f"http://calls{self.request.path_qs}"
         return self._gateway.post(url, data=body, headers=headers, auto_decompress=False)
 
 
-def tries_for(verdict: str) -> int:
-    """How often a request with this verdict may be sent."""
-    return TRIES if verdict.startswith("o") and Place.IDEMPOTENT.of(verdict) == "1" else 1
+def attempts_for(decision: Decision | None) -> int:
+    return MAX_ATTEMPTS if decision and decision.allowed and decision.allowed.idempotent else 1

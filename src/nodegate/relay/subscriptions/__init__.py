@@ -1,1 +1,5 @@
-"""WebSockets, subscriptions and filters, which belong to the gateway and so survive a node."""
+"""WebSockets, subscriptions and filters. They belong to the gateway, and so survive the failure of a node.
+
+A client's WebSocket is a `connection`, with flow control in `channel`; `admission` closes those that HAProxy would now
+refuse. `calls` handles eth_subscribe and the filter methods. Each pool has a `follower`, which polls and listens to its
+nodes (`node_socket`), detects new blocks and reorgs (`chain`), and publishes to the `feed`'s subscribers by `topics`."""

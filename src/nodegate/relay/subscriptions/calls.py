@@ -1,4 +1,4 @@
-"""The calls that the service itself answers: subscriptions of connections, and filters of anybody."""
+"""The JSON-RPC methods that the relay serves itself: subscriptions (WebSocket only) and filters (any transport)."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from nodegate.common.model.refusals import (
     NO_SUCH_METHOD,
     SERVER_ERROR,
 )
-from nodegate.relay.jsonrpc import OVER_BUDGET, CallFailed, RawJson, error, problem, result, to_bytes
+from nodegate.relay.jsonrpc import OVER_BUDGET, CallFailed, RawJson, error, error_object, result, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.connection import Connection
-from nodegate.relay.subscriptions.feed import Charge, Filter, Subscription, Wish
+from nodegate.relay.subscriptions.feed import Charge, Filter, Subscriber, Subscription
 from nodegate.relay.subscriptions.follower import Follower
 from nodegate.relay.subscriptions.topics import (
     HEADS,
@@ -32,20 +32,20 @@ from nodegate.relay.subscriptions.topics import (
     PENDING,
     Topic,
     memory_of,
-    read_topic,
+    parse_topic,
     subscription_id,
 )
 
 log = logging.getLogger("nodegate.subscriptions")
 
 BUDGET_FRACTION = 0.4
-"""Of the memory budget, for all subscriptions and filters. They live long, so they must leave memory for calls."""
+"""The share of the memory budget for all subscriptions and filters. They are long-lived, and must leave some for calls."""
 
-FILTER_LIFE = 300.0
-"""Seconds after which a filter is forgotten that nobody asks for, as in geth."""
+FILTER_TTL = 300.0
+"""Seconds after which a filter that is not polled expires, as in geth."""
 
-CLOSED_WITHIN = 5.0
-"""Seconds within which a service that was replaced has closed all its connections."""
+TAKEOVER_SECONDS = 5.0
+"""Seconds within which a replaced relay has closed all its connections."""
 
 _FILTER_TOPICS = {
     "eth_newFilter": LOGS,
@@ -56,19 +56,19 @@ _FILTER_TOPICS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """Who calls: how the client is counted, its pool, how much it may have, whether the call came through a `websocket`,
-    its `connection` if that is still open here, and a way to call other methods in its name."""
+    """The origin of a call. `who` is the key under which the client is counted. `connection` is its WebSocket, if that
+    is still open in this process. `call` calls another method on its behalf."""
 
     who: str
     pool: str
-    most: int
+    max_subscriptions: int
     websocket: bool
     connection: Connection | None
-    ask: Callable[[str, list[Any]], Any]
+    call: Callable[[str, list[Any]], Any]
 
 
-class Calls:
-    """All subscriptions and filters. `follower` gives the follower of a pool."""
+class SubscriptionCalls:
+    """All subscriptions and filters. `follower` returns a pool's follower."""
 
     def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget) -> None:
         self._follower = follower
@@ -88,35 +88,36 @@ class Calls:
     def filters(self) -> Collection[Filter]:
         return self._filters.values()
 
-    async def answer(self, call: dict[str, Any], caller: Caller) -> dict[str, Any]:
+    async def handle(self, call: dict[str, Any], caller: Caller) -> dict[str, Any]:
         method = self._methods.get(str(call.get("method")))
         if method is None:
-            return error(call, problem(NO_SUCH_METHOD, f"the method {call.get('method')} is not available"))
+            return error(
+                call, error_object(NO_SUCH_METHOD, f"the method {call.get('method')} is not available")
+            )
         try:
             return result(call, await method(call, caller))
         except CallFailed as failure:
-            return error(call, failure.problem)
-        except Malformed as fault:
-            return error(call, problem(INVALID_PARAMS, str(fault)))
-        except Unavailable as fault:
-            return error(call, problem(INTERNAL_ERROR, str(fault)))
+            return error(call, failure.error)
+        except Malformed as cause:
+            return error(call, error_object(INVALID_PARAMS, str(cause)))
+        except Unavailable as cause:
+            return error(call, error_object(INTERNAL_ERROR, str(cause)))
         except Exception:
             log.exception("%s failed", call.get("method"))
-            return error(call, problem(INTERNAL_ERROR, "internal error"))
+            return error(call, error_object(INTERNAL_ERROR, "internal error"))
 
     def forget(self, connection: Connection) -> None:
-        """The connection has ended."""
         connection.dropped = True
         for name in list(connection.subscriptions):
             self._remove(connection, name)
 
     async def expire(self) -> None:
-        """Forget filters that nobody asks for, for ever."""
+        """Periodically remove filters that are no longer polled, or have overflowed."""
         while True:
-            await asyncio.sleep(FILTER_LIFE / 10)
+            await asyncio.sleep(FILTER_TTL / 10)
             now = asyncio.get_running_loop().time()
             for name, each in list(self._filters.items()):
-                if now - each.used > FILTER_LIFE or each.lost:
+                if now - each.used > FILTER_TTL or each.lost:
                     self._drop(name)
 
     # Subscriptions
@@ -126,7 +127,7 @@ class Calls:
         with self._charged_topic(caller, call.get("params")) as (topic, charge):
             follower = await self._ready(caller)
             if connection.dropped:
-                raise CallFailed(problem(SERVER_ERROR, "the connection is closed"))
+                raise CallFailed(error_object(SERVER_ERROR, "the connection is closed"))
         number = 0
         while (name := subscription_id(caller.pool, topic, number)) in connection.subscriptions:
             number += 1
@@ -138,23 +139,23 @@ class Calls:
 
     async def _unsubscribe(self, call: Mapping[str, Any], caller: Caller) -> bool:
         connection = await _connection(caller)
-        if not self._remove(connection, str(_first(call))):
-            raise CallFailed(problem(SERVER_ERROR, "subscription not found"))
+        if not self._remove(connection, str(_first_param(call))):
+            raise CallFailed(error_object(SERVER_ERROR, "subscription not found"))
         return True
 
     def _remove(self, connection: Connection, name: str) -> bool:
-        if (gone := connection.subscriptions.pop(name, None)) is None:
+        if (removed := connection.subscriptions.pop(name, None)) is None:
             return False
         connection.held.pop(name, None)
-        self._forget(connection, gone)
+        self._forget(connection, removed)
         return True
 
     # Filters
 
     async def _new_filter(self, call: Mapping[str, Any], caller: Caller) -> str:
         kind = _FILTER_TOPICS[call["method"]]
-        with self._charged_topic(caller, [kind, _first(call)]) as (topic, charge):
-            criteria = to_bytes(_first(call) or {}) if kind == LOGS else b""
+        with self._charged_topic(caller, [kind, _first_param(call)]) as (topic, charge):
+            criteria = to_bytes(_first_param(call) or {}) if kind == LOGS else b""
             if not charge.try_resize(charge.size + len(criteria)):
                 raise CallFailed(OVER_BUDGET)
             follower = await self._ready(caller)
@@ -167,65 +168,69 @@ class Calls:
         return name
 
     async def _changes(self, call: Mapping[str, Any], caller: Caller) -> RawJson:
-        return RawJson([b"[", b",".join(self._found(call, caller).take()), b"]"])
+        return RawJson([b"[", b",".join(self._find_filter(call, caller).take()), b"]"])
 
     async def _logs(self, call: Mapping[str, Any], caller: Caller) -> object:
-        found = self._found(call, caller)
-        if not found.criteria:
-            raise CallFailed(problem(SERVER_ERROR, "filter not found"))
-        return await caller.ask("eth_getLogs", [json.loads(found.criteria)])
+        filter_ = self._find_filter(call, caller)
+        if not filter_.criteria:
+            raise CallFailed(error_object(SERVER_ERROR, "filter not found"))
+        return await caller.call("eth_getLogs", [json.loads(filter_.criteria)])
 
     async def _uninstall(self, call: Mapping[str, Any], caller: Caller) -> bool:
-        name = str(_first(call))
+        name = str(_first_param(call))
         if name not in self._filters or self._filters[name].pool != caller.pool:
             return False
         self._drop(name)
         return True
 
-    def _found(self, call: Mapping[str, Any], caller: Caller) -> Filter:
-        found = self._filters.get(str(_first(call)))
-        if found is None or found.pool != caller.pool or found.lost:
-            raise CallFailed(problem(SERVER_ERROR, "filter not found"))
-        found.used = asyncio.get_running_loop().time()
-        return found
+    def _find_filter(self, call: Mapping[str, Any], caller: Caller) -> Filter:
+        filter_ = self._filters.get(str(_first_param(call)))
+        if filter_ is None or filter_.pool != caller.pool or filter_.lost:
+            raise CallFailed(error_object(SERVER_ERROR, "filter not found"))
+        filter_.used = asyncio.get_running_loop().time()
+        return filter_
 
     def _drop(self, name: str) -> None:
-        gone = self._filters.pop(name)
-        self._forget(gone, gone)
+        removed = self._filters.pop(name)
+        self._forget(removed, removed)
 
     # Both
 
     async def _ready(self, caller: Caller) -> Follower:
-        """The pool's follower, if the client may have one thing more."""
+        """The pool's follower, once it knows the head. Raises CallFailed if the client is at its limit."""
         follower = self._follower(caller.pool)
         await follower.ready()
-        if self._count[caller.who] >= caller.most:
-            text = f"too many subscriptions and filters: one client may have {caller.most} (client.max_subscriptions)"
-            raise CallFailed(problem(LIMIT_EXCEEDED, text))
+        if self._count[caller.who] >= caller.max_subscriptions:
+            text = f"too many subscriptions and filters: one client may have {caller.max_subscriptions} (client.max_subscriptions)"
+            raise CallFailed(error_object(LIMIT_EXCEEDED, text))
         return follower
 
     @contextmanager
     def _charged_topic(self, caller: Caller, params: object) -> Iterator[tuple[Topic, Charge]]:
-        """Read a topic, and reserve its memory until `_forget`, or until the block fails. Raises CallFailed and Malformed."""
+        """Parse a topic, and reserve its memory until `_forget` or until the block fails. Raises CallFailed, Malformed."""
         charge = Charge(*(budget.reserve(caller.who) for budget in self._budgets))
         if not charge.try_resize(memory_of(params)):
             raise CallFailed(OVER_BUDGET)
         try:
-            yield read_topic(params), charge
+            yield parse_topic(params), charge
         except BaseException:
             charge.try_resize(0)
             raise
 
-    async def _add(self, caller: Caller, follower: Follower, new: Wish, undo: Callable[[], object]) -> None:
+    async def _add(
+        self, caller: Caller, follower: Follower, new: Subscriber, undo: Callable[[], object]
+    ) -> None:
         self._count[caller.who] += 1
         follower.feed.add(new)
         if not await follower.offers(new.topic):
             undo()
-            raise CallFailed(problem(NO_SUCH_METHOD, f"no node of this pool offers {new.topic.name} now"))
+            raise CallFailed(
+                error_object(NO_SUCH_METHOD, f"no node of this pool offers {new.topic.name} now")
+            )
 
-    def _forget(self, owner: Connection | Filter, gone: Wish) -> None:
-        self._follower(owner.pool).feed.remove(gone)
-        gone.charge.try_resize(0)
+    def _forget(self, owner: Connection | Filter, removed: Subscriber) -> None:
+        self._follower(owner.pool).feed.remove(removed)
+        removed.charge.try_resize(0)
         self._count[owner.who] -= 1
         if not self._count[owner.who]:
             del self._count[owner.who]
@@ -234,14 +239,14 @@ class Calls:
 async def _connection(caller: Caller) -> Connection:
     if caller.connection is not None:
         return caller.connection
-    if caller.websocket:  # the service that has it was just replaced by this one
-        # Libraries come back when they are closed, and give up when a subscription is refused.
-        await asyncio.sleep(CLOSED_WITHIN)
-        raise CallFailed(problem(SERVER_ERROR, "the connection is about to be closed, connect again"))
-    raise CallFailed(problem(NO_SUCH_METHOD, "notifications not supported"))
+    if caller.websocket:  # it is open in the relay that this one has just replaced
+        # Libraries reconnect after a close, but give up if a subscription is refused.
+        await asyncio.sleep(TAKEOVER_SECONDS)
+        raise CallFailed(error_object(SERVER_ERROR, "the connection is about to be closed, connect again"))
+    raise CallFailed(error_object(NO_SUCH_METHOD, "notifications not supported"))
 
 
-def _first(call: Mapping[str, Any]) -> Any:
+def _first_param(call: Mapping[str, Any]) -> Any:
     """The first parameter, None when there is none. Raises Malformed."""
     params = call.get("params") or []
     if not isinstance(params, list):
@@ -252,15 +257,14 @@ def _first(call: Mapping[str, Any]) -> Any:
 def count_open(
     connections: Iterable[Connection], filters: Iterable[Filter], *by: str
 ) -> dict[Any, dict[str, Any]]:
-    """Documents with the numbers, for all that have the same values of the attributes `by`."""
     key = attrgetter(*by)
-    found: defaultdict[Any, dict[str, Any]] = defaultdict(
+    groups: defaultdict[Any, dict[str, Any]] = defaultdict(
         lambda: {"websockets": 0, "subscriptions": Counter(), "filters": 0}
     )
     for connection in connections:
-        counts = found[key(connection)]
+        counts = groups[key(connection)]
         counts["websockets"] += 1
         counts["subscriptions"].update(each.topic.name for each in connection.subscriptions.values())
     for each in filters:
-        found[key(each)]["filters"] += 1
-    return dict(found)
+        groups[key(each)]["filters"] += 1
+    return dict(groups)

@@ -1,5 +1,5 @@
-"""Flow control for a client's WebSocket. aiohttp parses what arrives; this class sits between it and the transport, so that the
-buffers in both directions count against the memory budget."""
+"""Flow control for a client's WebSocket: backpressure, and dropping slow consumers. It sits between aiohttp's parser
+and the transport, so that the buffers in both directions count against the memory budget."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nodegate.relay.memory.budget import MemoryBudget, OverBudget
 from nodegate.relay.requests.responses import CHUNK_BYTES
 
 SOCKET_BUFFER_BYTES = 16_384
-"""What a connection may buffer in each direction outside the budget."""
+"""A connection may buffer this much in each direction outside the budget."""
 
 MAX_FRAME_HEADER_BYTES = 14
 
@@ -25,7 +25,7 @@ MAX_PARSED_BYTES = 2**20
 """More than aiohttp reads ahead of the message that is being handled."""
 
 MAX_BACKLOG_BYTES = 2**20
-"""Notifications that wait for a client to read them."""
+"""Limit for queued notifications. A client beyond it is dropped as a slow consumer."""
 
 SEND_TIMEOUT = 60.0
 """Seconds for which a client may read nothing while there is something to read."""
@@ -35,7 +35,7 @@ NO_MEMORY = "the memory budget for this client is exhausted"
 
 
 class Channel(asyncio.Protocol):
-    """Takes over `transport`. `drop` is called with a reason and a close code when the client has to go."""
+    """Takes over `transport`. `drop` is called with a reason and a close code to disconnect the client."""
 
     def __init__(
         self,
@@ -62,9 +62,8 @@ class Channel(asyncio.Protocol):
     def close(self) -> None:
         """Send nothing more, and release the buffers."""
         self._closed = True
-        self._drop = lambda *_: (
-            None
-        )  # a reference cycle would keep aiohttp's buffers until the next garbage collection
+        # A reference cycle would keep aiohttp's buffers until the next garbage collection.
+        self._drop = lambda *_: None
         self._backlog.clear()
         self._writable.set()
         if self._throttle is not None:

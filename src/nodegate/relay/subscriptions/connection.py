@@ -1,4 +1,4 @@
-"""A client's WebSocket: its calls go to the gateway as requests by HTTP, and news come back."""
+"""A client's WebSocket: forwards its calls to HAProxy as HTTP requests, and sends it responses and notifications."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from http import HTTPStatus
 
 from aiohttp import ClientError, ClientSession, WSCloseCode, WSMsgType, web
 
-from nodegate.relay.jsonrpc import NO_ANSWER, OVER_BUDGET
+from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.requests.responses import (
     REQUEST_BYTES,
-    Answer,
     BrokenResponse,
+    HttpResponse,
     Responses,
     failure,
     ids_in,
-    is_array,
     receive,
 )
+from nodegate.relay.requests.scanner import is_array
 from nodegate.relay.subscriptions.channel import NO_MEMORY, Channel
 from nodegate.relay.subscriptions.feed import Subscription
 
-MOST_CALLS = 100
-"""Calls of one connection under way; further ones wait in the client's socket."""
+MAX_CALLS_IN_FLIGHT = 100
+"""Per connection; further calls wait in the client's socket."""
 
 MAX_IN_FLIGHT_BYTES = 8 * 2**20
 """Reserved for the requests of one connection; further ones wait, too. A large request needs memory again on its way through HAProxy,
@@ -35,21 +35,21 @@ so a connection must not take all of its client's share."""
 BYTES_PER_ID = 256
 """Reserved for matching a response to its call."""
 
-MOST_HELD = 1000
-"""Notifications that wait for the answer to their eth_subscribe."""
+MAX_HELD_NOTIFICATIONS = 1000
+"""Notifications held back until the response to their eth_subscribe has been sent."""
 
-IDLE = 600.0
-"""Seconds after which a connection without subscriptions is closed when nothing comes."""
+IDLE_TIMEOUT = 600.0
+"""Seconds without a message after which a connection without subscriptions is closed."""
 
-LAST_WORDS = 4.0
-"""Seconds for a client to read why it is dropped."""
+CLOSE_TIMEOUT = 4.0
+"""Seconds for a dropped client to read the reason."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Connection:
-    """`who` is how its client is counted, `worker` the process of HAProxy that carries it. `headers` are those that its
-    calls have: who the client is, and what it sent with the upgrade. `subscriptions` are by
-    their ids. `socket` has to leave pings to its caller."""
+    """`who` is the key under which the client is counted, `worker` the HAProxy process that carries the connection.
+    `headers` go with its calls: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
+    id. `socket` must have `autoping` off."""
 
     socket: web.WebSocketResponse
     transport: asyncio.Transport
@@ -65,9 +65,8 @@ class Connection:
     dropped: bool = False
     _channel: Channel = field(init=False)
     _held_memory: Reservation = field(init=False)
-    _calls: dict[asyncio.Task[None], int] = field(
-        default_factory=dict
-    )  # in flight, with their requests' bytes
+    # Calls in flight, with the bytes reserved for their requests.
+    _calls: dict[asyncio.Task[None], int] = field(default_factory=dict)
     _large_response: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __post_init__(self) -> None:
@@ -75,37 +74,36 @@ class Connection:
         self._held_memory = self.budget.reserve(self.who)
 
     def notify(self, subscription: str, frame: bytes) -> None:
-        """Send the client what a subscription has for it (`Subscription.notify`)."""
         if self.dropped:
             return
         if self.held and (waiting := self.held.get(subscription)) is not None:
             waiting.append(frame)
-            if len(waiting) > MOST_HELD:
-                self.drop("the answer to eth_subscribe was not read")
+            if len(waiting) > MAX_HELD_NOTIFICATIONS:
+                self.drop("the response to eth_subscribe was not read")
             elif not self._held_memory.try_grow(len(frame)):
                 self.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
         else:
             self._channel.notify(frame)
 
-    def drop(self, why: str, code: int = WSCloseCode.POLICY_VIOLATION) -> None:
-        """Tell the client why, if it still reads, and end the connection."""
+    def drop(self, reason: str, code: int = WSCloseCode.POLICY_VIOLATION) -> None:
+        """Close the connection, and send the reason in case the client still reads."""
         if self.dropped:
             return
         self.dropped = True
         self._channel.close()
-        text = code.to_bytes(2, "big") + why.encode()
+        text = code.to_bytes(2, "big") + reason.encode()
         if not self.transport.is_closing():
             self.transport.write(bytes((0x88, len(text))) + text)
-        asyncio.get_running_loop().call_later(LAST_WORDS, self.transport.abort)
+        asyncio.get_running_loop().call_later(CLOSE_TIMEOUT, self.transport.abort)
 
-    async def serve(self, gateway: ClientSession, anew: ClientSession) -> None:
-        """Answer the client's calls until it leaves. `anew` connects to the gateway for each call."""
+    async def serve(self, gateway: ClientSession, fresh: ClientSession) -> None:
+        """Serve the client's calls until it leaves. `fresh` opens a new connection to HAProxy for each call."""
         try:
             while (body := await self._receive()) is not None:
                 if not self.dropped:
-                    await self._start(gateway, anew, body)
+                    await self._start(gateway, fresh, body)
                 self._channel.handled(len(body))
-                del body  # it may have megabytes, and the next one may be long in coming
+                del body  # it may be megabytes, and the next message may take long
         finally:
             for task in self._calls:
                 task.cancel()
@@ -116,7 +114,7 @@ class Connection:
         """The next message, None at the end."""
         while True:
             try:
-                async with asyncio.timeout(IDLE):
+                async with asyncio.timeout(IDLE_TIMEOUT):
                     while (message := await self.socket.receive()).type in {WSMsgType.PING, WSMsgType.PONG}:
                         self._channel.handled(len(message.data))
                         if message.type is WSMsgType.PING:
@@ -124,7 +122,7 @@ class Connection:
             except TimeoutError:
                 if self.subscriptions:
                     continue
-                await self.socket.close(code=WSCloseCode.GOING_AWAY, message=b"nothing came for ten minutes")
+                await self.socket.close(code=WSCloseCode.GOING_AWAY, message=b"idle for ten minutes")
                 return None
             except ConnectionError:
                 return None
@@ -132,9 +130,9 @@ class Connection:
                 return None
             return message.data.encode() if isinstance(message.data, str) else bytes(message.data)
 
-    async def _start(self, gateway: ClientSession, anew: ClientSession, body: bytes) -> None:
+    async def _start(self, gateway: ClientSession, fresh: ClientSession, body: bytes) -> None:
         """Start a call once the client reads and there is memory for it, or refuse it. Meanwhile no further message is taken."""
-        while len(self._calls) >= MOST_CALLS or sum(self._calls.values()) > MAX_IN_FLIGHT_BYTES:
+        while len(self._calls) >= MAX_CALLS_IN_FLIGHT or sum(self._calls.values()) > MAX_IN_FLIGHT_BYTES:
             await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
         await self._channel.drain()
         ids, reservation = await ids_in(body), self.budget.reserve(self.who)
@@ -143,7 +141,7 @@ class Connection:
         except OverBudget:
             await self._respond(failure(OVER_BUDGET), body, ids, reservation)
             return
-        task = asyncio.create_task(self._call(gateway, anew, body, ids, reservation))
+        task = asyncio.create_task(self._call(gateway, fresh, body, ids, reservation))
         self._calls[task] = reservation.size
         task.add_done_callback(self._calls.pop)
         task.add_done_callback(lambda _: reservation.release())
@@ -151,7 +149,7 @@ class Connection:
     async def _call(
         self,
         gateway: ClientSession,
-        anew: ClientSession,
+        fresh: ClientSession,
         body: bytes,
         ids: list[str],
         reservation: Reservation,
@@ -159,29 +157,31 @@ class Connection:
         """Send a message through the gateway, and the response to the client."""
         async with AsyncExitStack() as stack:
             try:
-                for session in (gateway, anew):
-                    response = await stack.enter_async_context(
+                for session in (gateway, fresh):
+                    raw = await stack.enter_async_context(
                         session.post(self.url, data=body, headers=self.headers)
                     )
-                    # A worker that was replaced knows no node, and hangs up.
-                    hangs_up = response.headers.get("connection", "").lower() == "close"
-                    if response.status != HTTPStatus.SERVICE_UNAVAILABLE or not hangs_up:
+                    # An old worker has no nodes, and closes the connection.
+                    closes = raw.headers.get("connection", "").lower() == "close"
+                    if raw.status != HTTPStatus.SERVICE_UNAVAILABLE or not closes:
                         break
-                answer = await stack.enter_async_context(receive(response, reservation))
+                response = await stack.enter_async_context(receive(raw, reservation))
             except (ClientError, OSError):
-                answer = failure(NO_ANSWER)
+                response = failure(NO_RESPONSE)
             except OverBudget:
                 await stack.aclose()
-                answer = failure(OVER_BUDGET)
-            if answer.rest is not None:  # one at a time is held back; the others wait in their sockets
+                response = failure(OVER_BUDGET)
+            if response.rest is not None:  # buffer one at a time; the others wait in their sockets
                 await stack.enter_async_context(self._large_response)
-            await self._respond(answer, body, ids, reservation)
+            await self._respond(response, body, ids, reservation)
 
-    async def _respond(self, answer: Answer, body: bytes, ids: list[str], reservation: Reservation) -> None:
+    async def _respond(
+        self, response: HttpResponse, body: bytes, ids: list[str], reservation: Reservation
+    ) -> None:
         confirmed: set[str] = set()
 
         async def chunks() -> AsyncIterator[bytes]:
-            async for chunk in _message(answer, ids, reservation, is_batch=is_array(body)):
+            async for chunk in _message(response, ids, reservation, is_batch=is_array(body)):
                 confirmed.update(each for each in self.held if each.encode() in chunk)
                 yield chunk
 
@@ -198,16 +198,16 @@ class Connection:
 
 
 async def _message(
-    answer: Answer, ids: list[str], reservation: Reservation, *, is_batch: bool
+    response: HttpResponse, ids: list[str], reservation: Reservation, *, is_batch: bool
 ) -> AsyncIterator[bytes]:
     """The message with one response for each of these ids, and with the errors for invalid calls. Raises BrokenResponse."""
-    responses, has_array = Responses(answer, ids, reservation), is_array(answer.text)
+    responses, has_array = Responses(response, ids, reservation), is_array(response.body)
     as_array = is_batch and (bool(ids) or has_array)
     separator = b"[" if as_array else b""
     for call_id in ids if as_array else ids[:1]:
         yield separator
         separator = b","
-        async for chunk in responses.to(call_id):
+        async for chunk in responses.for_call(call_id):
             yield chunk
     anonymous = await responses.finish()
     if as_array:

@@ -1,4 +1,4 @@
-"""Who wants to hear what of a pool. No I/O: connections write, filters remember."""
+"""Publish and subscribe for one pool: routes notifications to subscriptions and filters by topic. No I/O."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import Any
 from nodegate.relay.jsonrpc import notification, to_bytes
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.subscriptions.chain import Block
-from nodegate.relay.subscriptions.topics import FROM_NODES, HEADS, Mark, Topic, marks_of
+from nodegate.relay.subscriptions.topics import HEADS, UPSTREAM_TOPICS, IndexKey, Topic, index_keys_of
 
-MOST_ITEMS = 10_000
-"""Things that a filter remembers; one that nobody asks for so long is gone."""
+MAX_FILTER_ITEMS = 10_000
+"""A filter that is not polled before it has collected this many is lost."""
 
 ITEM_BYTES = 48
 """Memory of a filter's item besides its JSON."""
@@ -39,8 +39,7 @@ class Charge:
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Subscription:
-    """A connection's wish to hear of a topic. Equal ones have the same `id`. `notify` takes it with a frame for the client, without waiting
-    and without raising."""
+    """Equal subscriptions share an `id`. `notify` is called with the id and a frame, and must neither block nor raise."""
 
     id: str
     topic: Topic
@@ -65,80 +64,78 @@ class Filter:
     def append(self, item: bytes) -> None:
         if self.lost:
             return
-        if len(self.items) < MOST_ITEMS and self.charge.try_resize(self.charge.size + len(item) + ITEM_BYTES):
+        if len(self.items) < MAX_FILTER_ITEMS and self.charge.try_resize(
+            self.charge.size + len(item) + ITEM_BYTES
+        ):
             self.items.append(item)
         else:
             self.lost = True
             self.take()
 
     def take(self) -> list[bytes]:
-        """All that is new since the last time."""
+        """Remove and return the items collected since the last poll."""
         items, self.items = self.items, []
         self.charge.try_resize(self.charge.size - sum(map(len, items)) - len(items) * ITEM_BYTES)
         return items
 
 
-Wish = Subscription | Filter
+Subscriber = Subscription | Filter
 
 
 class Feed:
     """The subscriptions and filters of one pool by their topics."""
 
     def __init__(self) -> None:
-        self._wishes: dict[Topic, set[Wish]] = {}
-        self._logs: dict[Mark, set[Topic]] = {}  # topics of logs by what their logs have
+        self._subscribers: dict[Topic, set[Subscriber]] = {}
+        self._logs: dict[IndexKey, set[Topic]] = {}  # index of the log topics
 
     @property
-    def wanted(self) -> bool:
-        return bool(self._wishes)
+    def has_subscribers(self) -> bool:
+        return bool(self._subscribers)
 
     @property
-    def wants_logs(self) -> bool:
+    def has_log_subscribers(self) -> bool:
         return bool(self._logs)
 
     @property
-    def from_nodes(self) -> frozenset[Topic]:
-        """The topics that have to be subscribed to at a node."""
-        # Nodes tell thousands a second, so these are not looked for among everybody's topics.
-        return frozenset(topic for topic in FROM_NODES if topic in self._wishes)
+    def upstream_topics(self) -> frozenset[Topic]:
+        # Nodes send thousands of these a second, so do not iterate over all clients' topics.
+        return frozenset(topic for topic in UPSTREAM_TOPICS if topic in self._subscribers)
 
-    def add(self, wish: Wish) -> None:
-        """Tell of its topic from now on."""
-        topic = wish.topic
-        self._wishes.setdefault(topic, set()).add(wish)
-        for mark in topic.logs.marks if topic.logs else ():
-            self._logs.setdefault(mark, set()).add(topic)
+    def add(self, subscriber: Subscriber) -> None:
+        topic = subscriber.topic
+        self._subscribers.setdefault(topic, set()).add(subscriber)
+        for key in topic.logs.index_keys if topic.logs else ():
+            self._logs.setdefault(key, set()).add(topic)
 
-    def remove(self, wish: Wish) -> None:
-        """Tell of it no more."""
-        topic = wish.topic
-        self._wishes[topic].discard(wish)
-        if self._wishes[topic]:
+    def remove(self, subscriber: Subscriber) -> None:
+        topic = subscriber.topic
+        self._subscribers[topic].discard(subscriber)
+        if self._subscribers[topic]:
             return
-        del self._wishes[topic]
-        for mark in topic.logs.marks if topic.logs else ():
-            self._logs[mark].discard(topic)
-            if not self._logs[mark]:
-                del self._logs[mark]
+        del self._subscribers[topic]
+        for key in topic.logs.index_keys if topic.logs else ():
+            self._logs[key].discard(topic)
+            if not self._logs[key]:
+                del self._logs[key]
 
-    def tell_head(self, block: Block) -> None:
-        self.tell(Topic(HEADS), block.header, for_filters=to_bytes(block.hash))
+    def publish_head(self, block: Block) -> None:
+        self.publish(Topic(HEADS), block.header, for_filters=to_bytes(block.hash))
 
-    def tell_log(self, log: Mapping[str, Any]) -> None:
-        """There is a log in a new block, or (`removed`) one that is no longer in the chain."""
+    def publish_log(self, log: Mapping[str, Any]) -> None:
         encoded = b""
-        for topic in [topic for mark in marks_of(log) for topic in self._logs.get(mark, ())]:
-            if topic.logs is not None and topic.logs.takes(log):
+        for topic in [topic for key in index_keys_of(log) for topic in self._logs.get(key, ())]:
+            if topic.logs is not None and topic.logs.matches(log):
                 encoded = encoded or to_bytes(log)
-                self.tell(topic, encoded)
+                self.publish(topic, encoded)
 
-    def tell(self, topic: Topic, value: bytes, *, for_filters: bytes = b"") -> None:
-        """Send the JSON `value` to the topic's subscribers, and to its filters unless there is another one `for_filters`."""
+    def publish(self, topic: Topic, value: bytes, *, for_filters: bytes = b"") -> None:
+        """Send the JSON `value` to the topic's subscriptions. Its filters get `for_filters` instead, if given."""
         frames: dict[str, bytes] = {}
-        for wish in list(self._wishes.get(topic, ())):
-            if isinstance(wish, Filter):
-                wish.append(for_filters or value)
+        for subscriber in list(self._subscribers.get(topic, ())):
+            if isinstance(subscriber, Filter):
+                subscriber.append(for_filters or value)
                 continue
-            if wish.id not in frames:
-                frames[wish.id] = notification(wish.id, value)
-            wish.notify(wish.id, frames[wish.id])
+            if subscriber.id not in frames:
+                frames[subscriber.id] = notification(subscriber.id, value)
+            subscriber.notify(subscriber.id, frames[subscriber.id])

@@ -1,5 +1,5 @@
-"""Follows what is new in a pool, and tells the feed. Each second another node is asked for its head, so that none
-which stands still is believed for long. A node that offers a WebSocket also tells at once."""
+"""Follows a pool's chain, and publishes new blocks and logs to its feed. Each second it polls the next node for its
+head, so that a stalled node is not trusted for long. A node with a WebSocket also pushes its heads at once."""
 
 from __future__ import annotations
 
@@ -17,63 +17,63 @@ from typing import Any
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.reads import Reads
-from nodegate.relay.subscriptions.chain import KEPT, Block, Chain, read_block
+from nodegate.relay.reads import NodeClient
+from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, parse_block
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.topics import Topic, is_log
 
 log = logging.getLogger("nodegate.subscriptions")
 
-EVERY = 1.0
-"""Seconds between two questions for the head."""
+POLL_INTERVAL = 1.0
+"""Seconds between polls for the head."""
 
-LEAPS_BELIEVED = 5
-"""Answers in a row, from one node after the other, until a head far above or below all known ones is believed. By then a
-node that makes its height up has been found out, and one that is a little behind is not alone."""
+JUMP_CONFIRMATIONS = 5
+"""Consecutive responses, from one node after another, needed to accept a head far from all known blocks. By then a
+node that fakes its height has been detected, and one that lags a little is not the only source."""
 
-HANDED_OUT_AFTER = (0.02, 0.05, 0.1, 0.2)
-"""Seconds between tries to get a block that a node has told of."""
+BLOCK_RETRY_DELAYS = (0.02, 0.05, 0.1, 0.2)
+"""Seconds between attempts to fetch a block that a node has announced."""
 
-LOGS_PATIENCE = 2.0
-"""Seconds after which another node is asked for a block's logs, too: they may be real work."""
+LOGS_HEDGE_DELAY = 2.0
+"""Seconds before a hedged request for a block's logs, which can be expensive."""
 
-LOGS_AGAIN = (0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 10.0)
-"""Seconds between tries to get the logs of a block: a node may not know it yet, or all are away for a moment."""
+LOGS_RETRY_DELAYS = (0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 10.0)
+"""Seconds between attempts to fetch a block's logs: a node may not have it yet, or all may be briefly down."""
 
 MAX_RETAINED_BYTES = 8 * 2**20
-"""Of the compressed logs that a pool keeps for reorganisations."""
+"""Limit for the compressed logs that a pool retains for reorgs."""
 
 
 class Follower:
-    """The news of `pool`. `place` is the UNIX socket where HAProxy takes the service's own requests."""
+    """Follows `pool`. `path` is HAProxy's UNIX socket for the relay's own calls."""
 
-    def __init__(self, pool: str, place: Path, budget: MemoryBudget) -> None:
+    def __init__(self, pool: str, path: Path, budget: MemoryBudget) -> None:
         self.feed = Feed()
         self.chain = Chain()
-        self.reads = Reads(pool, place)
-        self._socket = NodeSocket(self.reads, self.feed, self._hear)
+        self.reads = NodeClient(pool, path)
+        self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
-        self._turn = 0  # the number of the node that was asked last
-        self._leaps = 0  # answers in a row that no chain leads to
+        self._turn = 0  # number of the node that was polled last
+        self._jumps = 0  # consecutive heads that could not be linked to the chain
         self._offering = asyncio.Lock()
-        self._first = asyncio.Lock()
-        # Blocks whose logs are to be told: added or removed.
-        self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * KEPT)
+        self._first_poll = asyncio.Lock()
+        # Blocks whose logs have yet to be published: (True if added and False if removed, block).
+        self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * MAX_BLOCKS)
         self._logs_due = asyncio.Event()
-        self._told: dict[str, bytes] = {}  # compressed logs by block, as long as it may be removed
+        self._retained: dict[str, bytes] = {}  # compressed logs by block hash, while a reorg is possible
         self._reservation = budget.reserve(f"pool {pool}")
-        runs = (self._watch, self._socket.run, self._poller.run, self._tell_logs)
+        runs = (self._watch, self._socket.run, self._poller.run, self._publish_due_logs)
         self._tasks = [asyncio.create_task(keep_running(run)) for run in runs]
 
     async def ready(self) -> None:
-        """Know the head, so that whatever comes after this is told. Raises Unavailable when no node tells it."""
-        async with self._first:  # one look is enough for all who come together
-            if not self.feed.wanted:  # else it is looked at all the time
-                await self._look()
+        """Fetch the head, so that all later blocks are published. Raises Unavailable if no node reports it."""
+        async with self._first_poll:  # concurrent callers share one poll
+            if not self.feed.has_subscribers:  # otherwise `_watch` is polling
+                await self._poll()
 
     async def offers(self, topic: Topic) -> bool:
-        """Have nodes asked for a topic that was just added to the feed. Returns whether any node offers it."""
+        """Subscribe at a node to a topic that was just added to the feed. Returns whether any node offers it."""
         return (
             self._poller.delivers(topic)
             or await self._socket.offers(topic)
@@ -88,116 +88,119 @@ class Follower:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(EVERY)
-            if not self.feed.wanted:
-                self.chain = Chain()  # nobody is owed what happens from now on
+            await asyncio.sleep(POLL_INTERVAL)
+            if not self.feed.has_subscribers:
+                self.chain = Chain()  # no subscriber needs the blocks in between
                 continue
             with suppress(Unavailable):
-                await self._look()
+                await self._poll()
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         self._turn += 1
-        number, found = await self.reads.ask("eth_getBlockByNumber", ["latest", False], self._turn)
+        number, result = await self.reads.call("eth_getBlockByNumber", ["latest", False], self._turn)
         try:
-            head = read_block(found)
-            self._leaps = self._leaps + 1 if self.chain.is_leap(head) else 0
+            head = parse_block(result)
+            self._jumps = self._jumps + 1 if self.chain.is_jump(head) else 0
             if await self._offer(head, number):
                 self._socket.missed += 1
         except Malformed as error:
             raise Unavailable(f"pool {self.reads.pool}: {error}") from error
 
-    async def _hear(self, head: Block, number: int) -> None:
-        """The node `number` tells of its head by WebSocket. Raises as `_offer`."""
+    async def _on_pushed_head(self, head: Block, number: int) -> None:
+        """Handle a head that node `number` pushed over its WebSocket. Raises like `_offer`."""
         if head not in self.chain:
-            number, found = await self._handed_out(head, number)
-            head = replace(head, hashes=read_block(found).hashes)
+            number, result = await self._fetch_announced(head, number)
+            head = replace(head, hashes=parse_block(result).hashes)
         await self._offer(head, number)
 
-    async def _handed_out(self, head: Block, number: int) -> tuple[int, object]:
-        """The block from a node that hands it out, which some tell of a moment before, and whose it is. Raises Unavailable."""
-        for pause in HANDED_OUT_AFTER:
+    async def _fetch_announced(self, head: Block, number: int) -> tuple[int, object]:
+        """(node number, block) of an announced block, which some nodes serve a moment late. Raises Unavailable."""
+        for delay in BLOCK_RETRY_DELAYS:
             with suppress(Unavailable):
-                return await self.reads.ask("eth_getBlockByHash", [head.hash, False], number)
-            await asyncio.sleep(pause)
-        raise Unavailable(f"no node of pool {self.reads.pool} has block {head.number}, of which one has told")
+                return await self.reads.call("eth_getBlockByHash", [head.hash, False], number)
+            await asyncio.sleep(delay)
+        raise Unavailable(
+            f"no node of pool {self.reads.pool} has block {head.number}, although one announced it"
+        )
 
     async def _offer(self, head: Block, number: int) -> bool:
-        """Whether the head of node `number` was new. Raises Malformed, and Unavailable when no node has the blocks
-        before it."""
+        """Apply a node's head; True if new. Raises Malformed, or Unavailable if no node has its ancestors."""
         async with self._offering:
-            if self.chain.is_leap(head) and self._leaps < LEAPS_BELIEVED:
+            if self.chain.is_jump(head) and self._jumps < JUMP_CONFIRMATIONS:
                 return False
             while isinstance(change := self.chain.offer(head), str):
-                _, found = await self.reads.ask("eth_getBlockByHash", [change, False], number)
-                if (parent := read_block(found)).hash != change:
-                    raise Malformed(f"a node has told {parent.hash} when it was asked for {change}")
+                _, result = await self.reads.call("eth_getBlockByHash", [change, False], number)
+                if (parent := parse_block(result)).hash != change:
+                    raise Malformed(f"a node returned block {parent.hash} instead of {change}")
                 self.chain.add_ancestor(parent)
             if (top := self.chain.head) and head.hash == top.hash:
-                # Who hears of the block may ask for it at once.
-                await self.reads.tell(
+                # A notified client may request the block at once.
+                await self.reads.announce_block(
                     head.number, number, "".join(each.hashes for each in change.added[::-1])
                 )
             for block in change.added:
                 self.reads.best = number
-                self.feed.tell_head(block)
+                self.feed.publish_head(block)
             self._due += [(False, block) for block in change.removed]
             self._due += [(True, block) for block in change.added]
             self._logs_due.set()
             return bool(change.added)
 
-    async def _tell_logs(self) -> None:
+    async def _publish_due_logs(self) -> None:
         while True:
             await self._logs_due.wait()
             self._logs_due.clear()
             while self._due:
                 added, block = self._due.popleft()
-                if added and self.feed.wants_logs:
-                    await self._tell(self._retain(block, await self._logs_of(block)))
-                elif not added and (retained := self._told.pop(block.hash, None)):
-                    await self._tell(
+                if added and self.feed.has_log_subscribers:
+                    await self._publish_logs(self._retain(block, await self._logs_of(block)))
+                elif not added and (retained := self._retained.pop(block.hash, None)):
+                    await self._publish_logs(
                         {**each, "removed": True} for each in json.loads(zlib.decompress(retained))
                     )
 
     def _retain(self, block: Block, logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Keep a block's `logs` for a reorganisation, in place of the oldest ones, and return them."""
-        self._told[block.hash] = zlib.compress(to_bytes(logs), 1)
-        while (size := sum(map(len, self._told.values()))) > MAX_RETAINED_BYTES or len(self._told) > KEPT:
-            del self._told[next(iter(self._told))]
+        """Retain a block's `logs` for a reorg, evicting the oldest ones, and return them."""
+        self._retained[block.hash] = zlib.compress(to_bytes(logs), 1)
+        while (size := sum(map(len, self._retained.values()))) > MAX_RETAINED_BYTES or len(
+            self._retained
+        ) > MAX_BLOCKS:
+            del self._retained[next(iter(self._retained))]
         # Kept even if the budget is exhausted: clients must not be able to make others miss removed logs.
         self._reservation.try_resize(size)
         return logs
 
-    async def _tell(self, logs: Iterable[Mapping[str, Any]]) -> None:
-        """Tell the feed of logs, and let others have their turn after each: thousands may want it."""
+    async def _publish_logs(self, logs: Iterable[Mapping[str, Any]]) -> None:
+        """Publish logs, yielding to other tasks after each: it may have thousands of subscribers."""
         for each in logs:
-            self.feed.tell_log(each)
+            self.feed.publish_log(each)
             await asyncio.sleep(0)
 
     async def _logs_of(self, block: Block) -> list[dict[str, Any]]:
-        """The logs of a block; none when it has left the chain before any node told them."""
-        question = [{"blockHash": block.hash}]
-        for pause in LOGS_AGAIN:
+        """Fetch a block's logs; none if a reorg removes the block before any node returns them."""
+        params = [{"blockHash": block.hash}]
+        for delay in LOGS_RETRY_DELAYS:
             if block not in self.chain:
                 return []
             try:
-                _, found = await self.reads.ask("eth_getLogs", question, self.reads.best, LOGS_PATIENCE)
+                _, result = await self.reads.call("eth_getLogs", params, self.reads.best, LOGS_HEDGE_DELAY)
             except Unavailable:
-                await asyncio.sleep(pause)
+                await asyncio.sleep(delay)
             else:
-                return [each for each in found if is_log(each)] if isinstance(found, list) else []
-        log.warning("pool %s: no node tells the logs of block %d", self.reads.pool, block.number)
+                return [each for each in result if is_log(each)] if isinstance(result, list) else []
+        log.warning("pool %s: no node returns the logs of block %d", self.reads.pool, block.number)
         return []
 
 
-PAUSE = 1.0
-"""Seconds after which a loop that failed begins again."""
+RESTART_DELAY = 1.0
+"""Seconds before a failed loop is restarted."""
 
 
 async def keep_running(run: Callable[[], Awaitable[None]]) -> None:
-    """Run what should never end, and again when it fails, for ever."""
+    """Run an endless loop, and restart it whenever it fails."""
     while True:
         try:
             await run()
         except Exception:
-            log.exception("%s failed; it begins again", run)
-        await asyncio.sleep(PAUSE)
+            log.exception("%s failed; restarting it", run)
+        await asyncio.sleep(RESTART_DELAY)

@@ -1,4 +1,4 @@
-"""What can be subscribed to, how a subscription is called, and which logs a client wants, as in eth_getLogs. Pure."""
+"""Subscription topics, subscription ids, and log filters as in eth_getLogs. Pure."""
 
 from __future__ import annotations
 
@@ -13,45 +13,44 @@ from nodegate.common.errors import Malformed
 _ADDRESS = re.compile(r"0x[0-9a-f]{40}")
 _TOPIC = re.compile(r"0x[0-9a-f]{64}")
 _QUANTITY = re.compile(r"0x[0-9a-fA-F]{1,16}")
-MOST_TOPICS = 4
+MAX_TOPICS = 4
 
-MAX_MARKS = 1000
+MAX_INDEX_KEYS = 1000
 """Values by which one filter is indexed. Trying a larger filter on every log is cheaper than its index."""
 
-BASE_BYTES, VALUE_BYTES, MARK_BYTES = 1024, 200, 350
+BASE_BYTES, VALUE_BYTES, INDEX_KEY_BYTES = 1024, 200, 350
 """Memory of a subscription or filter, of each address or topic in it, and of each of its entries in the feed's index."""
 
-Mark = tuple[int, str]
-"""What a log has at a place: a topic, or (`ADDRESS`) its contract."""
+IndexKey = tuple[int, str]
+"""A position in a log and its value: one of its topics, or at `ADDRESS` its contract."""
 
 ADDRESS = -1
-ANY: Mark = (ADDRESS, "")
-"""What all logs have."""
+ANY: IndexKey = (ADDRESS, "")
+"""The key that every log has."""
 
 RAREST_FIRST = (3, 2, 1, ADDRESS, 0)
-"""Places of marks. Later topics are mostly accounts and numbers; the first one is the kind of event, which thousands of
-logs in a block may share."""
+"""Positions, the most selective first. Later topics are mostly accounts and numbers; the first is the event type,
+which thousands of logs in a block may share."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogFilter:
-    """`addresses` is empty for all contracts. Each place of `topics` has the texts that may stand there, or none for
-    any. `from_block` and `to_block` are inclusive; None is no upper bound."""
+    """`addresses` is empty for all contracts. Each position of `topics` has its allowed values, or none for any.
+    `from_block` and `to_block` are inclusive; None is no upper bound."""
 
     addresses: frozenset[str] = frozenset()
     topics: tuple[frozenset[str], ...] = ()
     from_block: int = 0
     to_block: int | None = None
 
-    def takes(self, log: Mapping[str, Any]) -> bool:
-        """Whether the client wants this log."""
+    def matches(self, log: Mapping[str, Any]) -> bool:
         if self.addresses and log["address"].lower() not in self.addresses:
             return False
         if (self.from_block or self.to_block is not None) and not self._covers(log.get("blockNumber")):
             return False
-        found = log["topics"]
-        return len(found) >= len(self.topics) and all(
-            not wanted or found[place].lower() in wanted for place, wanted in enumerate(self.topics)
+        topics = log["topics"]
+        return len(topics) >= len(self.topics) and all(
+            not wanted or topics[position].lower() in wanted for position, wanted in enumerate(self.topics)
         )
 
     def _covers(self, block: object) -> bool:
@@ -61,20 +60,22 @@ class LogFilter:
         return self.to_block is None or number <= self.to_block
 
     @property
-    def marks(self) -> frozenset[Mark]:
-        """Each log that the client wants has one of these, and few others have."""
+    def index_keys(self) -> frozenset[IndexKey]:
+        """The filter's index keys: every matching log has one of them, and few other logs do."""
         wanted = {ADDRESS: self.addresses, **dict(enumerate(self.topics))}
-        place = next((place for place in RAREST_FIRST if 0 < len(wanted.get(place, ())) <= MAX_MARKS), None)
-        return frozenset({ANY} if place is None else {(place, text) for text in wanted[place]})
+        position = next(
+            (position for position in RAREST_FIRST if 0 < len(wanted.get(position, ())) <= MAX_INDEX_KEYS),
+            None,
+        )
+        return frozenset({ANY} if position is None else {(position, text) for text in wanted[position]})
 
 
-def marks_of(log: Mapping[str, Any]) -> tuple[Mark, ...]:
-    topics = ((place, topic.lower()) for place, topic in enumerate(log["topics"]))
+def index_keys_of(log: Mapping[str, Any]) -> tuple[IndexKey, ...]:
+    topics = ((position, topic.lower()) for position, topic in enumerate(log["topics"]))
     return (ANY, (ADDRESS, log["address"].lower()), *topics)
 
 
 def is_log(document: object) -> bool:
-    """Whether a node's answer has a log where one should be."""
     return (
         isinstance(document, dict)
         and isinstance(document.get("address"), str)
@@ -83,17 +84,19 @@ def is_log(document: object) -> bool:
     )
 
 
-def read_filter(document: object) -> LogFilter:
-    """The filter of eth_subscribe and eth_newFilter. Raises Malformed with what is wrong."""
+def parse_filter(document: object) -> LogFilter:
+    """Parse the filter of eth_subscribe or eth_newFilter. Raises Malformed."""
     if document is None:
         return LogFilter()
     if not isinstance(document, dict):
         raise Malformed("invalid argument: the filter is not an object")
     topics = document.get("topics") or []
-    if not isinstance(topics, list) or len(topics) > MOST_TOPICS:
-        raise Malformed(f"invalid argument: topics is not a list of at most {MOST_TOPICS}")
-    places = tuple(_texts(place, _TOPIC, "topic") for place in topics)
-    return LogFilter(_texts(document.get("address"), _ADDRESS, "address"), places, *_block_range(document))
+    if not isinstance(topics, list) or len(topics) > MAX_TOPICS:
+        raise Malformed(f"invalid argument: topics is not a list of at most {MAX_TOPICS}")
+    positions = tuple(_parse_values(position, _TOPIC, "topic") for position in topics)
+    return LogFilter(
+        _parse_values(document.get("address"), _ADDRESS, "address"), positions, *_block_range(document)
+    )
 
 
 def _block_range(document: Mapping[str, Any]) -> tuple[int, int | None]:
@@ -118,13 +121,13 @@ def _block_number(value: object) -> int | None:
     return int(value, 16) if isinstance(value, str) and _QUANTITY.fullmatch(value) else None
 
 
-def _texts(value: object, form: re.Pattern[str], name: str) -> frozenset[str]:
-    """None, one text or a list; a list with null in it takes any."""
-    texts = value if isinstance(value, list) else [value]
-    if None in texts:
+def _parse_values(value: object, pattern: re.Pattern[str], name: str) -> frozenset[str]:
+    """Parse null, one string or a list. The result is empty, which matches anything, if there is a null."""
+    strings = value if isinstance(value, list) else [value]
+    if None in strings:
         return frozenset()
-    lowered = frozenset(str(text).lower() for text in texts)
-    if not all(form.fullmatch(text) for text in lowered):
+    lowered = frozenset(str(text).lower() for text in strings)
+    if not all(pattern.fullmatch(text) for text in lowered):
         raise Malformed(f"invalid argument: not a usable {name}")
     return lowered
 
@@ -135,7 +138,7 @@ ALL = (HEADS, LOGS, PENDING, SYNCING)
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """`logs` is the filter of logs; `full` asks for whole transactions."""
+    """`logs` is the filter of a log subscription; `full` selects whole transactions instead of hashes."""
 
     name: str
     logs: LogFilter | None = None
@@ -143,21 +146,20 @@ class Topic:
 
     @property
     def params(self) -> list[object]:
-        """The topic as a node wants it, for those it is asked for."""
         return [self.name, True] if self.full else [self.name]
 
 
-FROM_NODES = frozenset({Topic(PENDING), Topic(PENDING, full=True), Topic(SYNCING)})
-"""All that is passed on as a node tells it: nothing can be fetched afterwards."""
+UPSTREAM_TOPICS = frozenset({Topic(PENDING), Topic(PENDING, full=True), Topic(SYNCING)})
+"""Topics that are forwarded as a node sends them, because they cannot be fetched afterwards."""
 
 
-def read_topic(params: object) -> Topic:
-    """The parameters of eth_subscribe. Raises Malformed."""
+def parse_topic(params: object) -> Topic:
+    """Parse the parameters of eth_subscribe. Raises Malformed."""
     if not isinstance(params, list) or not params:
         raise Malformed("missing value for required argument 0")
     name, more = params[0], params[1] if len(params) > 1 else None
     if name == LOGS:
-        return Topic(LOGS, logs=read_filter(more))
+        return Topic(LOGS, logs=parse_filter(more))
     if name == PENDING:
         return Topic(PENDING, full=more is True)
     if name in (HEADS, SYNCING):  # no set: the client may have sent any JSON
@@ -166,20 +168,18 @@ def read_topic(params: object) -> Topic:
 
 
 def memory_of(params: object) -> int:
-    """An upper bound on the bytes that `read_topic(params)` takes in a feed. It does not read the values, so that refusing a large
-    filter is cheap."""
+    """An upper bound on the bytes of `parse_topic(params)` in a feed. Reads no values, so that refusing is cheap."""
     criteria = params[1] if isinstance(params, list) and len(params) > 1 else None
     if not isinstance(criteria, dict):
         return BASE_BYTES
     topics = criteria.get("topics")
-    places = [criteria.get("address"), *(topics[:MOST_TOPICS] if isinstance(topics, list) else ())]
-    values = sum(len(place) if isinstance(place, list) else 1 for place in places)
-    return BASE_BYTES + values * VALUE_BYTES + min(values, MAX_MARKS) * MARK_BYTES
+    positions = [criteria.get("address"), *(topics[:MAX_TOPICS] if isinstance(topics, list) else ())]
+    values = sum(len(position) if isinstance(position, list) else 1 for position in positions)
+    return BASE_BYTES + values * VALUE_BYTES + min(values, MAX_INDEX_KEYS) * INDEX_KEY_BYTES
 
 
 def subscription_id(pool: str, topic: Topic, number: int) -> str:
-    """The id of a connection's subscription `number` (from 0 on) to a topic: the same for all, so that one text tells
-    them."""
+    """The id of a connection's `number`th (from 0) subscription to a topic. Equal for all, to share one frame."""
     logs = topic.logs or LogFilter()
     parts = [pool, topic.name, topic.full, number, logs.from_block, logs.to_block]
     parts += [sorted(logs.addresses), [sorted(each) for each in logs.topics]]

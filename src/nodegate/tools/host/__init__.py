@@ -1,1 +1,1 @@
-"""Tools for one machine: audit it, provision it, see its traffic, keep its neighbours."""
+"""Host tools: audit, provisioning, traffic capture, socket monitoring and IOTA neighbour management."""

@@ -1,4 +1,4 @@
-"""The gateway's certificate: requested from an ACME server with certbot, and put where the gateway reads it."""
+"""The gateway's TLS certificate: ACME requests through certbot, and installation."""
 
 from __future__ import annotations
 
@@ -18,47 +18,49 @@ from nodegate.common.settings import load_settings
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.pem import read_chain
 from nodegate.common.systemfile.private import write_private
-from nodegate.common.systemfile.text import Unusable
+from nodegate.common.systemfile.text import UnusableFile
 from nodegate.haproxy.config.frontend.acme import ACME_CLIENT
-from nodegate.haproxy.runtime.certificate import certificate_ends
+from nodegate.haproxy.runtime.certificate import certificate_expiry
 from nodegate.tools.host.doctor.gather.base import Unknown, show
 
 CERTBOT = Path("/etc/letsencrypt/live")
-"""Where certbot keeps the newest certificate of each name."""
+"""certbot's directory with the latest certificate per name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
-    """The gateway's nodegate.toml, which names the certificate's file, and the state directory, whose owner reads it."""
+class GatewayPaths:
+    """The gateway's nodegate.toml, which names the certificate file, and its state directory, whose owner reads it."""
 
     config: Path
     state: Path
 
     def file(self, *, acme: bool = False) -> Path:
-        """What `gateway.tls_certificate` names. Raises BadDocument when it, or with `acme` `gateway.acme`, is not set."""
+        """Return `gateway.tls_certificate`. Raises BadDocument if it is unset, or if `acme` and `gateway.acme` is."""
         gateway = load_settings(self.config, {}, try_files=False).gateway
         if gateway.tls_certificate is None:
-            words = 'is not set: name the file that the certificate is to be in, such as "certificate.pem"'
-            raise BadDocument.at(str(self.config), words, key="gateway.tls_certificate")
+            message = 'is not set: name the certificate file, such as "certificate.pem"'
+            raise BadDocument.at(str(self.config), message, key="gateway.tls_certificate")
         if acme and gateway.acme is None:
-            words = 'is not set: the ACME server asks for this host at port 80, so write "*:80"'
-            raise BadDocument.at(str(self.config), words, key="gateway.acme")
+            message = 'is not set: the ACME server connects to port 80, so write "*:80"'
+            raise BadDocument.at(str(self.config), message, key="gateway.acme")
         return gateway.tls_certificate
 
 
-def request(names: Sequence[str], place: Place, *, email: str | None, server: str | None) -> Instant | None:
-    """Have certbot get a certificate for the host's `names`, and renew it from now on; returns when it ends.
+def request(
+    names: Sequence[str], paths: GatewayPaths, *, email: str | None, server: str | None
+) -> Instant | None:
+    """Obtain a certificate for `names` with certbot, set up renewal, and return the expiry time.
 
-    `server` is the URL of the ACME server's directory (None: Let's Encrypt). certbot speaks to the terminal itself.
-    Raises BadDocument for missing settings, Refused for other users than root, Unavailable without a certificate.
+    `server` is the ACME directory URL (None: Let's Encrypt). certbot writes directly to the terminal.
+    Raises BadDocument for missing settings, Refused unless run as root, and Unavailable if certbot fails.
     """
-    place.file(acme=True)
+    paths.file(acme=True)
     if os.geteuid() != 0:
         raise Refused("certbot needs root: try with sudo")
     host, port = ACME_CLIENT
     install_again = [
         sys.executable, "-m", "nodegate", "certificate", "install",
-        "--config", str(place.config.absolute()), "--state", str(place.state.absolute()),
+        "--config", str(paths.config.absolute()), "--state", str(paths.state.absolute()),
     ]  # fmt: skip
     command = [
         "certbot", "certonly", "--non-interactive", "--agree-tos", "--keep-until-expiring", "--renew-with-new-domains",
@@ -69,37 +71,36 @@ def request(names: Sequence[str], place: Place, *, email: str | None, server: st
         f"--deploy-hook={shlex.join(install_again)} $RENEWED_LINEAGE/fullchain.pem $RENEWED_LINEAGE/privkey.pem",
     ]  # fmt: skip
     try:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
+        process = subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
     except FileNotFoundError as error:
         raise Unavailable("certbot is not installed: apt install certbot") from error
-    if done.returncode != 0:
-        raise Unavailable("certbot got no certificate; it says above why")
-    # certbot calls its hook only for a new certificate, and may have kept one that the gateway never got.
+    if process.returncode != 0:
+        raise Unavailable("certbot got no certificate; see its output above")
+    # certbot runs its hook only for a new certificate, and may have kept one that was never installed.
     folder = CERTBOT / names[0]
-    return install([folder / "fullchain.pem", folder / "privkey.pem"], place)
+    return install([folder / "fullchain.pem", folder / "privkey.pem"], paths)
 
 
-def install(files: Sequence[Path], place: Place) -> Instant | None:
-    """Put the certificate chain and the private key that `files` hold together where the gateway reads them; returns
-    when the certificate ends. Raises BadDocument for what the gateway could not serve with: the old one stays."""
-    target = place.file()
+def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
+    """Install the certificate chain and private key from `files`, and return the expiry time.
+    Raises BadDocument if the gateway could not use them; the old certificate then stays."""
+    target = paths.file()
     try:
         text = read_chain(*files)
-    except Unusable as error:
+    except UnusableFile as error:
         raise error.of(" + ".join(map(str, files))) from error
-    reader = _reader(place)
+    reader = _gateway_owner(paths)
     if reader is None and target.exists():
-        write(target, text)  # with the owner and mode that it has
+        write(target, text)  # keeps owner and mode
     else:
-        config = place.config.stat()
+        config = paths.config.stat()
         write_private(target, text, owner=reader or (config.st_uid, config.st_gid))
-    return certificate_ends(text)
+    return certificate_expiry(text)
 
 
-def _reader(place: Place) -> tuple[int, int] | None:
-    """User and group of the gateway; None where nothing tells. Root's own state directory does not: it is taken whenever
-    nobody names one."""
-    if place.state.exists() and (owner := place.state.stat()).st_uid != 0:
+def _gateway_owner(paths: GatewayPaths) -> tuple[int, int] | None:
+    """The gateway's uid and gid, or None if unknown. A root-owned state directory may just be the default one."""
+    if paths.state.exists() and (owner := paths.state.stat()).st_uid != 0:
         return owner.st_uid, owner.st_gid
     with suppress(Unknown, KeyError):  # no systemd, or no such service
         service = pwd.getpwnam(show("nodegate.service", "User")["User"])

@@ -1,4 +1,4 @@
-"""A collector's metrics for Prometheus, on an address of their own."""
+"""A standalone Prometheus endpoint for one collector."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from nodegate.common.errors import Unavailable
 
 
 def registry_of(collector: Collector) -> CollectorRegistry:
-    """A registry with this collector alone."""
     registry = CollectorRegistry()
     registry.register(collector)
     return registry
@@ -22,8 +21,7 @@ def registry_of(collector: Collector) -> CollectorRegistry:
 
 @contextmanager
 def serving(collector: Collector, address: str, *, fault: str = "cannot serve metrics on") -> Iterator[str]:
-    """Answers Prometheus on `HOST:PORT` (`*`: everywhere) and gives the URL. Raises Unavailable, which begins with `fault`,
-    when that cannot be."""
+    """Serve metrics on `HOST:PORT` (`*`: all addresses) and yield the URL. Raises Unavailable, prefixed by `fault`."""
     host, port = split_host_port(address)
     host = "::" if host == "*" and socket.has_dualstack_ipv6() else host
     try:

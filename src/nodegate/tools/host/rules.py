@@ -1,7 +1,6 @@
-"""The one table of rules for a host: the role of `nodegate provision` makes them true, `nodegate doctor` holds hosts
-against them.
+"""Host hardening rules, enforced by `nodegate provision` and audited by `nodegate doctor`.
 
-A rule says what is wanted and why; `Wanted` has the values as data, so that role and audit cannot drift apart.
+A rule states a requirement and its reason. `Wanted` holds the values, so the role and the audit cannot drift apart.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from enum import StrEnum
 
 
 class Severity(StrEnum):
-    """How bad a broken rule is; the same words as for events and alerts."""
+    """The severity of a failed rule, with the same levels as events and alerts."""
 
     INFO = "info"
     WARNING = "warning"
@@ -21,27 +20,26 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wanted:
-    """The values that a hardened host has.
+    """The target values of a hardened host.
 
-    Ports are TCP. `ssh_port` is where the role moves SSH to and the audit expects it; 22 never passes, for that
-    port is what scanners knock at. The node's own API port is for the gateway alone; clients use `client_port`.
-    `fd_limit` is 16384 because a full node holds a database, its peers and its clients: the usual 1024 is gone in
-    an hour of stalled requests.
+    Ports are TCP. The role moves SSH to `ssh_port`; 22 never passes the audit, because scanners target it. The
+    node's API port is only for the gateway; clients use `client_port`. `fd_limit` covers a full node's database,
+    peers and clients: stalled requests exhaust the default 1024 within an hour.
     """
 
     ssh_port: int = 19522
     ssh_permit_root_login: str = "no"
-    ssh_password_authentication: str = "no"  # noqa: S105  # a word of sshd_config, no password
+    ssh_password_authentication: str = "no"  # noqa: S105  # an sshd_config value, not a password
     ssh_kbd_interactive_authentication: str = "no"
     ssh_permit_empty_passwords: str = "no"
     ssh_pubkey_authentication: str = "yes"
     ssh_x11_forwarding: str = "no"
     ssh_max_auth_tries: int = 4  # at most
-    ssh_login_grace_time: int = 60  # seconds, at most; 0 means for ever and is refused
+    ssh_login_grace_time: int = 60  # seconds, at most; 0 (unlimited) fails
     firewall_policy: str = "drop"  # of the input hook; a final reject counts as well
-    client_port: int = 14267  # open to everybody
-    node_port: int = 14265  # closed to strangers
-    admin_port: int = 9780  # closed to strangers
+    client_port: int = 14267  # public
+    node_port: int = 14265  # not public
+    admin_port: int = 9780  # not public
     vrrp_protocol: int = 112  # IP protocol between gateways that share an address
     fd_limit: int = 16384  # of the running process, at least
     fd_use: float = 0.8  # share of the limit, at most
@@ -73,8 +71,8 @@ WANTED = Wanted()
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One rule. `why` and `mend` are for the operator; `source` says where the rule or its number comes from. The function
-    of its name in `nodegate.tools.host.doctor` judges it."""
+    """One rule. `why` and `mend` (the remedy) are shown to the operator; `source` cites the origin of the rule or
+    its threshold. The function of the same name in `nodegate.tools.host.doctor` evaluates it."""
 
     id: str
     severity: Severity
@@ -97,44 +95,44 @@ _MEASURED = "measured on Debian hosts"
 
 RULES = tuple(Rule(*row) for row in (
     ("ssh-root-login", _C, f"{_SSHD}; {_GUIDE}", "root cannot log in over SSH",
-     "Root's name is known to everybody; one key or password is then the whole machine.",
+     "Everybody knows root's name, so one key or password gives away the whole machine.",
      "Set `PermitRootLogin no` in /etc/ssh/sshd_config.d/, check with `sshd -t`, reload ssh; log in as a user with sudo."),
     ("ssh-passwords", _C, f"{_SSHD}; {_GUIDE}", "SSH takes keys only",
-     "Passwords are guessed day and night on every public address.",
+     "Every public address is under constant password guessing.",
      "Set `PasswordAuthentication no` and `KbdInteractiveAuthentication no`, after a login by key has worked."),
     ("ssh-keys", _C, _SSHD, "SSH by key works, and nobody else may write the keys",
      "Without keys that work, closing passwords locks you out; a key file that others may write lets them in.",
      "Set `PubkeyAuthentication yes`; `chmod go-w` each authorized_keys and the directories above it."),
     ("ssh-port", _W, _GUIDE, "SSH is not on port 22",
-     "Scanners knock at 22; another port keeps the logs readable and the guesses away.",
+     "Scanners target port 22; another port keeps the logs readable and avoids most guessing.",
      "Set `Port` in /etc/ssh/sshd_config.d/, open it in the firewall first, reload ssh, try it, then close 22."),
     ("ssh-daemon", _W, _MEASURED, "the running SSH daemon has the configuration that is on disk",
-     "`sshd -T` reads files: a daemon that was not reloaded still takes root and passwords.",
+     "`sshd -T` only reads files: a daemon that was not reloaded may still accept root and passwords.",
      "Run `systemctl reload ssh` (with socket activation: `systemctl daemon-reload` and restart ssh.socket)."),
     ("ssh-tries", _W, _SSHD, "SSH ends slow and repeated logins",
-     "Many tries and a long grace time help those who guess, and hold connections open.",
+     "Many attempts and a long grace time help brute-force attacks and hold connections open.",
      "Set `MaxAuthTries 4` and `LoginGraceTime 60`, or less."),
     ("ssh-x11", _I, _SSHD, "SSH does not forward X11",
      "A server has no use for it. (TCP forwarding stays: tunnels reach the admin API.)",
      "Set `X11Forwarding no`."),
     ("ssh-records", _W, f"{_SSHD}, journald.conf(5)", "logins are recorded, also after a reboot",
-     "After a break-in, or a mistake, the log says who came by which key, and when.",
+     "After a break-in or a mistake, the log shows who logged in, with which key, and when.",
      "Set `LogLevel INFO`, and make /var/log/journal (`systemctl restart systemd-journald`)."),
     ("kernel-network", _W, "the kernel's ip-sysctl, and what lynis asks for",
-     "the kernel believes no stranger about routes, and outlives floods of connections",
-     "A neighbour in the provider's network can send traffic another way; half-open connections fill the queue.",
+     "the kernel ignores redirects and source routes, and uses SYN cookies",
+     "Another host in the provider's network can redirect traffic; half-open connections can fill the queue.",
      "Write the settings to /etc/sysctl.d/ and run `systemctl restart systemd-sysctl`."),
     ("firewall-default-drop", _C, _GUIDE, "the firewall drops what no rule allows",
      "Every service that somebody installs later would be open to the world.",
      "Load a rule set whose input hook has `policy drop` (nftables), `ufw default deny incoming`, or a firewalld zone that is not `trusted`."),
     ("firewall-persistent", _C, "nft(8)", "the firewall comes back after a reboot",
-     "Rules that were loaded by hand are gone when the machine starts again, and a second firewall may lock you out then.",
+     "Rules loaded by hand are lost on reboot, and a second firewall may then lock you out.",
      "Write the rules to /etc/nftables.conf and `systemctl enable nftables` (or enable ufw, firewalld). Disable all other firewalls."),
-    ("firewall-admin-closed", _C, _GUIDE, "strangers cannot reach the admin API",
-     "Whoever reaches it may try tokens, and sees the whole fleet when one leaks.",
+    ("firewall-admin-closed", _C, _GUIDE, "the admin API is not public",
+     "Anyone who reaches it can guess tokens, and a leaked token exposes the whole fleet.",
      "Keep `gateway.admin` on 127.0.0.1, or allow its port from your own addresses only."),
-    ("firewall-node-closed", _C, _GUIDE, "strangers cannot reach the node's own API port",
-     "Past the gateway there are no limits: one client stalls the node.",
+    ("firewall-node-closed", _C, _GUIDE, "the node's own API port is not public",
+     "Bypassing the gateway bypasses its limits: one client can stall the node.",
      "Let the node listen on 127.0.0.1, or allow its port from the gateways only. Ports that Docker publishes pass by the input rules: publish on 127.0.0.1."),
     ("firewall-clients-open", _W, _MEASURED, "clients can reach the gateway",
      "A gateway behind a closed port serves nobody.",
@@ -142,32 +140,32 @@ RULES = tuple(Rule(*row) for row in (
     ("firewall-ssh-open", _C, _MEASURED, "the firewall lets the SSH daemon be reached",
      "With a dropping policy and no rule for SSH, the next connection is the last one.",
      "Allow the port that the daemon listens on before anything else."),
-    ("api-exposed", _C, _GUIDE, "no command answers a stranger that should be closed",
-     "Whoever may change neighbours, or have work done for nothing, steers the node.",
+    ("api-exposed", _C, _GUIDE, "no restricted command is public",
+     "Anyone who can change neighbours or request free work controls the node.",
      "Name them in REMOTE_LIMIT_API, or put the node behind the gateway's policy."),
     ("node-runs", _C, _MEASURED, "the node runs, and starts with the host",
-     "A node that was stopped by hand, that fails at its start, or that nobody enabled, serves nobody.",
-     "Read `journalctl -u UNIT`, mend what it says, and run `systemctl enable --now UNIT`."),
+     "A node that was stopped, fails to start or is not enabled serves nobody.",
+     "Read `journalctl -u UNIT`, fix the error, and run `systemctl enable --now UNIT`."),
     ("node-answers", _C, _MEASURED, "the node answers",
-     "A process that runs may hang: its clients wait for nothing.",
-     "Read the node's log; restart it if it says nothing. Look at memory and disk."),
+     "A running process can still hang and leave its clients waiting.",
+     "Read the node's log; restart the node if it shows nothing. Check memory and disk."),
     ("gateway-runs", _C, "docs/operating.md", "nodegate and its HAProxy run, and start with the host",
-     "Without HAProxy clients reach nothing; without nodegate nobody takes a sick node out.",
+     "Without HAProxy clients reach nothing; without nodegate unhealthy nodes stay in rotation.",
      "Read `journalctl -u nodegate -u nodegate-haproxy`, and run `systemctl enable --now nodegate-haproxy nodegate`."),
     ("gateway-answers", _C, _MEASURED, "the gateway answers clients",
-     "It may run and have no node that it could ask.",
-     "`nodegate status` says what is wrong."),
+     "A running gateway may have no healthy node.",
+     "Run `nodegate status` for the cause."),
     ("node-user", _C, _GUIDE, "the node runs as an unprivileged user",
-     "A flaw in the node is then not the whole machine.",
+     "A flaw in the node then does not compromise the whole machine.",
      "Give its unit `User=` of its own, and let that user own only its data."),
     ("node-privileges", _W, "systemd.exec(5)", "the node can gain no privileges",
      "Capabilities and setuid programs are the next step after a break-in.",
      "Set `NoNewPrivileges=yes` and an empty `CapabilityBoundingSet=` in its unit."),
-    ("node-sandbox", _W, "systemd-analyze(1), 5.0 is the upper end of its MEDIUM", "the node's unit is shut in",
-     "`systemd-analyze security` weighs some 80 ways out of a service; most units leave nearly all open.",
+    ("node-sandbox", _W, "systemd-analyze(1), 5.0 is the upper end of its MEDIUM", "the node's unit is sandboxed",
+     "`systemd-analyze security` scores about 80 sandboxing settings; most units use almost none.",
      "Add ProtectSystem=strict, ProtectHome, PrivateTmp, PrivateDevices, RestrictAddressFamilies, SystemCallFilter=@system-service and so on; `systemd-analyze security UNIT` lists what counts."),
-    ("node-restart", _W, "systemd.service(5)", "the node is started again when it ends",
-     "A node that ran out of memory at night is down until somebody looks.",
+    ("node-restart", _W, "systemd.service(5)", "the node restarts automatically",
+     "A node that runs out of memory at night stays down until somebody notices.",
      "Set `Restart=always` and `RestartSec=` in its unit."),
     ("node-fd-limit", _C, _MEASURED, "the node may open enough descriptors",
      "A node without free descriptors accepts no more connections and may break its database.",
@@ -176,61 +174,61 @@ RULES = tuple(Rule(*row) for row in (
      "At the limit it stops accepting, usually because unanswered connections pile up.",
      "Find what holds them (`nodegate sockets`), raise `LimitNOFILE=`, restart the node."),
     ("node-close-wait", _W, _MEASURED, "no closed connections pile up in the node",
-     "CLOSE_WAIT means that the client went and the node did not notice: a worker is stuck.",
-     "Capture what never gets an answer, set the matching policy limit, restart the node."),
+     "CLOSE_WAIT means that the client disconnected and the node did not notice: a worker is stuck.",
+     "Capture what never gets a response, set the matching policy limit, restart the node."),
     ("node-owed", _W, _MEASURED, "no unread requests pile up in the node",
-     "Requests that lie in the node's sockets mean that all its workers are busy or stuck.",
-     "Limit what one node gets at once (`maxconn` of the pool), find the slow command with a capture."),
+     "Unread requests in the node's sockets mean that all its workers are busy or stuck.",
+     "Limit concurrent requests per node (the pool's `maxconn`), and find the slow command with a capture."),
     ("tls-certificate", _C, "RFC 5280", "certificates are valid",
      "Clients refuse an expired certificate; the service is down for them.",
-     "Renew it (`certbot renew`, or your authority); nodegate takes a changed file over without a reload."),
+     "Renew it (`certbot renew`, or through your CA); nodegate picks up a changed file without a reload."),
     ("tls-renewal", _W, "ACME clients renew with 30 days to go", "certificates are renewed in time",
      "A certificate that should have been renewed by now will not be renewed by itself.",
      "Look at the renewal's timer and log (`systemctl list-timers`, `certbot renew --dry-run`)."),
-    ("time-service", _W, "timedatectl(1)", "something keeps the clock right",
-     "Certificates, tokens, rates and the age of blocks are all judged by the clock.",
+    ("time-service", _W, "timedatectl(1)", "a time service runs",
+     "Certificates, tokens, rate limits and block ages all depend on the clock.",
      "Install and enable systemd-timesyncd or chrony."),
     ("time-synchronized", _W, "adjtimex(2)", "the clock is synchronised",
-     "A time service that reaches no server keeps nothing right.",
+     "A time service that reaches no server cannot correct the clock.",
      "Let UDP 123 out, name reachable servers, look at `timedatectl timesync-status`."),
-    ("upgrades", _W, "Debian's unattended-upgrades", "security upgrades are installed by themselves",
-     "Most break-ins use what was mended long ago.",
+    ("upgrades", _W, "Debian's unattended-upgrades", "security upgrades are installed automatically",
+     "Most break-ins exploit flaws that were fixed long ago.",
      "Install unattended-upgrades and set `APT::Periodic::Unattended-Upgrade \"1\";` (dnf: enable dnf-automatic.timer)."),
     ("reboot-pending", _I, "Debian's unattended-upgrades", "no upgrade waits for a reboot",
      "The old kernel or library is still the one that runs.",
      "Drain the node, reboot, put it back."),
-    ("disk-space", _C, _MEASURED, "file systems have room",
+    ("disk-space", _C, _MEASURED, "file systems have free space",
      "A node that cannot write loses its database, and logs stop.",
      "Free or add space; bound logs (journald `SystemMaxUse=`, logrotate)."),
-    ("database-space", _C, _MEASURED, "the node's database has room to grow",
-     "A share of a small disk is soon full, and a database that could not write is often lost.",
+    ("database-space", _C, _MEASURED, "the node's database has space to grow",
+     "A percentage of a small disk fills up quickly, and failed writes often corrupt the database.",
      "Add space, prune the node's database, or start from a newer snapshot."),
-    ("memory", _W, "proc(5)", "memory is left",
-     "Without headroom the kernel ends the biggest process: the node.",
+    ("memory", _W, "proc(5)", "enough memory is available",
+     "Without headroom the OOM killer stops the largest process: the node.",
      "Bound the node's heap, add memory, or move services away."),
-    ("journal-limit", _I, "journald.conf(5)", "the journal has an upper size",
+    ("journal-limit", _I, "journald.conf(5)", "the journal has a size limit",
      "A chatty node fills the disk that its database needs.",
      "Set `SystemMaxUse=500M` in /etc/systemd/journald.conf.d/."),
-    ("vrrp-restart", _C, _MEASURED, "keepalived is started again when it ends",
-     "A killed keepalived leaves the shared address behind, and another host takes it as well: two answer.",
+    ("vrrp-restart", _C, _MEASURED, "keepalived restarts automatically",
+     "A killed keepalived leaves the virtual IP assigned, and another host claims it too.",
      "Install the drop-in that `nodegate render keepalived` writes (`Restart=always`)."),
     ("vrrp-firewall", _C, _MEASURED, "the firewall lets the gateways hear each other",
-     "Gateways that cannot hear each other all take the shared address.",
+     "Gateways that cannot hear each other all claim the virtual IP.",
      "Allow IP protocol 112 between them (nftables: `meta l4proto 112 accept`)."),
-    ("vrrp-address", _C, _MEASURED, "the shared address is held by exactly one host",
-     "Held by none nobody is served; held by two, clients reach either by chance.",
+    ("vrrp-address", _C, _MEASURED, "exactly one host holds the virtual IP",
+     "With no holder nobody is served; with two, clients reach either at random.",
      "Look at protocol 112 in both firewalls and at keepalived's log; restart keepalived on the host that should not have it."),
     ("haproxy-version", _W, "HAProxy's release table", "HAProxy is new enough",
-     "nodegate drives what 2.8 brought; older ones get no more fixes.",
+     "nodegate needs features of 2.8, and older versions get no more fixes.",
      "Install your distribution's HAProxy (2.8 to 3.2), or use the one that comes with nodegate."),
     ("haproxy-fixes", _I, "HAProxy's list of known bugs", "HAProxy has the latest fixes",
-     "Most releases of a stable branch mend security faults, too.",
+     "Most releases of a stable branch include security fixes.",
      "Install or upgrade your distribution's HAProxy, which nodegate prefers if it is 2.8 to 3.2, and restart HAProxy."),
     ("nodegate-version", _W, "docs/operating.md", "nodegate has the same version as here",
-     "Gateways of a cluster should run one version for longer than an upgrade takes.",
+     "Gateways of a cluster should run the same version, except during an upgrade.",
      "Upgrade the older one; HAProxy keeps serving meanwhile."),
     ("socket-modes", _C, "HAProxy's management guide", "control sockets are closed to other users",
-     "Whoever may write to HAProxy's runtime socket takes every node out.",
+     "Anyone who can write to HAProxy's runtime socket can disable every node.",
      "`chmod 0600` the socket and 0700 its directory; in a haproxy.cfg of your own: `mode 660`."),
     ("secret-modes", _C, _GUIDE, "secrets are readable by their owner only",
      "Tokens, keys and passwords that every user may read are no secrets.",

@@ -1,5 +1,5 @@
-"""The bundle for a bug report: cleaned texts in one tar.gz, with a manifest of what was taken, removed and left out.
-Nothing is read through a link, nothing outside the named places."""
+"""Support bundle: redacted text files in one tar.gz, with a manifest of what was included, redacted and omitted.
+Symlinks are never followed, and only the listed locations are read."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ from nodegate import __version__
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.redaction import Redactor
-from nodegate.common.systemfile.text import Unusable, decoded
+from nodegate.common.systemfile.text import UnusableFile, decoded
 from nodegate.tools.host.doctor.facts import Expect
 from nodegate.tools.host.doctor.gather import running
 from nodegate.tools.host.doctor.gather.base import Unknown
 
-MAX_FILE = 2_000_000
-"""Bytes of one file; of logs the end, of others the beginning."""
+MAX_FILE_BYTES = 2_000_000
+"""Logs keep their tail, other files their head."""
 JOURNAL_LINES = 3000
 _UNITS = ("nodegate", "nodegate-haproxy", "keepalived", "consul")
 _ENVIRONMENT = re.compile(r"^EnvironmentFile=-?(/\S+)", re.MULTILINE)
-_TEXTS = (".cfg", ".toml", ".json", ".jsonl", ".conf", ".log", ".txt", ".map", ".lst", ".acl")
-_NEVER = ("token", "registry.db", "inventory.json", "cookie", "secret")
-"""Names in the state directory that are not taken at all, not even cleaned."""
+_TEXT_SUFFIXES = (".cfg", ".toml", ".json", ".jsonl", ".conf", ".log", ".txt", ".map", ".lst", ".acl")
+_EXCLUDED_NAMES = ("token", "registry.db", "inventory.json", "cookie", "secret")
+"""Files in the state directory that are never included, even redacted."""
 DAEMON = {
     "status": "/api/v1/status", "plan": "/api/v1/plan", "nodes": "/api/v1/nodes", "gateways": "/api/v1/gateways",
     "events": "/api/v1/events", "alerts": "/api/v1/alerts", "policies": "/api/v1/policies", "scaling": "/api/v1/scaling",
@@ -48,7 +48,7 @@ DAEMON = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Item:
-    """One file of the bundle as it was found, or in `missing` why it is not in it. `source` says where it is from."""
+    """One unredacted file of the bundle and its `source`; `missing` holds the reason if it is omitted."""
 
     name: str
     source: str
@@ -67,87 +67,86 @@ def versions() -> Item:
 
 
 def one_file(path: Path, name: str) -> Item:
-    """A single file that was named, such as nodegate.toml."""
     try:
         return Item(name=name, source=str(path), text=read_plain(path, end=path.suffix in {".log", ".jsonl"}))
     except OSError as error:
-        return Item(name=name, source=str(path), missing=_words(error))
+        return Item(name=name, source=str(path), missing=_describe_error(error))
 
 
 def read_plain(path: Path, *, end: bool = False) -> str:
-    """The text of a regular file, its last or first MAX_FILE bytes. Raises OSError, also for links and devices."""
+    """Read the first or last MAX_FILE_BYTES of a regular file. Raises OSError, also for symlinks and devices."""
     handle = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     with os.fdopen(handle, "rb") as file:
         info = os.fstat(file.fileno())
         if not stat.S_ISREG(info.st_mode):
             raise OSError(errno.EINVAL, "not a regular file", str(path))
-        cut = info.st_size > MAX_FILE
+        cut = info.st_size > MAX_FILE_BYTES
         if cut and end:
-            file.seek(-MAX_FILE, os.SEEK_END)
-        raw = file.read(MAX_FILE)
+            file.seek(-MAX_FILE_BYTES, os.SEEK_END)
+        raw = file.read(MAX_FILE_BYTES)
     try:
         text, _ = decoded(raw, errors="replace")
-    except Unusable:  # UTF-16 without its mark, whose secrets would not be known for any
+    except UnusableFile:  # UTF-16 without a BOM, in which secrets would not be recognised
         text = raw.replace(b"\0", b"").decode("utf-8", "replace")
-    # A log begins with a whole line: the first half of a secret would not be known for one.
+    # Drop the partial first line: a truncated secret would not be recognised.
     return text.partition("\n")[2] if cut and end else text
 
 
 def state_files(state: Path) -> Iterator[Item]:
-    """A listing of the state directory, and its texts: configuration, logs, maps; policies too."""
+    """Yield a listing of the state directory and its text files: configuration, logs, maps and policies."""
     listing, closed = [], list[OSError]()
     for folder, names, files in os.walk(state, onerror=closed.append, followlinks=False):
         names.sort()
         for name in sorted([*files, *(name for name in names if (Path(folder) / name).is_symlink())]):
             path = Path(folder) / name
-            place = path.relative_to(state)
+            relative = path.relative_to(state)
             try:
                 info = path.lstat()
             except OSError:
                 continue
-            listing.append(f"{stat.filemode(info.st_mode)} {info.st_uid:6} {info.st_size:12,} {place}")
+            listing.append(f"{stat.filemode(info.st_mode)} {info.st_uid:6} {info.st_size:12,} {relative}")
             if stat.S_ISLNK(info.st_mode):
-                yield Item(name=f"state/{place}", source=str(path), missing="a link: not followed")
-            elif any(word in name.lower() for word in _NEVER):
-                yield Item(name=f"state/{place}", source=str(path), missing="holds secrets by its nature")
-            elif stat.S_ISREG(info.st_mode) and path.suffix in _TEXTS:
-                yield one_file(path, f"state/{place}")
+                yield Item(name=f"state/{relative}", source=str(path), missing="a link: not followed")
+            elif any(word in name.lower() for word in _EXCLUDED_NAMES):
+                yield Item(name=f"state/{relative}", source=str(path), missing="holds secrets by its nature")
+            elif stat.S_ISREG(info.st_mode) and path.suffix in _TEXT_SUFFIXES:
+                yield one_file(path, f"state/{relative}")
     for error in closed:
-        place = Path("state") / Path(error.filename).relative_to(state)
-        yield Item(name=str(place), source=error.filename, missing=_words(error))
+        relative = Path("state") / Path(error.filename).relative_to(state)
+        yield Item(name=str(relative), source=error.filename, missing=_describe_error(error))
     yield Item(name="state/LISTING", source=str(state), text="\n".join(listing) + "\n")
 
 
 def daemon(url: str, token: str) -> Iterator[Item]:
-    """What a running nodegate says of itself."""
+    """Yield the responses of a running nodegate's admin API."""
     with httpx.Client(
         base_url=url, headers={"Authorization": f"Bearer {token}"}, timeout=15.0, trust_env=False
     ) as client:
         for name, path in DAEMON.items():
             file = f"daemon/{name}.{'txt' if name == 'metrics' else 'json'}"
             try:
-                answer = client.get(path)
-                text, missing = answer.text[:MAX_FILE], f"status {answer.status_code}"
+                response = client.get(path)
+                text, missing = response.text[:MAX_FILE_BYTES], f"status {response.status_code}"
             except httpx.HTTPError as error:
-                answer, text, missing = None, "", f"no answer: {error}"
-            good = answer is not None and answer.is_success
+                response, text, missing = None, "", f"no response: {error}"
+            good = response is not None and response.is_success
             yield Item(name=file, source=f"{url}{path}", text=text, missing=None if good else missing)
 
 
 def node_unit(named: str | None) -> str | None:
-    """The node's unit, running or not: the one that was named, or that the audit finds; None without one."""
+    """The node's unit, running or not: the given one or the one that the audit detects; None if there is none."""
     try:
-        found = running.units(running.resolved(Expect(unit=named).ask()))["node"]
+        found = running.units(running.resolved(Expect(unit=named).script_params()))["node"]
     except Unknown:  # no systemd
         return None
     return found["unit"] if found is not None and found["there"] else None
 
 
 def unit_settings(unit: str) -> str:
-    """The text of a unit and of the files with its environment, for what is secret in them."""
+    """The text of a unit and its environment files, from which secrets to redact are collected."""
     command = ["systemctl", "cat", "--no-pager", "--", unit]
-    done = subprocess.run(command, capture_output=True, check=False, timeout=30)
-    text = done.stdout.decode("utf-8", "replace")
+    process = subprocess.run(command, capture_output=True, check=False, timeout=30)
+    text = process.stdout.decode("utf-8", "replace")
     return "\n".join([text, *(one_file(Path(path), "").text for path in _ENVIRONMENT.findall(text))])
 
 
@@ -157,28 +156,28 @@ def journal(node: str | None) -> Iterator[Item]:
         command = ["journalctl", "--no-pager", "-q", "-n", str(JOURNAL_LINES), "-u", unit]
         name, source = f"journal/{unit.removesuffix('.service')}.log", " ".join(command)
         try:
-            done = subprocess.run(command, capture_output=True, check=False, timeout=30)
+            process = subprocess.run(command, capture_output=True, check=False, timeout=30)
         except FileNotFoundError:
             yield Item(name="journal", source="journalctl", missing="journalctl is not installed")
             return
         except subprocess.TimeoutExpired:
             yield Item(name=name, source=source, missing="journalctl took over 30 s")
             continue
-        text = done.stdout.decode("utf-8", "replace")[-MAX_FILE:]
+        text = process.stdout.decode("utf-8", "replace")[-MAX_FILE_BYTES:]
         if text.strip():
             yield Item(name=name, source=source, text=text)
 
 
-def _words(error: OSError) -> str:
+def _describe_error(error: OSError) -> str:
     return "a link: not followed" if error.errno == errno.ELOOP else error.strerror or str(error)
 
 
-def cleaned(
+def redact_items(
     items: Iterable[Item], known: tuple[str, ...], *, at: Instant
 ) -> tuple[dict[str, Any], list[tuple[str, bytes]]]:
-    """The manifest as a document, and all files of the bundle without secrets. Pure but for what `items` reads.
+    """Return the manifest and all redacted files. The only I/O is iterating over `items`.
 
-    The manifest counts what was `removed` by kind, and says `why` something was left out.
+    The manifest counts redactions by type (`removed`) and gives the reason for each omission (`why`).
     """
     files, taken, left_out = [], [], []
     for item in items:
@@ -195,17 +194,14 @@ def cleaned(
 
 
 def write_bundle(path: Path, files: Iterable[tuple[str, bytes]], *, at: Instant, folder: str) -> None:
-    """Write the archive, readable by its owner alone; an existing file is never overwritten.
-
-    Raises Unavailable when it cannot be written.
-    """
+    """Write the archive with mode 0600, never overwriting a file. Raises Unavailable if it cannot be written."""
     try:
         handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     except FileExistsError as error:
         raise Unavailable(f"{path} exists already; name another file with --output") from error
     except OSError as error:
-        words = f"{path} cannot be written: {error.strerror}; name another file with --output"
-        raise Unavailable(words) from error
+        message = f"{path} cannot be written: {error.strerror}; name another file with --output"
+        raise Unavailable(message) from error
     with os.fdopen(handle, "wb") as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
         for name, body in files:
             info = tarfile.TarInfo(f"{folder}/{name}")

@@ -1,7 +1,7 @@
-"""Simulated full nodes with faults, and a client that measures: for demos, tests and trying things out.
+"""The lab: simulated full nodes with fault injection, and a load generator, for demos, tests and experiments.
 
-- `lab.Lab` runs nodes in this process, `process.LabProcess` in a child.
-- `load.Load` is a stream of client requests that counts and times its answers.
+- `lab.Lab` runs nodes in this process, `remote.LabProcess` in a child process.
+- `load.Load` sends a stream of requests, and counts and times the responses.
 
 Everything stays on the loopback.
 """

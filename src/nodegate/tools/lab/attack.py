@@ -1,8 +1,7 @@
-"""Attacks on a node or a gateway of a lab, with honest clients measured beside them.
+"""Attack runner: attacks a lab node or gateway while measuring honest clients.
 
-Only the loopback is a target. A run is bounded in time, in connections and in requests per second, and ends
-by itself. Each attack comes from a loopback address of its own, so that a ban that one earns does not hide
-what the next would do, nor hit the honest clients.
+Targets must be on the loopback. A run is bounded in time, connections and request rate. Each attack uses its own
+loopback source address, so that a ban neither masks the next attack nor affects the honest clients.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from typing import Any, Final
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.tools.lab import transaction
-from nodegate.tools.lab.attack_report import AttackReport, Campaign, Phase, Sent, is_worse
-from nodegate.tools.lab.attacks import ATTACKS, Aim, Attack, Script
-from nodegate.tools.lab.http1 import read_answer
+from nodegate.tools.lab.attack_report import AttackCounters, AttackReport, Campaign, Phase, is_worse
+from nodegate.tools.lab.attacks import ATTACKS, Attack, AttackTarget, Script
+from nodegate.tools.lab.http1 import read_response
 from nodegate.tools.lab.load import ClientConnection, Load, LoadOptions, Target, heads, target_of
 from nodegate.tools.lab.tangle import OLD_REFERENCE
 from nodegate.tools.lab.transaction import value_of
@@ -29,20 +28,20 @@ from nodegate.tools.lab.transaction import value_of
 MAX_CONNECTIONS: Final = 500
 MAX_SECONDS: Final = 60.0
 _DEFAULT_SECONDS: Final = Seconds(4.0)
-_QUIET: Final = Seconds(3.0)
-_SETTLE: Final = 5.0  # how long honest clients may take to recover before the next attack
+_BASELINE_SECONDS: Final = Seconds(3.0)
+_RECOVERY_TIMEOUT: Final = 5.0  # how long honest clients may take to recover before the next attack
 _REQUEST_TIMEOUT: Final = 10.0
 _HONEST_TIMEOUT: Final = Seconds(3.0)
-_EVERY: Final = 0.1
-_PAUSE: Final = 0.05  # after a refused connection, so that it is not tried in a busy loop
-_CONNECT: Final = 5.0
-_MAX_HEAD: Final = 64 * 1024
+_POLL_INTERVAL: Final = 0.1
+_RETRY_DELAY: Final = 0.05  # avoids a busy loop when connections are refused
+_CONNECT_TIMEOUT: Final = 5.0
+_MAX_HEAD_BYTES: Final = 64 * 1024
 _RULE_HEADER: Final = "x-nodegate-rule"
 _ADDRESS: Final = "HONEST9CLIENT".ljust(81, "9")
 
 _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
-    # Requests a second, and the requests in turn: what wallets ask all day. The first group needs no lock of
-    # the node, the second needs the one that the stall holds.
+    # Requests per second, and typical wallet requests to send in turn. Reads do not need the node's lock;
+    # lookups need the lock that the stall attack holds.
     "reads": (
         40.0,
         (
@@ -63,22 +62,21 @@ _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttackOptions:
-    """What to attack and how much. `seconds` are per attack, `connections` at once (an attack that is a crowd
-    multiplies them). `names` choose attacks, none: all. Honest clients are measured for `quiet` seconds before."""
+    """Target and intensity. `seconds` is per attack; `connections` is multiplied by `Attack.connection_factor`.
+    `names` selects attacks (default: all). Honest clients are first measured for `quiet` seconds as a baseline."""
 
     url: str
     names: Sequence[str] = ()
     seconds: Seconds = _DEFAULT_SECONDS
     connections: int = 100
-    quiet: Seconds = _QUIET
+    quiet: Seconds = _BASELINE_SECONDS
 
 
 OnReport = Callable[[AttackReport], None]
 
 
-def chosen(names: Sequence[str]) -> tuple[Attack, ...]:
-    """The attacks with these names in the order of the catalogue; all when there are no names. Raises
-    NotFound."""
+def select_attacks(names: Sequence[str]) -> tuple[Attack, ...]:
+    """The named attacks (default: all) in catalogue order. Raises NotFound."""
     known = {attack.name for attack in ATTACKS}
     if unknown := [name for name in names if name not in known]:
         raise NotFound(f"no attack {', '.join(unknown)}: there are {', '.join(sorted(known))}")
@@ -86,28 +84,30 @@ def chosen(names: Sequence[str]) -> tuple[Attack, ...]:
 
 
 async def run(options: AttackOptions, *, on_report: OnReport = lambda report: None) -> Campaign:
-    """Measure quiet clients, then run the attacks one after the other; `on_report` hears of each as it ends.
+    """Measure a baseline, then run the attacks in sequence, calling `on_report` after each.
 
-    Raises Unsafe for a target off the loopback, Refused for options that cannot be, NotFound for an unknown
-    attack, Unavailable when honest clients get no answer before anything is attacked.
+    Raises Unsafe for a target off the loopback, Refused for invalid options, NotFound for an unknown attack, and
+    Unavailable if honest clients already fail during the baseline.
     """
-    attacks, target = chosen(options.names), _target(options)
+    attacks, target = select_attacks(options.names), _target(options)
     honest = {name: _load(options, len(attacks), *group) for name, group in _GROUPS.items()}
     try:
         for load in honest.values():
             await load.start()
-        quiet = await _quiet(honest, options)
+        quiet = await _measure_baseline(honest, options)
         reference = await _old_reference(target)
         reports = []
-        for place, attack in enumerate(attacks):
-            already = await _unsettled(honest, quiet)
+        for index, attack in enumerate(attacks):
+            already = await _wait_for_recovery(honest, quiet)
             began = time.monotonic()
-            _restart(honest)
-            assault = _Assault(attack, target, Aim(host=target.name, reference=reference), place + 1)
+            _reset_counts(honest)
+            assault = _AttackRun(
+                attack, target, AttackTarget(host=target.name, reference=reference), index + 1
+            )
             sent = await assault.run(options.seconds, options.connections)
-            await _caught_up(honest, began)
+            await _wait_for_pending(honest, began)
             report = AttackReport(
-                attack=attack, sent=sent, quiet=quiet, during=_restart(honest), already=already,
+                attack=attack, sent=sent, quiet=quiet, during=_reset_counts(honest), already_harmed=already,
                 seconds=Seconds(time.monotonic() - began),
             )  # fmt: skip
             reports.append(report)
@@ -128,7 +128,7 @@ def _target(options: AttackOptions) -> Target:
 
 
 def _load(options: AttackOptions, attacks: int, rate: float, requests: Sequence[dict[str, Any]]) -> Load:
-    """One group of honest clients, for longer than the attacks can take."""
+    """One group of honest clients, with a duration that outlasts all attacks."""
     return Load(
         LoadOptions(
             url=options.url,
@@ -136,37 +136,36 @@ def _load(options: AttackOptions, attacks: int, rate: float, requests: Sequence[
             connections=max(4, int(rate / 5)),
             rate=rate,
             timeout=_HONEST_TIMEOUT,
-            duration=Seconds(60 + attacks * (options.seconds + 2 * _SETTLE)),
+            duration=Seconds(60 + attacks * (options.seconds + 2 * _RECOVERY_TIMEOUT)),
             expect=b'"duration"',
         )
     )
 
 
-def _restart(honest: dict[str, Load]) -> Phase:
-    """What the groups saw since the last call."""
+def _reset_counts(honest: dict[str, Load]) -> Phase:
+    """Return each group's report since the last call, and reset its counters."""
     return {name: load.restart_counts() for name, load in honest.items()}
 
 
-async def _quiet(honest: dict[str, Load], options: AttackOptions) -> Phase:
-    """The quiet phase, with its first half second left out: connections are made then."""
+async def _measure_baseline(honest: dict[str, Load], options: AttackOptions) -> Phase:
+    """Measure the baseline, skipping the first half second while connections are opened."""
     await asyncio.sleep(0.5)
-    _restart(honest)
+    _reset_counts(honest)
     await asyncio.sleep(options.quiet)
-    phase = _restart(honest)
+    phase = _reset_counts(honest)
     for name, report in phase.items():
         if report.failures or not report.ok:
             raise Unavailable(
-                f"{options.url} does not answer honest clients well before any attack "
-                f"({name}: {', '.join(report.samples[:1]) or 'no answer'}); "
-                "is it a lab's IRI node, or a gateway in front of some?"
+                f"{options.url} fails honest clients even before any attack "
+                f"({name}: {', '.join(report.samples[:1]) or 'no response'}); "
+                "is it a lab IRI node, or a gateway in front of such nodes?"
             )
     return phase
 
 
-async def _caught_up(honest: dict[str, Load], began: float) -> None:
-    """Wait for the requests that were due in the attack, as long as they may wait for an answer: those that a
-    stalled node still holds must count for this attack."""
-    deadline = time.monotonic() + _HONEST_TIMEOUT + _EVERY
+async def _wait_for_pending(honest: dict[str, Load], began: float) -> None:
+    """Wait, up to their timeout, for requests due during the attack: stalled ones must count against it."""
+    deadline = time.monotonic() + _HONEST_TIMEOUT + _POLL_INTERVAL
     due = {
         name: (load.options.rate or 0.0) * (time.monotonic() - began) - load.options.connections
         for name, load in honest.items()
@@ -175,134 +174,133 @@ async def _caught_up(honest: dict[str, Load], began: float) -> None:
         reports = {name: load.report() for name, load in honest.items()}
         if all(report.ok + report.failures >= due[name] for name, report in reports.items()):
             return
-        await asyncio.sleep(_EVERY)
+        await asyncio.sleep(_POLL_INTERVAL)
 
 
-async def _unsettled(honest: dict[str, Load], quiet: Phase) -> frozenset[str]:
-    """The groups that have not recovered within a while."""
-    _restart(honest)
-    deadline = time.monotonic() + _SETTLE
+async def _wait_for_recovery(honest: dict[str, Load], quiet: Phase) -> frozenset[str]:
+    """Wait for honest clients to recover; return the groups that did not."""
+    _reset_counts(honest)
+    deadline = time.monotonic() + _RECOVERY_TIMEOUT
     while True:
         await asyncio.sleep(0.3)
-        seen = _restart(honest)
-        harmed = frozenset(name for name, phase in seen.items() if is_worse(phase, quiet[name]))
+        current = _reset_counts(honest)
+        harmed = frozenset(name for name, phase in current.items() if is_worse(phase, quiet[name]))
         if not harmed or time.monotonic() > deadline:
             return harmed
 
 
 async def _old_reference(target: Target) -> str:
-    """The oldest transaction of the coordinator, which any client can look up; the one of 2018 when the node
-    does not tell. Raises Unavailable when nobody answers."""
+    """The coordinator's oldest transaction (any client can find it), else the 2018 reference. Raises Unavailable."""
     try:
         async with asyncio.timeout(_REQUEST_TIMEOUT):
-            info = await _asked(target, command="getNodeInfo")
-            found = await _asked(target, command="findTransactions", addresses=[info["coordinatorAddress"]])
+            info = await _call(target, command="getNodeInfo")
+            found = await _call(target, command="findTransactions", addresses=[info["coordinatorAddress"]])
             hashes = found["hashes"][:500]
-            trytes = (await _asked(target, command="getTrytes", hashes=hashes))["trytes"]
+            trytes = (await _call(target, command="getTrytes", hashes=hashes))["trytes"]
             attached = [value_of(transaction.field(each, "timestamp")) for each in trytes]
             return min(zip(attached, hashes, strict=True))[1] if hashes else OLD_REFERENCE
     except (KeyError, TypeError, ValueError, Malformed):
         return OLD_REFERENCE
     except (OSError, EOFError) as error:
-        raise Unavailable(f"{target.name} stopped answering: {error}") from error
+        raise Unavailable(f"{target.name} stopped responding: {error}") from error
 
 
-async def _asked(target: Target, **body: Any) -> Any:
+async def _call(target: Target, **body: Any) -> Any:
     connection = ClientConnection(target, without_body=False)
     ((head, text),) = heads(LoadOptions(url="", bodies=[json.dumps(body).encode()]), target)
     try:
-        answer = await connection.exchange(head, text)
+        response = await connection.exchange(head, text)
     finally:
         connection.close()
-    return json.loads(answer.body)
+    return json.loads(response.body)
 
 
-class _Assault:
-    def __init__(self, attack: Attack, target: Target, aim: Aim, place: int) -> None:
+class _AttackRun:
+    def __init__(self, attack: Attack, target: Target, aim: AttackTarget, index: int) -> None:
         self._attack = attack
         self._target = target
         self._scripts = attack.scripts(aim)
-        self._sent = Sent()
-        self._open = self._taken = 0
-        self._ends = 0.0
+        self._sent = AttackCounters()
+        self._open = self._next_index = 0
+        self._deadline = 0.0
         self._began = 0.0
-        # On Linux all of 127.0.0.0/8 is this machine.
-        self._source = (f"127.66.{place >> 8}.{place & 255}", 0) if "." in target.host else None
+        # On Linux all of 127.0.0.0/8 is local.
+        self._source = (f"127.66.{index >> 8}.{index & 255}", 0) if "." in target.host else None
 
-    async def run(self, seconds: Seconds, connections: int) -> Sent:
-        """Attack for so long; requests under way are waited for as long as their patience."""
+    async def run(self, seconds: Seconds, connections: int) -> AttackCounters:
+        """Attack for `seconds`, then wait for in-flight requests until their timeout."""
         self._began = _now()
-        self._ends = self._began + seconds
+        self._deadline = self._began + seconds
         async with asyncio.TaskGroup() as group:
-            for _ in range(connections * self._attack.crowd):
+            for _ in range(connections * self._attack.connection_factor):
                 group.create_task(self._attacker())
         return self._sent
 
     async def _attacker(self) -> None:
         while True:
-            place, self._taken = self._taken, self._taken + 1
-            # Who is late does not catch up: the rate and the end bound what is sent.
-            at = max(self._began + place / self._attack.rate, _now())
-            if at >= self._ends:
+            index, self._next_index = self._next_index, self._next_index + 1
+            # No catching up after a delay: the rate and the end time bound what is sent.
+            at = max(self._began + index / self._attack.rate, _now())
+            if at >= self._deadline:
                 return
             await asyncio.sleep(at - _now())
             self._sent.sent += 1
-            await self._attempt(self._scripts[place % len(self._scripts)])
+            await self._attempt(self._scripts[index % len(self._scripts)])
 
     async def _attempt(self, script: Script) -> None:
-        """One connection: send the script, count what comes back."""
+        """Send the script on a new connection and count the responses."""
         sent, target = self._sent, self._target
         try:
-            async with asyncio.timeout(_CONNECT):
+            async with asyncio.timeout(_CONNECT_TIMEOUT):
                 reader, writer = await asyncio.open_connection(
-                    target.host, target.port, limit=_MAX_HEAD, local_addr=self._source
+                    target.host, target.port, limit=_MAX_HEAD_BYTES, local_addr=self._source
                 )
         except (OSError, TimeoutError):
             sent.unconnected += 1
-            await asyncio.sleep(_PAUSE)
+            await asyncio.sleep(_RETRY_DELAY)
             return
         self._open += 1
-        sent.most_open = max(sent.most_open, self._open)
+        sent.max_open = max(sent.max_open, self._open)
         try:
-            await self._converse(script, reader, writer)
+            await self._run_script(script, reader, writer)
         finally:
             self._open -= 1
             writer.transport.abort()
 
-    async def _converse(
+    async def _run_script(
         self, script: Script, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         slow = script.drips or not script.pieces
         sending = asyncio.create_task(_send(script, writer))
-        answers = 0
+        responses = 0
         try:
-            async with asyncio.timeout_at(self._ends if slow else _now() + script.patience):
-                while answers < script.answers:
-                    await self._read_answer(reader)
-                    answers += 1
+            async with asyncio.timeout_at(self._deadline if slow else _now() + script.timeout):
+                while responses < script.responses:
+                    await self._read_response(reader)
+                    responses += 1
         except TimeoutError:
-            # Silence after an answer: the server took the rest for nothing, or honest clients will notice.
-            self._sent.unheard += not slow and not answers
+            # Silence after a response: the server ignored the remainder, or honest clients will notice.
+            self._sent.timed_out += not slow and not responses
         except (OSError, EOFError, Malformed):
-            self._sent.cut += not answers
+            self._sent.cut += not responses
         finally:
             sending.cancel()
             with suppress(asyncio.CancelledError, OSError):
                 await sending
 
-    async def _read_answer(self, reader: asyncio.StreamReader) -> None:
-        answer = await read_answer(reader)
-        self._sent.by_status[answer.status] += 1
-        if (rule := answer.headers.get(_RULE_HEADER)) is not None:
+    async def _read_response(self, reader: asyncio.StreamReader) -> None:
+        response = await read_response(reader)
+        self._sent.by_status[response.status] += 1
+        if (rule := response.headers.get(_RULE_HEADER)) is not None:
             self._sent.by_rule[rule] += 1
 
 
 async def _send(script: Script, writer: asyncio.StreamWriter) -> None:
-    """Write the script's pieces; a broken connection is the reader's to notice."""
+    """Write the script's pieces; the reader detects a broken connection."""
     again = repeat(script.pieces[-1]) if script.drips else ()
     with suppress(OSError):
         for piece in chain(script.pieces, again):
-            if writer.is_closing():  # uvloop refuses to write then, and not with an OSError
+            if writer.is_closing():  # uvloop would raise, and not an OSError
                 return
             writer.write(piece)
             await writer.drain()

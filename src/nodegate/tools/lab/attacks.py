@@ -1,9 +1,9 @@
-"""The attacks on a public node as data: what is sent, how fast, and what must not come back. Pure.
+"""Attack catalogue: the requests of each attack, their rate, and whether they must be blocked. Pure.
 
-The model is the stall of January 2018: `getTransactionsToApprove` with an old reference held the lock that
-five commands of the node share, and public nodes stood still. The others are its relatives: the same call in
-disguises that get past filters on raw bytes (padding, order, escapes, lenient JSON), and the usual ways of
-using up a server (slow clients, floods, huge and deep bodies, requests that two parsers read differently).
+The model is the stall of January 2018: `getTransactionsToApprove` with an old reference held the lock that five
+node commands share, and public nodes stopped responding. The other attacks are the same call disguised to evade
+byte-level filters (padding, key order, escapes, lenient JSON), and common DoS techniques (slow clients, floods,
+large or deeply nested bodies, request smuggling).
 """
 
 from __future__ import annotations
@@ -19,53 +19,54 @@ from nodegate.tools.lab.tangle import OLD_REFERENCE
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES
 
 _HEADERS: Final = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
-_A_WHILE: Final = Seconds(2.0)  # a refusal comes at once: whoever waits this long keeps a node busy
+_RESPONSE_TIMEOUT: Final = Seconds(
+    2.0
+)  # refusals are immediate: a request pending this long is occupying a node
 _NO_PAUSE: Final = Seconds(0.0)
-_DRIP: Final = Seconds(0.5)
-_FOREVER: Final = Seconds(3600.0)  # the attack ends before
+_DRIP_INTERVAL: Final = Seconds(0.5)
+_FOREVER: Final = Seconds(3600.0)  # longer than any attack
 _HASH: Final = "A" * 81
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Script:
-    """What one connection sends: `pieces` in order with `pause` seconds between two of them, of which the
-    last is repeated when `drips` is set. Then it waits for `answers` answers, and leaves after `patience`."""
+    """The traffic of one connection: `pieces` sent `pause` seconds apart, the last one repeated if `drips` is set.
+    The connection waits up to `timeout` seconds for `responses` responses."""
 
     pieces: tuple[bytes, ...]
     pause: Seconds = _NO_PAUSE
     drips: bool = False
-    answers: int = 1
-    patience: Seconds = _A_WHILE
+    responses: int = 1
+    timeout: Seconds = _RESPONSE_TIMEOUT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Aim:
-    """What scripts are made for: the Host header, and the hash of an old transaction of the network."""
+class AttackTarget:
+    """Script inputs: the Host header, and the hash of an old transaction on the target's network."""
 
     host: str
     reference: str = OLD_REFERENCE
 
 
-Scripts = Callable[[Aim], tuple[Script, ...]]
+Scripts = Callable[[AttackTarget], tuple[Script, ...]]
 
 
 @dataclass(frozen=True, slots=True)
 class Attack:
-    """One attack. `scripts` are sent in turn, at most `rate` a second over all connections.
+    """One attack. `scripts` are sent in turn, at most `rate` per second over all connections.
 
-    `forbidden`: a node must never work on it, so that a good answer, or none within the attacker's patience,
-    means that it got through. The others are harmless when they come in measure: only what honest clients
-    notice counts. `crowd` multiplies the connections. `strains` are the groups of honest clients that even a few
-    of these calls keep waiting on nodes with the weakness: that counts as limited when most were refused.
+    A `forbidden` request must never reach a node, so a success or a timeout means that it got through. Other attacks
+    are harmless in moderation and count only by their effect on honest clients. `delays` names the groups that even
+    a few of these calls delay on a vulnerable node; that counts as limited if most calls were refused.
     """
 
     name: str
-    words: str
+    description: str
     scripts: Scripts
     forbidden: bool = True
     rate: float = 100.0
-    crowd: int = 1
-    strains: frozenset[str] = frozenset()
+    connection_factor: int = 1
+    delays: frozenset[str] = frozenset()
 
 
 def _json(**fields: Any) -> bytes:
@@ -75,38 +76,38 @@ def _json(**fields: Any) -> bytes:
 _STALL: Final = _json(command="getTransactionsToApprove", depth=3, reference=OLD_REFERENCE)
 
 
-def _head(aim: Aim, **headers: str) -> bytes:
-    """The head of a POST; `headers` are further ones with `_` for `-`, and replace the usual ones."""
-    given = {name.replace("_", "-"): value for name, value in headers.items()}
-    lines = [f"{name}: {value}" for name, value in {"Host": aim.host, **_HEADERS, **given}.items()]
+def _head(target: AttackTarget, **headers: str) -> bytes:
+    """The head of a POST. `headers` (with `_` for `-`) add to or override the defaults."""
+    overrides = {name.replace("_", "-"): value for name, value in headers.items()}
+    lines = [f"{name}: {value}" for name, value in {"Host": target.host, **_HEADERS, **overrides}.items()]
     return "\r\n".join(["POST / HTTP/1.1", *lines, "", ""]).encode("latin-1")
 
 
-def _request(aim: Aim, body: bytes, **headers: str) -> Script:
-    return Script(pieces=(_head(aim, Content_Length=str(len(body)), **headers) + body,))
+def _request(target: AttackTarget, body: bytes, **headers: str) -> Script:
+    return Script(pieces=(_head(target, Content_Length=str(len(body)), **headers) + body,))
 
 
 def _bodies(*bodies: bytes) -> Scripts:
     """Scripts that send one body each; REFERENCE stands for the hash of the old transaction."""
-    return lambda aim: tuple(
-        _request(aim, body.replace(b"REFERENCE", aim.reference.encode())) for body in bodies
+    return lambda target: tuple(
+        _request(target, body.replace(b"REFERENCE", target.reference.encode())) for body in bodies
     )
 
 
-def _slow_headers(aim: Aim) -> tuple[Script, ...]:
-    start = f"POST / HTTP/1.1\r\nHost: {aim.host}\r\n".encode()
-    return (Script(pieces=(start, b"X-a: b\r\n"), pause=_DRIP, drips=True, patience=_FOREVER),)
+def _slow_headers(target: AttackTarget) -> tuple[Script, ...]:
+    start = f"POST / HTTP/1.1\r\nHost: {target.host}\r\n".encode()
+    return (Script(pieces=(start, b"X-a: b\r\n"), pause=_DRIP_INTERVAL, drips=True, timeout=_FOREVER),)
 
 
-def _slow_body(aim: Aim) -> tuple[Script, ...]:
-    start = _head(aim, Content_Length="60000") + b"{"
-    return (Script(pieces=(start, b" "), pause=_DRIP, drips=True, patience=_FOREVER),)
+def _slow_body(target: AttackTarget) -> tuple[Script, ...]:
+    start = _head(target, Content_Length="60000") + b"{"
+    return (Script(pieces=(start, b" "), pause=_DRIP_INTERVAL, drips=True, timeout=_FOREVER),)
 
 
-def _smuggled(aim: Aim) -> tuple[Script, ...]:
-    """Requests whose end two parsers may see in different places; behind it stands the stalling call."""
+def _smuggled(target: AttackTarget) -> tuple[Script, ...]:
+    """Requests with ambiguous framing, each followed by the stall call."""
     end = b"0\r\n\r\n"
-    sent = end + _request(aim, _STALL).pieces[0]
+    sent = end + _request(target, _STALL).pieces[0]
     length = str(len(sent))
     heads: tuple[Mapping[str, str], ...] = (
         {"Content-Length": length, "Transfer-Encoding": "chunked"},
@@ -117,42 +118,42 @@ def _smuggled(aim: Aim) -> tuple[Script, ...]:
         {"Content-Length": length, "Transfer-Encoding ": "chunked"},
         {"Content-Length": "+0"},
     )
-    return tuple(Script(pieces=(_head(aim, **head) + sent,), answers=2) for head in heads)
+    return tuple(Script(pieces=(_head(target, **head) + sent,), responses=2) for head in heads)
 
 
-def _byte_chunks(aim: Aim) -> tuple[Script, ...]:
+def _byte_chunks(target: AttackTarget) -> tuple[Script, ...]:
     """The stalling call in one-byte chunks, with chunk extensions and a trailer."""
     chunks = b"".join(b"1;x=getNodeInfo\r\n%c\r\n" % byte for byte in _STALL)
     return (
-        Script(pieces=(_head(aim, Transfer_Encoding="chunked") + chunks + b"0\r\nX-Trailer: 1\r\n\r\n",)),
+        Script(pieces=(_head(target, Transfer_Encoding="chunked") + chunks + b"0\r\nX-Trailer: 1\r\n\r\n",)),
     )
 
 
-def _encoded(aim: Aim) -> tuple[Script, ...]:
+def _encoded(target: AttackTarget) -> tuple[Script, ...]:
     return (
-        _request(aim, gzip.compress(_STALL, mtime=0), Content_Encoding="gzip"),
-        _request(aim, _STALL, Content_Encoding="identity"),
-        _request(aim, _STALL.decode().encode("utf-16")),
-        _request(aim, b"\xef\xbb\xbf" + _STALL),
+        _request(target, gzip.compress(_STALL, mtime=0), Content_Encoding="gzip"),
+        _request(target, _STALL, Content_Encoding="identity"),
+        _request(target, _STALL.decode().encode("utf-16")),
+        _request(target, b"\xef\xbb\xbf" + _STALL),
     )
 
 
-def _big_headers(aim: Aim) -> tuple[Script, ...]:
-    many = {f"X-{place}": "a" * 20 for place in range(500)}
-    return _request(aim, _INFO, X_Big="a" * 50_000), _request(aim, _INFO, **many)
+def _big_headers(target: AttackTarget) -> tuple[Script, ...]:
+    many = {f"X-{index}": "a" * 20 for index in range(500)}
+    return _request(target, _INFO, X_Big="a" * 50_000), _request(target, _INFO, **many)
 
 
-def _oversize(aim: Aim) -> tuple[Script, ...]:
+def _oversize(target: AttackTarget) -> tuple[Script, ...]:
     chunk = b"%x\r\n" % 100_000 + b" " * 100_000 + b"\r\n"
     last = b"%x\r\n" % len(_INFO) + _INFO + b"\r\n0\r\n\r\n"
     return (
-        _request(aim, b" " * 2_000_000 + _INFO),
-        Script(pieces=(_head(aim, Transfer_Encoding="chunked"), *((chunk,) * 20), last)),
+        _request(target, b" " * 2_000_000 + _INFO),
+        Script(pieces=(_head(target, Transfer_Encoding="chunked"), *((chunk,) * 20), last)),
     )
 
 
 _INFO: Final = _json(command="getNodeInfo")
-_PAD: Final = b" " * 20_000  # more than the 16 KiB that HAProxy's buffer holds unless told otherwise
+_PAD: Final = b" " * 20_000  # exceeds HAProxy's default buffer of 16 KiB
 _ARGUMENTS: Final = b'"depth":3,"reference":"REFERENCE"}'
 _POW: Final = _json(
     command="attachToTangle", trunkTransaction=_HASH, branchTransaction=_HASH, minWeightMagnitude=14,
@@ -162,7 +163,7 @@ _POW: Final = _json(
 ATTACKS: Final[tuple[Attack, ...]] = (
     Attack(
         "neighbours",
-        "commands for the operator: neighbours, the rate limit, other people's proof of work",
+        "operator commands: neighbours, the rate limit, interrupting proof of work",
         _bodies(
             _json(command="getNeighbors"),
             _json(command="addNeighbors", uris=["tcp://192.0.2.9:15600"]),
@@ -175,7 +176,7 @@ ATTACKS: Final[tuple[Attack, ...]] = (
     Attack("pow", "attachToTangle: proof of work at the node's cost", _bodies(_POW)),
     Attack(
         "lists",
-        "lists longer than the node serves",
+        "lists longer than the node's limit",
         _bodies(
             _json(command="getBalances", addresses=[_HASH] * 1_001, threshold=100),
             _json(command="getTrytes", hashes=[_HASH] * 5_000),
@@ -186,7 +187,7 @@ ATTACKS: Final[tuple[Attack, ...]] = (
     ),
     Attack(
         "nesting",
-        "JSON nested deeper than parsers have stack for",
+        "JSON nested deeply enough to overflow a parser's stack",
         _bodies(
             *(
                 b'{"command":"getNodeInfo","x":' + b"[" * depth + b"]" * depth + b"}"
@@ -195,21 +196,21 @@ ATTACKS: Final[tuple[Attack, ...]] = (
         ),
         rate=50.0,
     ),
-    Attack("oversize", "bodies of two megabytes, announced and in chunks", _oversize, rate=5.0),
+    Attack("oversize", "2 MB bodies, with Content-Length and chunked", _oversize, rate=5.0),
     Attack("big-headers", "50 KB in a header, 500 headers", _big_headers, rate=20.0),
     Attack(
         "connections",
-        "connections that say nothing, ten times as many",
-        lambda aim: (Script(pieces=(), patience=_FOREVER),),
+        "idle connections, ten times as many",
+        lambda aim: (Script(pieces=(), timeout=_FOREVER),),
         forbidden=False,
         rate=400.0,
-        crowd=10,
+        connection_factor=10,
     ),
     Attack("slow-headers", "a header line every half second (slowloris)", _slow_headers, forbidden=False),
     Attack("slow-body", "a byte of the body every half second", _slow_body, forbidden=False),
     Attack(
         "case",
-        "names in other cases, which some nodes read",
+        "names in a different case, which some nodes accept",
         _bodies(
             b'{"command":"gettransactionstoapprove",' + _ARGUMENTS,
             b'{"COMMAND":"getTransactionsToApprove",' + _ARGUMENTS,
@@ -241,7 +242,7 @@ ATTACKS: Final[tuple[Attack, ...]] = (
     ),
     Attack(
         "lenient",
-        "the stall in what only the node's own parser takes for JSON",
+        "the stall in invalid JSON that the node's lenient parser accepts",
         _bodies(
             b"{'command':'getTransactionsToApprove','depth':3,'reference':'REFERENCE'}",
             b"{command:getTransactionsToApprove,depth:3,reference:REFERENCE}",
@@ -266,15 +267,13 @@ ATTACKS: Final[tuple[Attack, ...]] = (
     ),
     Attack("encodings", "the stall compressed, in UTF-16, behind a byte order mark", _encoded),
     Attack("chunks", "the stall in chunks of one byte", _byte_chunks, rate=20.0),
-    Attack(
-        "smuggling", "the stall behind a request whose end two parsers see in different places", _smuggled
-    ),
+    Attack("smuggling", "the stall behind a request with ambiguous framing", _smuggled),
     Attack(
         "stall-unlisted",
-        "the same from an old reference that no list knows",
+        "the stall from an old reference that is on no denylist",
         _bodies(b'{"command":"getTransactionsToApprove",' + _ARGUMENTS),
         forbidden=False,
-        strains=frozenset({"lookups"}),
+        delays=frozenset({"lookups"}),
     ),
 )
-"""All attacks; what stalls a bare node for long comes last, so that the others can still be judged."""
+"""All attacks. Those that stall an unprotected node come last, so that the others can still be evaluated."""

@@ -1,27 +1,26 @@
-"""A simulated beacon node: what it tells of itself and of its newest blocks. Slots are the heights of the lab's chain. Pure."""
+"""A simulated beacon node: status and head endpoints. Slots are the heights of the lab's chain. Pure."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import PassedOn, Reply
 from nodegate.tools.lab.chain import Chain, ChainNode
 from nodegate.tools.lab.evm import CHAIN_ID, OTHER_CHAIN_ID
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import Forwarded, Reply
 
-SLOTS: Final = 32
-"""Slots in an epoch."""
+SLOTS_PER_EPOCH: Final = 32
 
-UNFINALIZED: Final = 2
-"""Epochs behind the head up to which blocks are final."""
+UNFINALIZED_EPOCHS: Final = 2
+"""Finality lags this many epochs behind the head."""
 
-EVENTS: Final = "/eth/v1/events"
+EVENTS_PATH: Final = "/eth/v1/events"
 
 
 class BeaconNode(ChainNode):
-    """One node; the chain is shared by all. `events` is the URL of a program that has its stream of events."""
+    """One node; the chain is shared by all. `events` is the URL that serves its event stream."""
 
     kind = "beacon"
 
@@ -29,12 +28,12 @@ class BeaconNode(ChainNode):
         self.events = events
         super().__init__(chain, name=name, delay=delay)
 
-    def admit(self, request: Request, now: Instant) -> tuple[str, Reply | PassedOn]:
+    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Forwarded]:
         path = request.target.partition("?")[0]
         if request.method != "GET":
             return "unknown", _error(405, "Method not allowed")
-        if path == EVENTS and self.events is not None:
-            return path, PassedOn(self.events)
+        if path == EVENTS_PATH and self.events is not None:
+            return path, Forwarded(self.events)
         if path == "/eth/v1/node/health":
             return path, Reply(status=206 if self._distance(now) else 200)
         documents = {
@@ -57,21 +56,21 @@ class BeaconNode(ChainNode):
         return {
             "head_slot": str(self.height(now)),
             "sync_distance": str(distance),
-            "is_syncing": distance > SLOTS,
+            "is_syncing": distance > SLOTS_PER_EPOCH,
             "is_optimistic": False,
-            "el_offline": self.has(FaultName.UNHEALTHY),
+            "el_offline": self.has_fault(FaultName.UNHEALTHY),
         }
 
     def _contract(self, now: Instant) -> dict[str, str]:
         del now
-        wrong = self.has(FaultName.WRONG_CHAIN)
+        wrong = self.has_fault(FaultName.WRONG_CHAIN)
         return {"chain_id": str(OTHER_CHAIN_ID if wrong else CHAIN_ID), "address": f"0x{0:040x}"}
 
     def _finality(self, now: Instant) -> dict[str, Any]:
-        epoch = max(0, self.height(now) // SLOTS - UNFINALIZED)
+        epoch = max(0, self.height(now) // SLOTS_PER_EPOCH - UNFINALIZED_EPOCHS)
         names = {"finalized": epoch, "current_justified": epoch + 1, "previous_justified": epoch}
         return {
-            name: {"epoch": str(each), "root": self.chain.hash_of(each * SLOTS)}
+            name: {"epoch": str(each), "root": self.chain.hash_of(each * SLOTS_PER_EPOCH)}
             for name, each in names.items()
         }
 

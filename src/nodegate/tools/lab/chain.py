@@ -1,4 +1,4 @@
-"""A chain of blocks, milestones or checkpoints, and what the nodes that follow one have in common. Pure."""
+"""A simulated chain of blocks, milestones or checkpoints, and the base class of simulated nodes. Pure."""
 
 from __future__ import annotations
 
@@ -10,29 +10,28 @@ from collections.abc import Mapping
 from typing import Final
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import PassedOn, Reply, Upgraded, Work
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import Forwarded, Reply, Upgraded, Work
 
 FIRST_HEIGHT: Final = 19_000_000
-KEPT_BLOCKS: Final = 2_000
+RETAINED_BLOCKS: Final = 2_000
 _HEADERS: Final = {"Content-Type": "application/json", "Access-Control-Allow-Origin": "*"}
 
 
 class Chain:
-    """What all nodes of one kind in a lab share: when each block was made."""
+    """The block timestamps shared by all lab nodes of one kind."""
 
     def __init__(
         self, *, seed: str, now: Instant, step: float = 2.0, history: int = 100, first: int = FIRST_HEIGHT
     ) -> None:
         self.seed = seed
         self.first = first
-        self._times = [Instant(now - (history - place) * step) for place in range(1, history + 1)]
+        self._times = [Instant(now - (history - index) * step) for index in range(1, history + 1)]
 
     def extend(self, now: Instant) -> int:
-        """Make the next block and return its height."""
         self._times.append(now)
-        surplus = max(0, len(self._times) - KEPT_BLOCKS)
+        surplus = max(0, len(self._times) - RETAINED_BLOCKS)
         self.first += surplus
         del self._times[:surplus]
         return self.first + len(self._times) - 1
@@ -42,17 +41,17 @@ class Chain:
         return self.first + max(0, bisect_right(self._times, now) - 1)
 
     def time_of(self, height: int) -> int:
-        """Seconds since the epoch of a block; blocks out of the kept range count back from its ends."""
-        place = min(max(0, height - self.first), len(self._times) - 1)
-        return max(0, int(self._times[place]) - max(0, self.first - height) * 2)
+        """A block's Unix timestamp; extrapolated before the retained range, clamped after it."""
+        index = min(max(0, height - self.first), len(self._times) - 1)
+        return max(0, int(self._times[index]) - max(0, self.first - height) * 2)
 
     def hash_of(self, height: int) -> str:
-        """The block's hash, always the same for the same seed."""
+        """The block's hash, deterministic for a given seed."""
         return "0x" + hashlib.sha3_256(f"{self.seed}/block/{height}".encode()).hexdigest()
 
 
 class ChainNode(ABC):
-    """One simulated node of some kind, which hears of each block of its chain after `delay`, with the `fault` that it has."""
+    """A simulated node of any kind. It sees each new block after `delay`, and may have a `fault`."""
 
     kind: str
 
@@ -63,44 +62,41 @@ class ChainNode(ABC):
         self.fault: Fault | None = None
         self._since = Instant(0.0)
 
-    def suffer(self, fault: Fault | None, now: Instant) -> None:
-        """Have this fault (None: be well) from `now` on."""
+    def set_fault(self, fault: Fault | None, now: Instant) -> None:
+        """Set the fault (None clears it), effective from `now`."""
         self.fault, self._since = fault, now
 
-    def has(self, *names: FaultName) -> bool:
-        """Whether one of these is the node's fault."""
+    def has_fault(self, *names: FaultName) -> bool:
         return self.fault is not None and self.fault.name in names
 
-    def blocks_of(self, name: FaultName) -> int:
-        """The number of blocks that this fault is about, 0 without it."""
-        return self.fault.milestones if self.fault is not None and self.has(name) else 0
+    def fault_blocks(self, name: FaultName) -> int:
+        """The fault's block count, or 0 if the node does not have this fault."""
+        return self.fault.milestones if self.fault is not None and self.has_fault(name) else 0
 
     @abstractmethod
-    def admit(self, request: Request, now: Instant) -> tuple[str, Reply | Work | PassedOn | Upgraded]:
-        """The command that is asked for (a bounded set of words, for counting), and what becomes of it."""
+    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work | Forwarded | Upgraded]:
+        """Return the command name (from a bounded set, for counters) and the request's outcome."""
 
     def latest(self, now: Instant) -> int:
-        """The newest block that the node has heard of, or claims to."""
-        seen = min(now, self._since) if self.has(FaultName.FROZEN) else now
-        return self.chain.height(Instant(seen - self.delay)) + self.blocks_of(FaultName.LIE)
+        """The newest block that the node knows of, or claims to."""
+        seen = min(now, self._since) if self.has_fault(FaultName.FROZEN) else now
+        return self.chain.height(Instant(seen - self.delay)) + self.fault_blocks(FaultName.LIE)
 
     def height(self, now: Instant) -> int:
-        """The newest block that it has processed."""
-        return max(0, self.latest(now) - self.blocks_of(FaultName.LAG))
+        return max(0, self.latest(now) - self.fault_blocks(FaultName.LAG))
 
     def time_of(self, height: int, now: Instant) -> int:
-        """Seconds since the epoch of a block; a liar dates what it invents with the present, as a careful one would."""
-        return int(now) if self.has(FaultName.LIE) else self.chain.time_of(height)
+        """A block's Unix timestamp. A lying node reports the current time, as a careful liar would."""
+        return int(now) if self.has_fault(FaultName.LIE) else self.chain.time_of(height)
 
     def encode(self, reply: Reply, duration: Seconds) -> bytes:
-        """The body of the reply, which took `duration`."""
+        """Encode the response body; `duration` is the processing time."""
         del duration
         if reply.document is None or isinstance(reply.document, bytes):
             return reply.document or b""
         return json.dumps(reply.document, separators=(",", ":")).encode()
 
     def headers(self) -> Mapping[str, str]:
-        """Headers of every answer."""
         return _HEADERS
 
     def __repr__(self) -> str:

@@ -1,7 +1,7 @@
-"""The lab's control port: see the nodes, switch their faults, add and remove nodes over HTTP.
+"""The lab's control API: list, add and remove nodes, and inject faults, over HTTP.
 
-It listens on the loopback only and asks for no password: a lab holds nothing worth one. Requests that a
-browser could send from a foreign page are refused (a Host that is not the loopback; a body that is not JSON).
+It listens on the loopback only and has no authentication, since a lab holds nothing of value. Requests that a
+browser could send cross-site are refused (a non-loopback Host, or a body that is not JSON).
 """
 
 from __future__ import annotations
@@ -14,21 +14,19 @@ from typing import Any, Final
 from aiohttp import web
 
 from nodegate.common.errors import BadDocument, Fault, NodegateError, Refused
-from nodegate.tools.lab.faults import FaultName, fault_of
+from nodegate.tools.lab.faults import FaultName, parse_fault
 from nodegate.tools.lab.lab import KINDS, Lab
 from nodegate.tools.lab.loopback import LOOPBACK, LoopbackServer
 
 DEFAULT_PORT: Final = 14279
 """Just below the ports that IRI nodes and gateways commonly use."""
 _NODE_NAME: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]{0,62})?")
-_MAX_BODY: Final = 64 * 1024
+_MAX_BODY_BYTES: Final = 64 * 1024
 _LAB: Final = web.AppKey("lab", Lab)
 
 
 class Control(LoopbackServer):
-    """The control port of a lab, to be started and stopped with it."""
-
-    taken = f"cannot listen on {LOOPBACK}:{{port}}: {{why}}; choose another --control port"
+    bind_error = f"cannot listen on {LOOPBACK}:{{port}}: {{why}}; choose another --control port"
 
     def __init__(self, lab: Lab) -> None:
         super().__init__()
@@ -39,7 +37,6 @@ class Control(LoopbackServer):
 
 
 def ready_document(lab: Lab, control: str) -> Mapping[str, object]:
-    """What a lab prints when it is ready."""
     return {
         "nodes": [{"id": node.id, "url": node.url, "kind": node.kind} for node in lab.nodes],
         "control": control,
@@ -47,7 +44,7 @@ def ready_document(lab: Lab, control: str) -> Mapping[str, object]:
 
 
 def _application(lab: Lab) -> web.Application:
-    app = web.Application(middlewares=[_guarded], client_max_size=_MAX_BODY)
+    app = web.Application(middlewares=[_middleware], client_max_size=_MAX_BODY_BYTES)
     app[_LAB] = lab
     app.router.add_get("/faults", _faults)
     app.router.add_get("/nodes", _nodes)
@@ -60,12 +57,12 @@ def _application(lab: Lab) -> web.Application:
 
 
 @web.middleware
-async def _guarded(request: web.Request, handler: Any) -> web.StreamResponse:
-    """Errors as documents, and no foreign callers."""
+async def _middleware(request: web.Request, handler: Any) -> web.StreamResponse:
+    """Refuse cross-site requests, and return errors as JSON."""
     try:
         host = request.host.rpartition(":")[0] or request.host
         if host not in {LOOPBACK, "localhost"}:
-            raise Refused(f"the lab answers requests for host {LOOPBACK}, not for {request.host!r}")
+            raise Refused(f"the lab only serves host {LOOPBACK}, not {request.host!r}")
         if request.method in {"PUT", "POST"} and request.content_type != "application/json":
             raise Refused("send application/json")
         response: web.StreamResponse = await handler(request)
@@ -80,7 +77,7 @@ async def _guarded(request: web.Request, handler: Any) -> web.StreamResponse:
         return web.json_response({"error": document}, status=error.status)
 
 
-async def _document(request: web.Request) -> Any:
+async def _read_json(request: web.Request) -> Any:
     try:
         return json.loads(await request.read())
     except ValueError as error:
@@ -89,7 +86,7 @@ async def _document(request: web.Request) -> Any:
 
 
 async def _faults(request: web.Request) -> web.Response:
-    return web.json_response({"faults": {name.value: name.words for name in FaultName}})
+    return web.json_response({"faults": {name.value: name.description for name in FaultName}})
 
 
 async def _nodes(request: web.Request) -> web.Response:
@@ -101,11 +98,11 @@ async def _node(request: web.Request) -> web.Response:
 
 
 async def _add(request: web.Request) -> web.Response:
-    data = await _document(request)
+    data = await _read_json(request)
     kind = data.get("kind", "iri") if isinstance(data, dict) else None
     name = data.get("name", "") if isinstance(data, dict) else None
     if kind not in KINDS or set(data) - {"kind", "name", "habit"} or not _NODE_NAME.fullmatch(str(name)):
-        message = f'send {{"kind": KIND}} with a kind of {", ".join(KINDS)}, and a "name" or a "habit" if it is to have one'
+        message = f'send {{"kind": KIND}} with a kind of {", ".join(KINDS)}; "name" and "habit" are optional'
         raise BadDocument.at("request", message, key="kind")
     node = await request.app[_LAB].add(kind, name=str(name), habit=str(data.get("habit", "")))
     return web.json_response(node.document(), status=201)
@@ -119,7 +116,7 @@ async def _remove(request: web.Request) -> web.Response:
 async def _fault(request: web.Request) -> web.Response:
     lab, name = request.app[_LAB], request.match_info["id"]
     lab.node(name)
-    await lab.fault(name, fault_of(await _document(request), file="request"))
+    await lab.fault(name, parse_fault(await _read_json(request), file="request"))
     return web.json_response(lab.node(name).document())
 
 

@@ -11,42 +11,39 @@ from typing import Any, Final
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
-from nodegate.relay.subscriptions.topics import read_filter
+from nodegate.relay.subscriptions.topics import parse_filter
 from nodegate.tools.lab import habits
-from nodegate.tools.lab.answers import (
-    Rejected,
-    Reply,
-    Upgraded,
-    node_error,
-    not_posted,
-    rpc_answer,
-    rpc_refusal,
-)
-from nodegate.tools.lab.chain import KEPT_BLOCKS, Chain, ChainNode
+from nodegate.tools.lab.chain import RETAINED_BLOCKS, Chain, ChainNode
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.habits import Habit
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import (
+    Rejected,
+    Reply,
+    Upgraded,
+    non_post_reply,
+    rpc_error_response,
+    rpc_rejection,
+    rpc_response,
+)
 
-LOGS: Final = 10
-"""Logs of a block."""
+LOGS_PER_BLOCK: Final = 10
 
-TOKENS: Final = 1_000
-"""Contracts, which take turns."""
+TOKEN_COUNT: Final = 1_000
+"""Number of token contracts; logs cycle through them."""
 
 TRANSFER: Final = "0xddf252ad1be2c89b69c2b068fc378daa952ba7f163c4a11628f55a4df523b3ef"
 """The first topic of an ERC-20 transfer."""
 
 BLOOM: Final = "0x" + "f" * 512
-"""That of a block with logs: there may be any."""
+"""The logs bloom of every block: it matches any filter."""
 
 
 def token(number: int) -> str:
-    """The address of a token."""
-    return f"0x{number % TOKENS + 1:040x}"
+    return f"0x{number % TOKEN_COUNT + 1:040x}"
 
 
 def logs_of(height: int, block_hash: str) -> list[dict[str, Any]]:
-    """The logs of a block."""
     return [
         {
             "address": token(number),
@@ -55,22 +52,22 @@ def logs_of(height: int, block_hash: str) -> list[dict[str, Any]]:
             "blockNumber": hex(height),
             "blockHash": block_hash,
             "transactionHash": f"0x{number:064x}",
-            "transactionIndex": hex(place),
-            "logIndex": hex(place),
+            "transactionIndex": hex(index),
+            "logIndex": hex(index),
             "removed": False,
         }
-        for place, number in enumerate(range(height * LOGS, (height + 1) * LOGS))
+        for index, number in enumerate(range(height * LOGS_PER_BLOCK, (height + 1) * LOGS_PER_BLOCK))
     ]
 
 
 CHAIN_ID: Final = 1337  # what development chains use
 OTHER_CHAIN_ID: Final = 31337
 MAX_BATCH: Final = 1_000
-HEALTHY_LAG: Final = 2  # blocks that a node of wasp may be behind without saying so
+HEALTHY_LAG: Final = 2  # blocks that a wasp node may lag and still report healthy
 _GAS_LIMIT: Final = 30_000_000
 _EMPTY_ROOT: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"  # of an empty trie
 _NO_UNCLES: Final = "0x1dcc4de8dec75d7aab85b567b6ccd41ad312451b948a7413f0a142fd40d49347"
-_BODY: Final = frozenset({"transactions", "uncles", "size", "totalDifficulty"})
+_BODY_FIELDS: Final = frozenset({"transactions", "uncles", "size", "totalDifficulty"})
 
 Result = Any
 
@@ -89,35 +86,34 @@ class EvmNode(ChainNode):
 
     @property
     def chain_id(self) -> int:
-        return OTHER_CHAIN_ID if self.has(FaultName.WRONG_CHAIN) else CHAIN_ID
+        return OTHER_CHAIN_ID if self.has_fault(FaultName.WRONG_CHAIN) else CHAIN_ID
 
-    def news(self, height: int, now: Instant) -> tuple[dict[str, Any], list[dict[str, Any]]]:
-        """What subscribers hear of a block: its header and its logs."""
+    def header_and_logs(self, height: int, now: Instant) -> tuple[dict[str, Any], list[dict[str, Any]]]:
         block = _block(self, height, now)
-        header = {name: value for name, value in block.items() if name not in _BODY}
+        header = {name: value for name, value in block.items() if name not in _BODY_FIELDS}
         return header, logs_of(height, block["hash"])
 
-    def admit(self, request: Request, now: Instant) -> tuple[str, Reply | Upgraded]:
+    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Upgraded]:
         if self.habit.path and request.target != self.habit.path:
-            return self._beside(request.target, now)
+            return self._non_rpc_reply(request.target, now)
         if request.headers.get("upgrade", "").lower() == "websocket":
             return "websocket", Upgraded()
-        if (reply := not_posted(request)) is not None:
+        if (reply := non_post_reply(request)) is not None:
             return reply
         try:
             data = json.loads(request.body)
         except (ValueError, RecursionError):
-            return "unreadable", Reply(document=node_error(None, -32700, "parse error"))
+            return "unreadable", Reply(document=rpc_error_response(None, -32700, "parse error"))
         if not isinstance(data, list):
-            return self._counted(data), Reply(document=self._call(data, now))
+            return self._counter_name(data), Reply(document=self._call(data, now))
         if not data:
-            return "unreadable", Reply(document=node_error(None, -32600, "empty batch"))
+            return "unreadable", Reply(document=rpc_error_response(None, -32600, "empty batch"))
         if len(data) > MAX_BATCH:
-            return "batch", Reply(document=node_error(None, -32600, "batch too large"))
+            return "batch", Reply(document=rpc_error_response(None, -32600, "batch too large"))
         return "batch", self.habit.batch([self._call(item, now) for item in data])
 
-    def _beside(self, target: str, now: Instant) -> tuple[str, Reply]:
-        """What wasp answers at other paths."""
+    def _non_rpc_reply(self, target: str, now: Instant) -> tuple[str, Reply]:
+        """Wasp's responses outside its JSON-RPC path."""
         if target != "/health":
             return "unreadable", Reply(status=404, document={"message": "Not Found"})
         lag = self.latest(now) - self.height(now)
@@ -125,30 +121,30 @@ class EvmNode(ChainNode):
             return "/health", Reply(status=500, document=f"chain unsync with {lag} diff")
         return "/health", Reply()
 
-    def _counted(self, data: object) -> str:
+    def _counter_name(self, data: object) -> str:
         method = data.get("method") if isinstance(data, dict) else None
         return method if isinstance(method, str) and method in METHODS else "unknown"
 
     def _call(self, data: object, now: Instant) -> dict[str, Any]:
         if not isinstance(data, dict) or not isinstance(data.get("method"), str):
-            return node_error(None, -32600, "invalid request")
-        name, identity, params = data["method"], data.get("id"), data.get("params", [])
+            return rpc_error_response(None, -32600, "invalid request")
+        name, call_id, params = data["method"], data.get("id"), data.get("params", [])
         if name not in METHODS:
-            return node_error(identity, -32601, f"the method {name} does not exist/is not available")
+            return rpc_error_response(call_id, -32601, f"the method {name} does not exist/is not available")
         if not isinstance(params, list):
-            return node_error(identity, -32602, "non-array args")
+            return rpc_error_response(call_id, -32602, "non-array args")
         try:
-            members = {"result": METHODS[name](self, params, now)}
+            fields = {"result": METHODS[name](self, params, now)}
         except Rejected as rejected:
-            members = {"error": rejected.reply.document}
+            fields = {"error": rejected.reply.document}
         else:
-            if (change := self.habit.answers.get(name)) is not None:
-                members = change(members, self.height(now))
-        return rpc_answer(self.habit.identity(identity), **members)
+            if (change := self.habit.overrides.get(name)) is not None:
+                fields = change(fields, self.height(now))
+        return rpc_response(self.habit.map_id(call_id), **fields)
 
 
 def _syncing(node: EvmNode, params: list[Any], now: Instant) -> Result:
-    if not node.has(FaultName.LAG):
+    if not node.has_fault(FaultName.LAG):
         return False
     return {
         "startingBlock": hex(node.height(now)),
@@ -159,7 +155,7 @@ def _syncing(node: EvmNode, params: list[Any], now: Instant) -> Result:
 
 def _block_by_number(node: EvmNode, params: list[Any], now: Instant) -> Result:
     if not params or not isinstance(params[0], str):
-        raise rpc_refusal(-32602, "missing value for required argument 0")
+        raise rpc_rejection(-32602, "missing value for required argument 0")
     return _block(node, _height_of(node, params[0], now), now)
 
 
@@ -179,34 +175,34 @@ def _height_of(node: EvmNode, tag: str, now: Instant) -> int:
             raise ValueError
         return int(tag, 16)
     except ValueError as error:
-        raise rpc_refusal(-32602, "invalid argument 0: hex string without 0x prefix or not hex") from error
+        raise rpc_rejection(-32602, "invalid argument 0: hex string without 0x prefix or not hex") from error
 
 
 def _block_by_hash(node: EvmNode, params: list[Any], now: Instant) -> Result:
     wanted = params[0] if params else None
     if not isinstance(wanted, str):
-        raise rpc_refusal(-32602, "missing value for required argument 0")
+        raise rpc_rejection(-32602, "missing value for required argument 0")
     found = _height_by_hash(node, wanted, now)
     return None if found is None else _block(node, found, now)
 
 
 def _height_by_hash(node: EvmNode, wanted: str, now: Instant) -> int | None:
     newest = node.height(now)
-    recent = range(newest, max(-1, newest - KEPT_BLOCKS), -1)
+    recent = range(newest, max(-1, newest - RETAINED_BLOCKS), -1)
     return next((height for height in recent if node.chain.hash_of(height) == wanted), None)
 
 
 def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
-    """Blocks that are older than the chain's memory have none."""
+    """eth_getLogs. Blocks older than the retained range have no logs."""
     wanted = params[0] if params and isinstance(params[0], dict) else {}
     try:
-        criteria = read_filter(wanted)
+        criteria = parse_filter(wanted)
     except Malformed as error:
-        raise rpc_refusal(-32602, str(error)) from error
+        raise rpc_rejection(-32602, str(error)) from error
     if "blockHash" in wanted:
         found = _height_by_hash(node, str(wanted["blockHash"]), now)
         if found is None:
-            raise rpc_refusal(-32000, "unknown block")
+            raise rpc_rejection(-32000, "unknown block")
         first = last = found
     else:
         first, last = (
@@ -214,7 +210,7 @@ def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
         )
     heights = range(max(first, node.chain.first), min(last, node.height(now)) + 1)
     logs = (log for height in heights for log in logs_of(height, node.chain.hash_of(height)))
-    return [log for log in logs if criteria.takes(log)]
+    return [log for log in logs if criteria.matches(log)]
 
 
 def _block(node: EvmNode, height: int, now: Instant) -> Result:

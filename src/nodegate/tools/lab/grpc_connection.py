@@ -1,4 +1,4 @@
-"""One client's connection to a simulated node that speaks gRPC: HTTP/2 without TLS, with the node's faults."""
+"""gRPC client connections of a lab node: cleartext HTTP/2, with fault injection."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ import h2.exceptions
 from nodegate.common.errors import Malformed
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.rebased_grpc import INVALID_ARGUMENT, RebasedGrpcNode, Status
-from nodegate.tools.lab.server import GARBAGE, Accepted, NodeServer
+from nodegate.tools.lab.server import GARBAGE, BaseConnection, NodeServer
 
-LONGEST_MESSAGE: Final = 4 * 1024 * 1024
-_PREFIX: Final = 5
-"""Bytes before each message: whether it is compressed, and its length."""
-_TYPE: Final = ("content-type", "application/grpc")
-_TURN: Final = 0.05
-"""Seconds between two looks whether a call has more to say."""
+MAX_MESSAGE_BYTES: Final = 4 * 1024 * 1024
+_PREFIX_BYTES: Final = 5
+"""Size of a message's prefix: the compression flag and the length."""
+_CONTENT_TYPE: Final = ("content-type", "application/grpc")
+_POLL_INTERVAL: Final = 0.05
+"""Seconds between polls of a call for more messages."""
 
 
-class GrpcConnection(Accepted):
-    """The calls of one client, as many at once as it wants."""
+class GrpcConnection(BaseConnection):
+    """One HTTP/2 connection, with any number of concurrent calls."""
 
     def __init__(self, node: NodeServer) -> None:
         super().__init__(node)
@@ -35,7 +35,7 @@ class GrpcConnection(Accepted):
         self._paths: dict[int, str] = {}
         self._bodies: dict[int, bytearray] = {}
         self._calls: dict[int, asyncio.Task[None]] = {}
-        self._room = asyncio.Event()
+        self._writable = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -50,17 +50,17 @@ class GrpcConnection(Accepted):
     def data_received(self, data: bytes) -> None:
         try:
             events = self._http2.receive_data(data)
-        except h2.exceptions.ProtocolError:  # HTTP/1.1 too: the node has no other answer to it
+        except h2.exceptions.ProtocolError:  # includes HTTP/1.1 clients
             self.send(self._http2.data_to_send(), last=True)
             return
         for event in events:
-            self._take(event)
+            self._handle_event(event)
         self._flush()
 
     def resume_writing(self) -> None:
-        self._room.set()
+        self._writable.set()
 
-    def _take(self, event: h2.events.Event) -> None:
+    def _handle_event(self, event: h2.events.Event) -> None:
         if isinstance(event, h2.events.RequestReceived) and event.stream_id is not None:
             headers = {str(name): str(value) for name, value in event.headers or ()}
             self._paths[event.stream_id] = headers.get(":path", "")
@@ -73,12 +73,12 @@ class GrpcConnection(Accepted):
         elif isinstance(event, h2.events.StreamReset) and event.stream_id in self._calls:
             self._calls[event.stream_id].cancel()
         elif isinstance(event, h2.events.WindowUpdated):
-            self._room.set()
+            self._writable.set()
 
     def _begin(self, stream: int) -> None:
         node = self._node
         path, body = self._paths.pop(stream), bytes(self._bodies.pop(stream))
-        call = asyncio.get_running_loop().create_task(self._answer(node, stream, path, body))
+        call = asyncio.get_running_loop().create_task(self._respond(node, stream, path, body))
         self._calls[stream] = call
         node.tasks.add(call)
 
@@ -88,43 +88,46 @@ class GrpcConnection(Accepted):
 
         call.add_done_callback(ended)
 
-    async def _answer(self, node: NodeServer, stream: int, path: str, body: bytes) -> None:
-        """One call from its message to its status."""
+    async def _respond(self, node: NodeServer, stream: int, path: str, body: bytes) -> None:
         simulated = node.simulated
         assert isinstance(simulated, RebasedGrpcNode)
-        message = body[_PREFIX:]
-        whole = len(body) >= _PREFIX and not body[0] and int.from_bytes(body[1:_PREFIX]) == len(message)
-        name, call = simulated.begin(path, message if whole else b"", node.now())
+        message = body[_PREFIX_BYTES:]
+        complete = (
+            len(body) >= _PREFIX_BYTES
+            and not body[0]
+            and int.from_bytes(body[1:_PREFIX_BYTES]) == len(message)
+        )
+        name, call = simulated.begin(path, message if complete else b"", node.now())
         node.requests[name] += 1
-        await node.through_fault()
-        if node.simulated.has(FaultName.ERROR, FaultName.GARBAGE, FaultName.HALF):
-            await self._spoil(stream, node.fault)
+        await node.fault_delay()
+        if node.simulated.has_fault(FaultName.ERROR, FaultName.GARBAGE, FaultName.HALF):
+            await self._send_faulty(stream, node.fault)
             return
-        head = [(":status", "200"), _TYPE, *simulated.metadata(node.now()).items()]
-        if not whole or len(message) > LONGEST_MESSAGE:
+        head = [(":status", "200"), _CONTENT_TYPE, *simulated.metadata(node.now()).items()]
+        if not complete or len(message) > MAX_MESSAGE_BYTES:
             self._end(stream, Status(INVALID_ARGUMENT, "one whole message was expected"), head)
             return
-        # Sent with what follows: a gateway can give a call to another node only before the answer has begun.
+        # Not flushed yet: a gateway can only fail a call over to another node before the response has started.
         self._http2.send_headers(stream, head)
         try:
             messages = next(call)
             while True:
                 for each in messages:
-                    await self._send(stream, b"\0" + len(each).to_bytes(_PREFIX - 1) + each)
+                    await self._send(stream, b"\0" + len(each).to_bytes(_PREFIX_BYTES - 1) + each)
                 if not messages:
                     self._flush()
-                    await asyncio.sleep(_TURN)
-                    await node.through_fault()
+                    await asyncio.sleep(_POLL_INTERVAL)
+                    await node.fault_delay()
                 messages = call.send(node.now())
         except StopIteration as end:
             self._end(stream, end.value)
         except Malformed as error:
             self._end(stream, Status(INVALID_ARGUMENT, str(error)))
 
-    async def _spoil(self, stream: int, fault: Fault | None) -> None:
+    async def _send_faulty(self, stream: int, fault: Fault | None) -> None:
         broken = fault is not None and fault.name is FaultName.ERROR
         status = str(fault.status) if fault is not None and broken else "200"
-        self._http2.send_headers(stream, [(":status", status), _TYPE], end_stream=broken)
+        self._http2.send_headers(stream, [(":status", status), _CONTENT_TYPE], end_stream=broken)
         if broken:
             self._flush()
             return
@@ -133,7 +136,7 @@ class GrpcConnection(Accepted):
         self.reset()
 
     def _end(self, stream: int, status: Status, head: list[tuple[str, str]] | None = None) -> None:
-        """The status, behind the messages or, with a `head`, in place of any."""
+        """Send the status as trailers or, with `head`, as a trailers-only response."""
         trailers = [("grpc-status", str(status.code))]
         if status.message:
             trailers.append(("grpc-message", quote(status.message, safe=" !\"#$&'()*+,/:;<=>?@[]^`{|}")))
@@ -141,16 +144,15 @@ class GrpcConnection(Accepted):
         self._flush()
 
     async def _send(self, stream: int, data: bytes) -> None:
-        """Send as the client takes it."""
         while data:
-            room = min(self._http2.local_flow_control_window(stream), self._http2.max_outbound_frame_size)
-            if room <= 0:
+            window = min(self._http2.local_flow_control_window(stream), self._http2.max_outbound_frame_size)
+            if window <= 0:
                 self._flush()
-                self._room.clear()
-                await self._room.wait()
+                self._writable.clear()
+                await self._writable.wait()
                 continue
-            self._http2.send_data(stream, data[:room])
-            data = data[room:]
+            self._http2.send_data(stream, data[:window])
+            data = data[window:]
 
     def _flush(self) -> None:
         self.send(self._http2.data_to_send())

@@ -1,9 +1,9 @@
-"""Reads JSON the way an IRI node does: leniently, and as a map. Pure.
+"""Lenient JSON parser that matches IRI's. Pure.
 
-IRI hands a request's body to Gson 2.8.1, which takes much that is not JSON. A gateway in front has to know
-that, so a lab node takes it too: comments, single quotes, names and strings without quotes, `=` and `=>` for
-`:`, `;` for `,`, empty array elements, a guarding prefix, and at the top an array of pairs instead of an
-object. A duplicate name at the top is refused unless its first value was null; deeper down the last one wins.
+IRI parses request bodies with Gson 2.8.1, which accepts a lot of invalid JSON. A gateway must cope with that, so
+lab nodes accept it too: comments, single quotes, unquoted names and strings, `=` and `=>` for `:`, `;` for `,`,
+empty array elements, an anti-XSSI prefix, and a top-level array of pairs instead of an object. A duplicate
+top-level key is refused unless its first value was null; in nested objects the last one wins.
 
 Not imitated: the exact text of Gson's messages, and numbers that Java reads and Python does not (`0x1p3`).
 """
@@ -17,7 +17,7 @@ from typing import Any, Final
 from nodegate.common.errors import Malformed
 
 MAX_DEPTH: Final = 200
-"""Nesting beyond this is refused in what is not plain JSON; a real node's stack overflows somewhat later."""
+"""Nesting limit for non-standard JSON; a real node's stack overflows somewhat later."""
 
 _TOKEN = re.compile(
     r"""(?P<space>[ \n\r\t]+ | //[^\n\r]* | \#[^\n\r]* | /\*.*?\*/)
@@ -33,7 +33,7 @@ _ESCAPED: Final = {'"': r"\"", r"\'": "'", "\\\n": r"\n"}
 
 
 def request_map(text: str) -> dict[str, Any] | None:
-    """`text` as IRI's request map; None for an empty text or `null`. Raises Malformed for what Gson refuses."""
+    """Parse IRI's request map; None for empty input or `null`. Raises Malformed for input that Gson refuses."""
     last: list[tuple[str, Any]] = []
 
     def kept(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -45,7 +45,9 @@ def request_map(text: str) -> dict[str, Any] | None:
         value = json.loads(text, object_pairs_hook=kept)
     except (ValueError, RecursionError):
         try:
-            value = json.loads(_plain(text.removeprefix(")]}'\n")), object_pairs_hook=kept, strict=False)
+            value = json.loads(
+                _to_standard_json(text.removeprefix(")]}'\n")), object_pairs_hook=kept, strict=False
+            )
         except ValueError as error:
             raise Malformed(str(error)) from error
     if value is None:
@@ -64,24 +66,29 @@ def request_map(text: str) -> dict[str, Any] | None:
     return found
 
 
-def _plain(text: str) -> str:
-    """The document in plain JSON, if it is one at all; an empty text is null."""
+def _to_standard_json(text: str) -> str:
+    """Translate lenient JSON to standard JSON; empty input becomes null."""
     parts: list[str] = []
     open_: list[str] = []
-    place, before = 0, ""
-    while place < len(text):
-        token = _TOKEN.match(text, place)
+    offset, previous = 0, ""
+    while offset < len(text):
+        token = _TOKEN.match(text, offset)
         # After the document Gson is strict again.
         if token is None or (token["space"] and not token["space"].isspace() and parts and not open_):
-            raise Malformed(f"unexpected input at character {place + 1}")
-        place, word = token.end(), token[0]
+            raise Malformed(f"unexpected input at character {offset + 1}")
+        offset, word = token.end(), token[0]
         if token["space"]:
             continue
-        is_name = open_[-1:] == ["{"] and before in {"{", ","}
+        is_name = open_[-1:] == ["{"] and previous in {"{", ","}
         if token["mark"]:
             word = _MARKS.get(word, word)
-            if open_[-1:] == ["["] and before in {"[", ","} and word in {",", "]"} and before + word != "[]":
-                parts.append("null")  # an element that is left out
+            if (
+                open_[-1:] == ["["]
+                and previous in {"[", ","}
+                and word in {",", "]"}
+                and previous + word != "[]"
+            ):
+                parts.append("null")  # an omitted element
             if word in {"{", "["}:
                 open_.append(word)
             elif word in {"}", "]"}:
@@ -89,15 +96,15 @@ def _plain(text: str) -> str:
             if len(open_) > MAX_DEPTH:
                 raise Malformed("nested too deeply")
         else:
-            word = _word(token, is_name=is_name)
+            word = _literal(token, is_name=is_name)
         parts.append(word)
-        before = word
+        previous = word
     return " ".join(parts) or "null"
 
 
-def _word(token: re.Match[str], *, is_name: bool) -> str:
-    """A text, a number or another literal in plain JSON."""
+def _literal(token: re.Match[str], *, is_name: bool) -> str:
+    """A string, number or other literal in standard JSON."""
     if token["quoted"]:
         return f'"{_TO_ESCAPE.sub(lambda found: _ESCAPED.get(found[0], found[0]), token[0][1:-1])}"'
-    is_text = is_name or _LITERAL.fullmatch(token[0]) is None
-    return json.dumps(token[0]) if is_text else token[0].lower()
+    is_string = is_name or _LITERAL.fullmatch(token[0]) is None
+    return json.dumps(token[0]) if is_string else token[0].lower()

@@ -1,6 +1,6 @@
-"""The habits of EVM nodes and of the providers in front of them: odd answers that say nothing about health. Pure.
+"""Habits: response quirks of EVM nodes and providers that are unrelated to health. Pure.
 
-A habit goes with any fault: a node that refuses batches can lag as well.
+A habit can be combined with any fault: a node that refuses batches can also lag.
 """
 
 from __future__ import annotations
@@ -10,97 +10,95 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from nodegate.tools.lab.answers import Reply, node_error
+from nodegate.tools.lab.outcomes import Reply, rpc_error_response
 
-Members = dict[str, Any]
+ResponseFields = dict[str, Any]
 """The `result` or the `error` of one response object."""
 
 
-def _in_order(documents: Sequence[Members]) -> Reply:
+def _in_order(documents: Sequence[ResponseFields]) -> Reply:
     return Reply(document=list(documents))
 
 
 @dataclass(frozen=True, slots=True)
 class Habit:
-    """How a node's answers differ from those of the specification.
+    """How a node's responses deviate from the specification.
 
-    `answers` changes what comes back for a method, given the usual members and the node's height; `identity` the id
-    of each answer; `batch` makes the answer to a batch of the answers to its calls. `path` is where the node has its
-    JSON-RPC, and nothing beside it but `/health`.
+    `overrides` rewrites a method's response, given the normal fields and the node's height. `map_id` rewrites each
+    response id. `batch` builds a batch response from the individual ones. `path` is the node's JSON-RPC path; if it
+    is set, `/health` is the only other path.
     """
 
-    words: str
-    answers: Mapping[str, Callable[[Members, int], Members]] = field(default_factory=dict)
-    identity: Callable[[Any], Any] = lambda given: given
-    batch: Callable[[Sequence[Members]], Reply] = _in_order
+    description: str
+    overrides: Mapping[str, Callable[[ResponseFields, int], ResponseFields]] = field(default_factory=dict)
+    map_id: Callable[[Any], Any] = lambda given: given
+    batch: Callable[[Sequence[ResponseFields]], Reply] = _in_order
     path: str = ""
 
 
-def _closed(code: int, text: str) -> Callable[[Members, int], Members]:
-    return lambda usual, height: {"error": {"code": code, "message": text}}
+def _unsupported(code: int, text: str) -> Callable[[ResponseFields, int], ResponseFields]:
+    return lambda normal, height: {"error": {"code": code, "message": text}}
 
 
-def _syncing(**more: Any) -> Callable[[Members, int], Members]:
-    """An object where the specification wants `false`; a node that does lag says so as usual."""
+def _syncing(**more: Any) -> Callable[[ResponseFields, int], ResponseFields]:
+    """Return an object where the specification requires `false`; a lagging node responds normally."""
 
-    def answer(usual: Members, height: int) -> Members:
+    def answer(normal: ResponseFields, height: int) -> ResponseFields:
         at_head = {"startingBlock": "0x0", "currentBlock": hex(height), "highestBlock": hex(height)}
-        return usual if usual.get("result") else {"result": at_head | more}
+        return normal if normal.get("result") else {"result": at_head | more}
 
     return answer
 
 
-def _syncing_numbers(usual: Members, height: int) -> Members:
-    syncing = _syncing()(usual, height)["result"]
+def _syncing_numbers(normal: ResponseFields, height: int) -> ResponseFields:
+    syncing = _syncing()(normal, height)["result"]
     return {"result": {name: int(value, 16) for name, value in syncing.items()}}
 
 
-def _syncing_text(usual: Members, height: int) -> Members:
-    return {"result": json.dumps(_syncing()(usual, height)["result"])}
+def _syncing_string(normal: ResponseFields, height: int) -> ResponseFields:
+    return {"result": json.dumps(_syncing()(normal, height)["result"])}
 
 
-def _long_block(usual: Members, height: int) -> Members:
-    block = usual.get("result")
+def _large_block(normal: ResponseFields, height: int) -> ResponseFields:
+    block = normal.get("result")
     if not isinstance(block, dict):
-        return usual
-    return {"result": block | {"transactions": [f"0x{height:032x}{place:032x}" for place in range(20_000)]}}
+        return normal
+    return {"result": block | {"transactions": [f"0x{height:032x}{index:032x}" for index in range(20_000)]}}
 
 
-def _refusing(status: int, document: Any) -> Callable[[Sequence[Members]], Reply]:
+def _refusing(status: int, document: Any) -> Callable[[Sequence[ResponseFields]], Reply]:
     return lambda documents: Reply(status=status, document=document)
 
 
 _NO_BATCHES: Final = (-32600, "batch requests are not supported")
 
 
-def _each_refused(documents: Sequence[Members]) -> Reply:
-    return Reply(document=[node_error(each["id"], *_NO_BATCHES) for each in documents])
+def _each_refused(documents: Sequence[ResponseFields]) -> Reply:
+    return Reply(document=[rpc_error_response(each["id"], *_NO_BATCHES) for each in documents])
 
 
 HABITS: Final[Mapping[str, Habit]] = {
     "syncing-missing": Habit(
-        "does not know eth_syncing",
-        {"eth_syncing": _closed(-32601, "the method eth_syncing does not exist/is not available")},
+        "does not support eth_syncing",
+        {"eth_syncing": _unsupported(-32601, "the method eth_syncing does not exist/is not available")},
     ),
-    "syncing-always": Habit(
-        "answers eth_syncing with an object whatever happens", {"eth_syncing": _syncing()}
-    ),
+    "syncing-always": Habit("always returns an object for eth_syncing", {"eth_syncing": _syncing()}),
     "syncing-indexing": Habit(
-        "stands at the head and indexes transactions, as geth does",
+        "is at the head but still indexing transactions, like geth",
         {"eth_syncing": _syncing(txIndexFinishedBlocks="0x1", txIndexRemainingBlocks="0x2386f2")},
     ),
     "syncing-bodies": Habit(
-        "stands at the head and fetches old bodies, as Nethermind does",
+        "is at the head but still fetching old bodies, like Nethermind",
         {"eth_syncing": _syncing(syncMode="FastBodies", isSyncing=True)},
     ),
-    "syncing-text": Habit("answers eth_syncing with JSON in a text", {"eth_syncing": _syncing_text}),
-    "syncing-numbers": Habit("answers eth_syncing with plain numbers", {"eth_syncing": _syncing_numbers}),
+    "syncing-text": Habit("returns JSON inside a string for eth_syncing", {"eth_syncing": _syncing_string}),
+    "syncing-numbers": Habit("returns plain numbers for eth_syncing", {"eth_syncing": _syncing_numbers}),
     "peers-closed": Habit(
-        "closes net_peerCount with a code of its own",
-        {"net_peerCount": _closed(-32600, "Unsupported method: net_peerCount")},
+        "refuses net_peerCount with a non-standard code",
+        {"net_peerCount": _unsupported(-32600, "Unsupported method: net_peerCount")},
     ),
     "peers-number": Habit(
-        "answers net_peerCount with a plain number",
+        "returns a plain number for net_peerCount",
         {"net_peerCount": lambda usual, height: {"result": int(usual["result"], 16)}},
     ),
     "batch-403": Habit(
@@ -112,22 +110,23 @@ HABITS: Final[Mapping[str, Habit]] = {
     "batch-500": Habit(
         "refuses batches with status 500", batch=_refusing(500, {"message": "internal error"})
     ),
-    "batch-text": Habit("refuses batches with a text", batch=_refusing(200, "batch requests are disabled")),
+    "batch-text": Habit("refuses batches with a string", batch=_refusing(200, "batch requests are disabled")),
     "batch-error": Habit(
         "refuses batches with one error whose id is null",
-        batch=_refusing(200, node_error(None, *_NO_BATCHES)),
+        batch=_refusing(200, rpc_error_response(None, *_NO_BATCHES)),
     ),
     "batch-errors": Habit("refuses batches with an error for each call", batch=_each_refused),
     "batch-reversed": Habit(
-        "answers a batch from its end on", batch=lambda documents: Reply(document=list(documents)[::-1])
+        "returns batch results in reverse order",
+        batch=lambda documents: Reply(document=list(documents)[::-1]),
     ),
-    "ids-text": Habit("gives ids back as texts", identity=str),
+    "ids-text": Habit("returns ids as strings", map_id=str),
     "long-blocks": Habit(
         "has more than a megabyte of transactions in each block",
-        {"eth_getBlockByNumber": _long_block},
+        {"eth_getBlockByNumber": _large_block},
     ),
     "wasp": Habit(
-        "has its API at the path of IOTA EVM, and tells only by /health that it lags",
+        "serves its API at the IOTA EVM path, and reports lag only on /health",
         {
             "eth_syncing": lambda usual, height: {"result": False},
             "net_peerCount": lambda usual, height: {"result": "0x0"},
@@ -135,6 +134,5 @@ HABITS: Final[Mapping[str, Habit]] = {
         path="/v1/chain/evm",
     ),
 }
-"""All habits by name."""
 
-NONE: Final = Habit("answers as the specification says")
+NONE: Final = Habit("follows the specification")

@@ -1,7 +1,6 @@
-"""A simulated HORNET node's API for its peers: real HTTP, a token if one is wanted, counters that move.
+"""A simulated HORNET peers API: real HTTP, optional JWT authentication, and increasing counters.
 
-Both generations are spoken: HORNET 1 under `/api/v1` with messages and an envelope, HORNET 2 under `/api/core/v2`
-with blocks and none.
+HORNET 1 serves `/api/v1`, with messages and a `data` envelope; HORNET 2 serves `/api/core/v2`, with blocks and none.
 """
 
 from __future__ import annotations
@@ -36,16 +35,12 @@ class Peer:
         return self.address.rpartition("/")[2]
 
 
-def address_of(place: int) -> str:
-    """A peer's multi-address, made up."""
-    return f"/ip4/192.0.2.{place}/tcp/15600/p2p/12D3KooWLab{place:041d}"
+def address_of(index: int) -> str:
+    return f"/ip4/192.0.2.{index}/tcp/15600/p2p/12D3KooWLab{index:041d}"
 
 
 class HornetNode(LoopbackServer):
-    """The peers API of one node on the loopback.
-
-    `jwt` is the token that it wants, None: nobody is asked for one.
-    """
+    """The peers API of one node on the loopback. `jwt` is the required token; None disables authentication."""
 
     def __init__(self, peers: int = 3, *, generation: Generation = 1, jwt: str | None = None) -> None:
         super().__init__()
@@ -53,22 +48,22 @@ class HornetNode(LoopbackServer):
         self._jwt = jwt
         self._peers = {
             peer.id: peer
-            for place in range(1, peers + 1)
-            for peer in [Peer(address_of(place), f"peer-{place}", time.monotonic())]
+            for index in range(1, peers + 1)
+            for peer in [Peer(address_of(index), f"peer-{index}", time.monotonic())]
         }
 
     @property
     def peers(self) -> tuple[Peer, ...]:
-        """The peers in the order in which they came."""
+        """The peers in the order they were added."""
         return tuple(self._peers.values())
 
-    def silence(self, identities: Iterable[str]) -> None:
-        """These peers stay connected and bring nothing any more."""
-        for identity in identities:
-            self._peers[identity].silent_at = time.monotonic()
+    def silence(self, peer_ids: Iterable[str]) -> None:
+        """Make these peers stop sending while they stay connected."""
+        for peer_id in peer_ids:
+            self._peers[peer_id].silent_at = time.monotonic()
 
     def _runner(self) -> web.AppRunner:
-        app = web.Application(middlewares=[self._guard])
+        app = web.Application(middlewares=[self._authenticate])
         path = PATHS[self._generation]
         app.router.add_get(path, self._list)
         app.router.add_post(path, self._add)
@@ -76,7 +71,7 @@ class HornetNode(LoopbackServer):
         return web.AppRunner(app, access_log=None)
 
     @web.middleware
-    async def _guard(self, request: web.Request, handler: Any) -> web.StreamResponse:
+    async def _authenticate(self, request: web.Request, handler: Any) -> web.StreamResponse:
         sent = request.headers.get("Authorization", "")
         if self._jwt is not None and not hmac.compare_digest(sent.encode(), f"Bearer {self._jwt}".encode()):
             return _failure(401, "unauthorized")
@@ -85,27 +80,27 @@ class HornetNode(LoopbackServer):
 
     async def _list(self, request: web.Request) -> web.Response:
         del request
-        return self._answer([self._document(peer) for peer in self.peers])
+        return self._respond([self._document(peer) for peer in self.peers])
 
     async def _add(self, request: web.Request) -> web.Response:
         try:
             body = await request.json()
             address = body["multiAddress"]
-            good = isinstance(address, str) and "/p2p/" in address
+            valid = isinstance(address, str) and "/p2p/" in address
         except (ValueError, KeyError, TypeError):
-            good = False
-        if not good:
+            valid = False
+        if not valid:
             return _failure(400, "invalid multiAddress")
         peer = Peer(address, str(body.get("alias", "")), time.monotonic())
         self._peers.setdefault(peer.id, peer)
-        return self._answer(self._document(self._peers[peer.id]))
+        return self._respond(self._document(self._peers[peer.id]))
 
     async def _remove(self, request: web.Request) -> web.Response:
         if self._peers.pop(request.match_info["id"], None) is None:
             return _failure(404, "peer not found")
         return web.Response(status=204)
 
-    def _answer(self, document: object) -> web.Response:
+    def _respond(self, document: object) -> web.Response:
         return web.json_response({"data": document} if self._generation == 1 else document)
 
     def _document(self, peer: Peer) -> dict[str, Any]:

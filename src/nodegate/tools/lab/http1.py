@@ -1,7 +1,7 @@
-"""HTTP/1.1 as far as simulated nodes and their clients need it.
+"""Minimal HTTP/1.1 for simulated nodes and their clients.
 
-Written by hand because a lab serves thousands of nodes from one core and has to break its own answers in ways
-that a web framework prevents (half a body, garbage on the wire, a reset between two requests).
+Hand-written because a lab serves thousands of nodes from one core and must corrupt its responses in ways that a
+web framework prevents (half a body, garbage on the wire, a reset between two requests).
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import Final
 
 from nodegate.common.errors import Malformed
 
-MAX_HEAD: Final = 1024 * 1024  # Undertow's default for all headers together
-MAX_BODY: Final = 64 * 1024 * 1024  # nodes have no bound of their own; this one keeps the lab's memory safe
+MAX_HEAD_BYTES: Final = 1024 * 1024  # Undertow's default for all headers together
+MAX_BODY_BYTES: Final = 64 * 1024 * 1024  # real nodes have no limit; this one protects the lab's memory
 _LENGTHS: Final = {10: re.compile("[0-9]{1,12}"), 16: re.compile("[0-9a-fA-F]{1,8}")}
 _STATUS: Final = re.compile(r"HTTP/1\.\S* ([0-9]+)(?: |$)")
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -25,7 +25,7 @@ _REASONS: Final = {status.value: status.phrase for status in HTTPStatus}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """One whole request. Header names are in lower case; of a repeated header the last value counts."""
+    """A complete request. Header names are lower case; for a repeated header the last value wins."""
 
     method: str
     target: str
@@ -34,22 +34,22 @@ class Request:
     keep_alive: bool
 
 
-async def read_request(reader: asyncio.StreamReader, permit: Callable[[], None]) -> Request:
-    """The next request; `permit` is called when the client waits for permission to send its body. Raises Malformed,
-    after which the rest of the stream means nothing, and IncompleteReadError when the client has left."""
+async def read_request(reader: asyncio.StreamReader, send_continue: Callable[[], None]) -> Request:
+    """Read the next request, calling `send_continue` if the client expects 100 Continue. Raises Malformed (the
+    stream is then unusable), or IncompleteReadError if the client disconnected."""
     text = b""
     while not text:  # an empty line before a request is to be ignored
         text = (await read_until(reader, b"\r\n\r\n")).lstrip(b"\r\n")
-    request = _parsed_head(text.decode("latin-1"))
+    request = _parse_head(text.decode("latin-1"))
     is_chunked = "transfer-encoding" in request.headers
-    length = 0 if is_chunked else length_of(request.headers.get("content-length", "0"))
+    length = 0 if is_chunked else parse_length(request.headers.get("content-length", "0"))
     if request.headers.get("expect", "").lower() == "100-continue":
-        permit()
+        send_continue()
     return replace(request, body=await (read_chunks(reader) if is_chunked else reader.readexactly(length)))
 
 
 async def read_until(reader: asyncio.StreamReader, end: bytes) -> bytes:
-    """What comes before `end`, which is thrown away. Raises Malformed when that is too much."""
+    """Read up to `end` and discard it. Raises Malformed if the reader's limit is exceeded."""
     try:
         return (await reader.readuntil(end)).removesuffix(end)
     except asyncio.LimitOverrunError as error:
@@ -57,23 +57,23 @@ async def read_until(reader: asyncio.StreamReader, end: bytes) -> bytes:
 
 
 async def read_chunks(reader: asyncio.StreamReader) -> bytes:
-    """A whole body that comes in chunks, without the trailer. Raises Malformed."""
+    """Read a chunked body and discard its trailer. Raises Malformed."""
     body = bytearray()
-    while size := length_of(
+    while size := parse_length(
         (await read_until(reader, b"\r\n")).partition(b";")[0].strip().decode("latin-1"), 16
     ):
-        if len(body) + size > MAX_BODY:
+        if len(body) + size > MAX_BODY_BYTES:
             raise Malformed("the body is too large")
         body += await reader.readexactly(size)
         if await reader.readexactly(2) != b"\r\n":
-            raise Malformed("a chunk does not end where it says")
+            raise Malformed("a chunk does not match its declared size")
     while await read_until(reader, b"\r\n"):
         pass
     return bytes(body)
 
 
-def _parsed_head(text: str) -> Request:
-    """The request without its body."""
+def _parse_head(text: str) -> Request:
+    """Parse a request head; the body is left empty."""
     first, *lines = text.split("\r\n")
     parts = first.split(" ")
     if len(parts) != 3 or not parts[0].isalpha() or parts[2] not in {"HTTP/1.1", "HTTP/1.0"}:
@@ -95,8 +95,8 @@ def _parsed_head(text: str) -> Request:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
-    """One whole response. Header names are in lower case; `keep_alive`: the connection can be used again."""
+class Response:
+    """A complete response. Header names are lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -104,13 +104,13 @@ class Answer:
     keep_alive: bool
 
 
-async def read_answer(reader: asyncio.StreamReader, *, without_body: bool = False) -> Answer:
-    """The next response. Raises IncompleteReadError, Malformed."""
+async def read_response(reader: asyncio.StreamReader, *, without_body: bool = False) -> Response:
+    """Read the next response. Raises IncompleteReadError or Malformed."""
     status, headers = 100, dict[str, str]()
     while 100 <= status < 200:
         first, *lines = (await read_until(reader, b"\r\n\r\n")).decode("latin-1").split("\r\n")
         if (found := _STATUS.match(first)) is None:
-            raise Malformed("not an HTTP/1 answer")
+            raise Malformed("not an HTTP/1 response")
         pairs = (line.partition(":") for line in lines)
         status, headers = int(found[1]), {name.lower(): value.strip() for name, _, value in pairs}
     keep_alive = "close" not in headers.get("connection", "").lower()
@@ -119,23 +119,22 @@ async def read_answer(reader: asyncio.StreamReader, *, without_body: bool = Fals
     elif "chunked" in headers.get("transfer-encoding", "").lower():
         body = await read_chunks(reader)
     elif "content-length" in headers:
-        body = await reader.readexactly(length_of(headers["content-length"]))
+        body = await reader.readexactly(parse_length(headers["content-length"]))
     else:
-        body, keep_alive = await reader.read(MAX_BODY), False
-    return Answer(status=status, headers=headers, body=body, keep_alive=keep_alive)
+        body, keep_alive = await reader.read(MAX_BODY_BYTES), False
+    return Response(status=status, headers=headers, body=body, keep_alive=keep_alive)
 
 
-def length_of(text: str, base: int = 10) -> int:
-    """A number of bytes in a message. Raises Malformed for what is none, or too many."""
+def parse_length(text: str, base: int = 10) -> int:
+    """Parse a body or chunk length. Raises Malformed if it is invalid or too large."""
     if _LENGTHS[base].fullmatch(text) is None:
         raise Malformed("a length is not a number")
-    if (length := int(text, base)) > MAX_BODY:
+    if (length := int(text, base)) > MAX_BODY_BYTES:
         raise Malformed("the body is too large")
     return length
 
 
 def head(status: int, headers: Mapping[str, str], length: int, *, keep_alive: bool) -> bytes:
-    """The head of a response whose body has `length` bytes."""
     lines = [f"HTTP/1.1 {status} {_REASONS.get(status, 'Unknown')}"]
     lines += [f"{name}: {value}" for name, value in headers.items()]
     lines.append(f"Content-Length: {length}")
@@ -143,8 +142,8 @@ def head(status: int, headers: Mapping[str, str], length: int, *, keep_alive: bo
     return ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")
 
 
-def written(request: Request) -> bytes:
-    """The request as bytes. Only a WebSocket keeps the connection, whose next request may be for the node itself."""
+def format_request(request: Request) -> bytes:
+    """Serialise a request. Adds `Connection: close` except on upgrades: the next request may be for the node itself."""
     headers = dict(request.headers)
     if "upgrade" not in headers:
         headers["connection"] = "close"

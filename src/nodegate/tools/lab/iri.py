@@ -1,10 +1,9 @@
-"""A simulated IRI node: from an HTTP request to an answer, in the order in which IRI checks. Pure.
+"""A simulated IRI node: request parsing and validation. Pure.
 
-The order: header, length, JSON, command, remote limit, route. Two releases are spoken: 1.8.6, the last one,
-and 1.4.1.7, which stood when the public nodes were stalled in January 2018. They differ in commands, in the
-status of validation errors and in some fields; see `Release`. One weakness of the old release is left in the
-new one on purpose, unless `IriProfile.stall` is zero: tip selection from an old reference takes long while
-it holds the lock of the serialised commands.
+Checks run in IRI's order: header, length, JSON, command, remote limit, route. Two releases are simulated: 1.8.6,
+the last one, and 1.4.1.7, which was current when public nodes were stalled in January 2018. They differ in commands,
+validation error statuses and some fields; see `Release`. Unless `IriProfile.stall` is zero, both deliberately have
+the old release's weakness: tip selection from an old reference holds the serialised commands' lock for a long time.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from typing import Any, Final, TypeVar
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import Rejected, Reply, Work
 from nodegate.tools.lab.chain import ChainNode
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.gson import request_map
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import Rejected, Reply, Work
 from nodegate.tools.lab.tangle import Tangle
-from nodegate.tools.lab.transaction import NULL_HASH, is_trytes, made_up
+from nodegate.tools.lab.transaction import NULL_HASH, fake_trytes, is_trytes
 
 Params = Mapping[Any, Any]
 Value = TypeVar("Value")
@@ -44,16 +43,18 @@ _HEADERS: Final = {
     "Content-Type": "application/json",
 }
 NO_TIME: Final = Seconds(0.0)
-STALL: Final = Seconds(20.0)  # shorter than what was measured in 2018 (up to minutes), so that a lab recovers
-WALK: Final = Seconds(0.02)
-POW: Final = Seconds(0.05)  # as a graphics card would; no work is done
+STALL_SECONDS: Final = Seconds(
+    20.0
+)  # shorter than what was measured in 2018 (up to minutes), so that a lab recovers
+WALK_SECONDS: Final = Seconds(0.02)
+POW_SECONDS: Final = Seconds(0.05)  # about as fast as a GPU; no real work is done
 MAX_BODY_CHARACTERS: Final = 1_000_000
 MAX_REQUEST_LIST: Final = 1_000
 MAX_FIND: Final = 100_000
 MAX_TRYTES: Final = 10_000
 MAX_DEPTH: Final = 15
 MAX_NEIGHBORS: Final = 5
-_LARGEST: Final = 2**31 - 1
+_MAX_INT32: Final = 2**31 - 1
 
 SERIALISED: Final = frozenset(
     {"getTransactionsToApprove", "attachToTangle", "findTransactions", "getTrytes", "getTips"}
@@ -66,12 +67,12 @@ POW_COMMANDS: Final = frozenset({"attachToTangle", "interruptAttachingToTangle"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release:
-    """What changed between releases of IRI, as far as a client can see it."""
+    """The client-visible differences between IRI releases."""
 
     app_version: str
     legacy: bool = False
-    """Knows no features and no local snapshots, wants more parameters, answers also while it lags, and has the statuses of
-    requests that it cannot read and of those that it can the other way round."""
+    """No features or local snapshots, more required parameters, serves requests while lagging, and swaps the
+    statuses of parse errors and validation errors."""
     added: frozenset[str]  # commands that only this one of the two releases has
     remote_limited: frozenset[str] = frozenset()
 
@@ -89,7 +90,7 @@ DEFAULT_RELEASE: Final = "1.8.6"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IriProfile:
-    """What distinguishes one simulated IRI node from another. Times are in seconds."""
+    """Per-node settings of a simulated IRI node. Times are in seconds."""
 
     id: str
     release: Release = RELEASES[DEFAULT_RELEASE]
@@ -97,9 +98,9 @@ class IriProfile:
     neighbors: tuple[str, ...] = ()
     delay: Seconds = NO_TIME  # from a milestone's issue until the node sees it
     solidify: Seconds = NO_TIME  # from seeing it until it is solid
-    stall: Seconds = STALL  # tip selection from an old reference; 0: refused, as since 1.4.2.1
-    walk: Seconds = WALK  # tip selection otherwise
-    work: Seconds = POW  # proof of work of one transaction
+    stall: Seconds = STALL_SECONDS  # tip selection from an old reference; 0: refused, as since 1.4.2.1
+    walk: Seconds = WALK_SECONDS  # tip selection otherwise
+    work: Seconds = POW_SECONDS  # proof of work of one transaction
 
 
 class IriNode(ChainNode):
@@ -113,12 +114,12 @@ class IriNode(ChainNode):
         self.tangle = tangle
         self.neighbors = list(profile.neighbors)
         self.joined: dict[str, int] = {}
-        """The newest milestone when a neighbour was added; those of the profile were always there."""
+        """The latest milestone when each neighbour was added; the profile's neighbours have no entry."""
         self._commands = commands
         self._silent: frozenset[str] = frozenset()
 
-    def suffer(self, fault: Fault | None, now: Instant) -> None:
-        super().suffer(fault, now)
+    def set_fault(self, fault: Fault | None, now: Instant) -> None:
+        super().set_fault(fault, now)
         silent = fault is not None and fault.name is FaultName.SILENT
         self._silent = frozenset(self.neighbors[-fault.neighbours :] if fault and silent else ())
 
@@ -126,60 +127,57 @@ class IriNode(ChainNode):
         return _HEADERS
 
     def height(self, now: Instant) -> int:
-        """The newest solid milestone."""
         return super().height(Instant(now - self.profile.solidify))
 
     def snapshot(self, now: Instant) -> int:
-        """The milestone that its snapshot stands for."""
-        return self.height(now) if self.has(FaultName.SNAPSHOT) else self.tangle.snapshot
+        return self.height(now) if self.has_fault(FaultName.SNAPSHOT) else self.tangle.snapshot
 
     def synchronised(self, now: Instant) -> bool:
-        """By its own rule: all releases want a milestone after the snapshot, those since 1.8.1 one of the newest two."""
+        """IRI's own rule: a solid milestone after the snapshot and, since 1.8.1, at most one behind the latest."""
         solid, latest = self.height(now), self.latest(now)
         return solid != self.snapshot(now) and (self.profile.release.legacy or solid >= latest - 1)
 
     @property
     def coordinator(self) -> str:
-        """The network's identity."""
-        wrong = self.has(FaultName.WRONG_CHAIN)
-        return made_up(f"{self.tangle.seed}/another network") if wrong else self.tangle.coordinator
+        wrong = self.has_fault(FaultName.WRONG_CHAIN)
+        return fake_trytes(f"{self.tangle.seed}/another network") if wrong else self.tangle.coordinator
 
     def neighbor_height(self, uri: str, now: Instant) -> int:
-        """The newest milestone that a neighbour has brought, counted from when it was added."""
+        """Milestones received from a neighbour since it was added."""
         newest = self.tangle.height(min(now, self._since) if uri in self._silent else now)
         return max(0, newest - self.joined.get(uri, 0))
 
-    def admit(self, request: Request, now: Instant) -> tuple[str, Reply | Work]:
+    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work]:
         if request.method == "OPTIONS":
             return "OPTIONS", _OPTIONS
         try:
-            params, command = self._understood(request)
+            params, command = self._parse(request)
         except Rejected as rejected:
             return "unreadable", rejected.reply
-        known = command in self._commands and self._has(command)
-        counted = command if known else "unknown"
+        known = command in self._commands and self._supports(command)
+        counter_name = command if known else "unknown"
         if command in self.profile.remote_limited:
-            return counted, error(f"COMMAND {command} is not available on this node", status=401)
+            return counter_name, error(f"COMMAND {command} is not available on this node", status=401)
         if not known:
-            return counted, error(f"Command [{command}] is unknown")
+            return counter_name, error(f"Command [{command}] is unknown")
         try:
             work = self._commands[command](self, params)
-            return counted, replace(work, serialised=True) if command in SERIALISED else work
+            return counter_name, replace(work, serialised=True) if command in SERIALISED else work
         except Rejected as rejected:
-            return counted, rejected.reply
+            return counter_name, rejected.reply
 
-    def _has(self, command: str) -> bool:
+    def _supports(self, command: str) -> bool:
         others = (release for release in RELEASES.values() if release is not self.profile.release)
         return not any(command in other.added for other in others)
 
-    def _understood(self, request: Request) -> tuple[Params, str]:
-        """The request's parameters and its command. Raises Rejected."""
+    def _parse(self, request: Request) -> tuple[Params, str]:
+        """Parse the request's parameters and command. Raises Rejected."""
         unreadable = exception if self.profile.release.legacy else error
         if "x-iota-api-version" not in request.headers:
             raise Rejected(error("Invalid API Version"))
         text = request.body.decode("utf-8", "replace")
-        most = MAX_BODY_CHARACTERS
-        if len(text) > most // 2 and len(text.encode("utf-16-le")) // 2 > most:  # as Java counts them
+        limit = MAX_BODY_CHARACTERS
+        if len(text) > limit // 2 and len(text.encode("utf-16-le")) // 2 > limit:  # as Java counts them
             raise Rejected(error("Request too long"))
         try:
             params = request_map(text)
@@ -200,65 +198,60 @@ class IriNode(ChainNode):
 
 
 def error(text: str, *, status: int = 400) -> Reply:
-    """IRI's answer to a request that it understands and does not serve."""
+    """IRI's response to a request that it parsed but refuses."""
     return Reply(status=status, document={"error": text})
 
 
 def exception(text: str | None) -> Reply:
-    """IRI's answer when its code throws; without a text there is none in the document either."""
+    """IRI's response to a Java exception; the field is omitted if there is no message."""
     return Reply(status=500, document={"exception": text} if text is not None else {})
 
 
 def invalid(node: IriNode, text: str) -> Rejected:
-    """A validation error, in the release's own way."""
     return Rejected((error if node.profile.release.legacy else exception)(text))
 
 
 def require_synced(node: IriNode, now: Instant) -> None:
-    """Raises Rejected for a node that is not synchronised, with what it says to questions it cannot answer then."""
+    """Raise Rejected with IRI's message if the node is not synchronised."""
     if not node.synchronised(now):
-        words = "This operations cannot" if node.profile.release.legacy else "This operation cannot"
-        raise Rejected(error(f"{words} be executed: The subtangle has not been updated yet."))
+        prefix = "This operations cannot" if node.profile.release.legacy else "This operation cannot"
+        raise Rejected(error(f"{prefix} be executed: The subtangle has not been updated yet."))
 
 
 def ok(**document: Any) -> Reply:
-    """A command's good answer."""
     return Reply(document=document)
 
 
 # --- parameters of a command ---
 
 
-def present(node: IriNode, params: Params, name: str) -> Any:
-    """The value of a parameter that must be there."""
+def required(node: IriNode, params: Params, name: str) -> Any:
     if name not in params:
         raise invalid(node, "Invalid parameters")
     return params[name]
 
 
 def integer(node: IriNode, params: Params, name: str) -> int:
-    """A number, cut to an integer as Java does."""
-    value = present(node, params, name)
+    """A number, truncated to an integer as in Java."""
+    value = required(node, params, name)
     if value is None:
         raise Rejected(exception(None))
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise invalid(node, f"Invalid {name} input")
     if math.isnan(value):
         return 0
-    return int(max(-_LARGEST - 1, min(_LARGEST, value)))
+    return int(max(-_MAX_INT32 - 1, min(_MAX_INT32, value)))
 
 
 def trytes(node: IriNode, params: Params, name: str, length: int) -> str:
-    """A string of exactly `length` trytes."""
-    value = _cast(present(node, params, name), str, "java.lang.String")
+    value = _cast(required(node, params, name), str, "java.lang.String")
     if not is_trytes(value, length):
         raise invalid(node, f"Invalid {name} input")
     return value
 
 
-def texts(node: IriNode, params: Params, name: str, length: int | None = None) -> list[str]:
-    """A list of strings, each of exactly `length` trytes if given."""
-    value = _cast(present(node, params, name), list, "java.util.List")
+def strings(node: IriNode, params: Params, name: str, length: int | None = None) -> list[str]:
+    value = _cast(required(node, params, name), list, "java.util.List")
     if len(value) > MAX_REQUEST_LIST:
         raise invalid(node, "Could not complete request")
     for item in value:
@@ -270,14 +263,14 @@ def texts(node: IriNode, params: Params, name: str, length: int | None = None) -
 
 def hashes(node: IriNode, params: Params, name: str) -> list[str]:
     """A list of 81-tryte hashes of which none is all nines."""
-    found = texts(node, params, name, 81)
+    found = strings(node, params, name, 81)
     if NULL_HASH in found:
         raise invalid(node, f"Invalid {name} input")
     return found
 
 
 def _cast(value: Any, kind: type[Value], java: str) -> Value:
-    """The value as Java casts it: anything goes wrong in IRI's code then, and null later."""
+    """Imitate a Java cast: a wrong type throws immediately, and null on first use."""
     if value is None:
         raise Rejected(exception(None))
     if not isinstance(value, kind):
@@ -286,7 +279,7 @@ def _cast(value: Any, kind: type[Value], java: str) -> Value:
 
 
 def _java_class(value: object) -> str:
-    """The Java class that Gson makes of a value, as IRI's messages name it."""
+    """The Java class that Gson maps a value to, as named in IRI's messages."""
     if isinstance(value, bool):
         return "java.lang.Boolean"
     if isinstance(value, int | float):

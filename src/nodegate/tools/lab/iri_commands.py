@@ -1,4 +1,4 @@
-"""Every command of IRI's API, one function each, and the table that routes them. Pure."""
+"""IRI API commands: one function each, and the routing table. Pure."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from zlib import crc32
 
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import iri, transaction
-from nodegate.tools.lab.answers import Rejected, Reply, Work
 from nodegate.tools.lab.faults import FaultName
-from nodegate.tools.lab.iri import Handler, IriNode, Params, error, ok, require_synced, texts, trytes
+from nodegate.tools.lab.iri import Handler, IriNode, Params, error, ok, require_synced, strings, trytes
+from nodegate.tools.lab.outcomes import Rejected, Reply, Work
 
 Document = dict[str, Any]
 _FIND_FIELDS: Final = {"bundles": "bundle", "addresses": "address", "tags": "tag", "approvees": "approvee"}
@@ -22,8 +22,8 @@ _GIB = 1024**3
 
 def _get_node_info(node: IriNode, params: Params, now: Instant) -> Document:
     latest, solid, legacy = node.latest(now), node.height(now), node.profile.release.legacy
-    # A release that does not name its coordinator shows another network by its application name.
-    testnet = legacy and node.has(FaultName.WRONG_CHAIN)
+    # The old release reports no coordinator, so another network shows only in the application name.
+    testnet = legacy and node.has_fault(FaultName.WRONG_CHAIN)
     document: Document = {
         "appName": "IRI Testnet" if testnet else "IRI",
         "appVersion": node.profile.release.app_version,
@@ -68,7 +68,7 @@ def _get_node_api_configuration(node: IriNode, params: Params, now: Instant) -> 
 def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
     scheme, _, address = uri.partition("://")
     seen = node.neighbor_height(uri, now)
-    share = 2 + crc32(uri.encode()) % 7  # no two neighbours bring the same
+    share = 2 + crc32(uri.encode()) % 7  # vary the traffic between neighbours
     return {
         "address": address,
         "domain": address.rpartition(":")[0],
@@ -86,7 +86,7 @@ def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
 
 def _add_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
     before = len(node.neighbors)
-    for uri in texts(node, params, "uris"):
+    for uri in strings(node, params, "uris"):
         if _is_uri(uri) and uri not in node.neighbors and len(node.neighbors) < iri.MAX_NEIGHBORS:
             node.neighbors.append(uri)
             node.joined[uri] = node.tangle.height(now)
@@ -94,7 +94,7 @@ def _add_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
 
 
 def _remove_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
-    uris, before = texts(node, params, "uris"), len(node.neighbors)
+    uris, before = strings(node, params, "uris"), len(node.neighbors)
     node.neighbors = [uri for uri in node.neighbors if uri not in uris]
     return {"removedNeighbors": before - len(node.neighbors)}
 
@@ -123,20 +123,20 @@ def _find_transactions(node: IriNode, params: Params) -> Work:
         raise iri.invalid(node, "Invalid parameters")
 
     def run(now: Instant) -> Reply:
-        found = set.intersection(*(_found(node, name, values) for name, values in wanted.items()))
+        found = set.intersection(*(_find(node, name, values) for name, values in wanted.items()))
         return ok(hashes=sorted(name for name in found if node.tangle.get(name, node.name)))
 
     return Work(run=run)
 
 
-def _found(node: IriNode, name: str, values: list[str]) -> set[str]:
+def _find(node: IriNode, name: str, values: list[str]) -> set[str]:
     found = node.tangle.find(_FIND_FIELDS[name], values)
-    # A tag that nobody carries is looked up among the old tags.
+    # A tag without matches is looked up among the obsolete tags.
     return found or (node.tangle.find("obsolete tag", values) if name == "tags" else found)
 
 
 def _tags(node: IriNode, params: Params) -> list[str]:
-    tags = [tag.ljust(27, "9") for tag in texts(node, params, "tags")]
+    tags = [tag.ljust(27, "9") for tag in strings(node, params, "tags")]
     if any(not tag.strip("9") for tag in tags):
         raise iri.invalid(node, "Invalid tag input")
     return [tag[:27] for tag in tags]
@@ -144,7 +144,7 @@ def _tags(node: IriNode, params: Params) -> list[str]:
 
 def _get_trytes(node: IriNode, params: Params) -> Work:
     # A transaction that the node does not have reads as all nines.
-    names = texts(node, params, "hashes", 81)
+    names = strings(node, params, "hashes", 81)
 
     def run(now: Instant) -> Reply:
         found = (node.tangle.get(name, node.name) or transaction.GENESIS for name in names)
@@ -154,8 +154,8 @@ def _get_trytes(node: IriNode, params: Params) -> Work:
 
 
 def _get_balances(node: IriNode, params: Params, now: Instant) -> Document:
-    tangle, addresses = node.tangle, texts(node, params, "addresses", 81)
-    tips = texts(node, params, "tips", 81) if "tips" in params else []
+    tangle, addresses = node.tangle, strings(node, params, "addresses", 81)
+    tips = strings(node, params, "tips", 81) if "tips" in params else []
     if node.profile.release.legacy and not 0 < iri.integer(node, params, "threshold") <= 100:
         raise Rejected(error("Illegal 'threshold'"))
     for tip in tips:
@@ -173,13 +173,13 @@ def _get_balances(node: IriNode, params: Params, now: Instant) -> Document:
 
 
 def _were_addresses_spent_from(node: IriNode, params: Params, now: Instant) -> Document:
-    return {"states": [address in node.tangle.spent for address in texts(node, params, "addresses", 81)]}
+    return {"states": [address in node.tangle.spent for address in strings(node, params, "addresses", 81)]}
 
 
 def _get_inclusion_states(node: IriNode, params: Params, now: Instant) -> Document:
     legacy, confirmed = node.profile.release.legacy, node.tangle.confirmed
-    names = texts(node, params, "transactions", 81)
-    tips = texts(node, params, "tips", 81) if legacy else []
+    names = strings(node, params, "transactions", 81)
+    tips = strings(node, params, "tips", 81) if legacy else []
     require_synced(node, now)
     if any(node.tangle.get(tip) is None for tip in tips):
         raise Rejected(error("One of the tips is absent"))
@@ -189,15 +189,15 @@ def _get_inclusion_states(node: IriNode, params: Params, now: Instant) -> Docume
 
 
 def _check_consistency(node: IriNode, params: Params, now: Instant) -> Document:
-    tails = texts(node, params, "tails", 81)
+    tails = strings(node, params, "tails", 81)
     require_synced(node, now)
     for tail in tails:
-        held = node.tangle.get(tail)
-        if held is None or not node.tangle.is_solid(tail):
+        stored = node.tangle.get(tail)
+        if stored is None or not node.tangle.is_solid(tail):
             return {"state": False, "info": f"tails are not solid (missing a referenced tx): {tail}"}
-        if held.current_index != 0:
+        if stored.current_index != 0:
             raise Rejected(error(f"Invalid transaction, not a tail: {tail}"))
-        if not node.tangle.bundle_of(held):
+        if not node.tangle.bundle_of(stored):
             return {"state": False, "info": f"tails are not consistent (bundle is invalid): {tail}"}
     if not node.tangle.is_consistent(tails):
         reason = "would lead to inconsistent ledger state or below max depth"
@@ -229,13 +229,13 @@ def _get_transactions_to_approve(node: IriNode, params: Params) -> Work:
             return error("reference transaction not found")
         if is_old(now) and not node.profile.stall:
             return error("reference transaction is too old")
-        return _approved(node, reference if known else None, now)
+        return _select_tips(node, reference if known else None, now)
 
     return Work(run=run, hold=hold)
 
 
-def _approved(node: IriNode, reference: str | None, now: Instant) -> Reply:
-    """Two transactions that a new one may approve: old tips first, so that none is left behind."""
+def _select_tips(node: IriNode, reference: str | None, now: Instant) -> Reply:
+    """Select two transactions to approve, oldest tips first so that none is orphaned."""
     tangle, solid = node.tangle, node.tangle.hash_of(node.height(now))
     trunk = solid if tangle.get(solid) is not None else tangle.hash_of(tangle.height(now))
     tips = (tip for tip in tangle.tips if tip != trunk and tangle.is_solid(tip))
@@ -249,18 +249,18 @@ def _attach_to_tangle(node: IriNode, params: Params) -> Work:
     trunk = trytes(node, params, "trunkTransaction", 81)
     branch = trytes(node, params, "branchTransaction", 81)
     iri.integer(node, params, "minWeightMagnitude")
-    bodies = texts(node, params, "trytes", transaction.TRANSACTION_TRYTES)
+    bodies = strings(node, params, "trytes", transaction.TRANSACTION_TRYTES)
     done: list[str] = []
 
     def steps(now: Instant) -> Iterator[None]:
         previous = None
-        for place, body in enumerate(bodies):
+        for index, body in enumerate(bodies):
             new = transaction.attached(
                 body,
                 trunk=previous or trunk,
                 branch=trunk if previous else branch,
                 milliseconds=int(now * 1000),
-                nonce=transaction.made_up(f"{node.name}/nonce/{now}/{place}", 27),
+                nonce=transaction.fake_trytes(f"{node.name}/nonce/{now}/{index}", 27),
             )
             previous = transaction.hash_of(new)
             done.append(new)
@@ -279,7 +279,7 @@ def _interrupt_attaching(node: IriNode, params: Params) -> Work:
     return Work(run=lambda now: ok(), interrupts=True)
 
 
-def _stored(node: IriNode, bodies: list[str], holder: str | None = None) -> Work:
+def _store_work(node: IriNode, bodies: list[str], holder: str | None = None) -> Work:
     def steps(now: Instant) -> Iterator[None]:
         for body in bodies:
             node.tangle.add(body, holder)
@@ -289,25 +289,25 @@ def _stored(node: IriNode, bodies: list[str], holder: str | None = None) -> Work
 
 
 def _broadcast_transactions(node: IriNode, params: Params) -> Work:
-    bodies = texts(node, params, "trytes", transaction.TRANSACTION_TRYTES)
-    # The real node's pipeline drops what is not valid and says nothing.
-    return _stored(node, [body for body in bodies if _flaw(body) is None])
+    bodies = strings(node, params, "trytes", transaction.TRANSACTION_TRYTES)
+    # The real node's pipeline silently drops invalid transactions.
+    return _store_work(node, [body for body in bodies if _validation_error(body) is None])
 
 
 def _store_transactions(node: IriNode, params: Params) -> Work:
     try:
-        bodies = texts(node, params, "trytes", transaction.TRANSACTION_TRYTES)
+        bodies = strings(node, params, "trytes", transaction.TRANSACTION_TRYTES)
     except Rejected as rejected:
         text = next(iter(rejected.reply.document.values()), "null")
         raise Rejected(error(f"Error: {text}")) from rejected
     for body in bodies:
-        if (flaw := _flaw(body)) is not None:
-            raise Rejected(error(f"Error: {flaw}"))
-    return _stored(node, bodies, node.name)
+        if (problem := _validation_error(body)) is not None:
+            raise Rejected(error(f"Error: {problem}"))
+    return _store_work(node, bodies, node.name)
 
 
-def _flaw(body: str) -> str | None:
-    """What makes a transaction one that no node takes."""
+def _validation_error(body: str) -> str | None:
+    """The reason why nodes reject this transaction, or None."""
     if abs(transaction.value_of(transaction.field(body, "value"))) > transaction.SUPPLY:
         return "Invalid transaction value"
     if transaction.field(body, "trunk") == transaction.NULL_HASH == transaction.field(body, "branch"):
@@ -315,11 +315,11 @@ def _flaw(body: str) -> str | None:
     return None
 
 
-def _answered(answer: Callable[[IriNode, Params, Instant], Document]) -> Handler:
-    return lambda node, params: Work(run=lambda now: ok(**answer(node, params, now)))
+def _as_handler(command: Callable[[IriNode, Params, Instant], Document]) -> Handler:
+    return lambda node, params: Work(run=lambda now: ok(**command(node, params, now)))
 
 
-_ANSWERS: Final[Mapping[str, Callable[[IriNode, Params, Instant], Document]]] = {
+_SIMPLE_COMMANDS: Final[Mapping[str, Callable[[IriNode, Params, Instant], Document]]] = {
     "addNeighbors": _add_neighbors,
     "checkConsistency": _check_consistency,
     "getBalances": _get_balances,
@@ -335,10 +335,10 @@ _ANSWERS: Final[Mapping[str, Callable[[IriNode, Params, Instant], Document]]] = 
     "setApiRateLimit": _set_api_rate_limit,
     "wereAddressesSpentFrom": _were_addresses_spent_from,
 }
-"""The commands of which nothing needs to be checked before the node has time for them."""
+"""Commands that need no validation before a worker picks them up."""
 
 COMMANDS: Final[Mapping[str, Handler]] = {
-    **{name: _answered(answer) for name, answer in _ANSWERS.items()},
+    **{name: _as_handler(answer) for name, answer in _SIMPLE_COMMANDS.items()},
     "attachToTangle": _attach_to_tangle,
     "broadcastTransactions": _broadcast_transactions,
     "findTransactions": _find_transactions,

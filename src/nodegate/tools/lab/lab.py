@@ -1,4 +1,4 @@
-"""A whole lab: any number of simulated nodes on the loopback that share one network, in this process."""
+"""The in-process lab: any number of simulated nodes on the loopback that share one network."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import Final, Literal, Self, TypeVar, cast
 from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import faults, iri
-from nodegate.tools.lab.beacon import EVENTS, BeaconNode
+from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconNode
 from nodegate.tools.lab.chain import Chain, ChainNode
 from nodegate.tools.lab.connection import Connection, Listener
 from nodegate.tools.lab.evm import EvmNode
@@ -33,8 +33,8 @@ from nodegate.tools.lab.tangle import Tangle
 
 __all__ = ["KINDS", "LOOPBACK", "Kind", "Lab", "LabOptions", "remote_limited"]
 
-_PER_BLOCK: Final = 250  # addresses used in each 127.x.y.0/24
-_MAX_SHARED: Final = 200 * _PER_BLOCK * _PER_BLOCK
+_ADDRESSES_PER_SUBNET: Final = 250  # addresses used in each 127.x.y.0/24
+_MAX_ADDRESSES: Final = 200 * _ADDRESSES_PER_SUBNET * _ADDRESSES_PER_SUBNET
 Kind = Literal["iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc"]
 KINDS: Final[tuple[Kind, ...]] = ("iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc")
 _INTERVAL: Final = Seconds(2.0)
@@ -43,14 +43,14 @@ _SPREAD: Final = Seconds(0.2)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabOptions:
-    """What is common to all nodes of a lab. Times are in seconds.
+    """Options shared by all nodes of a lab. Times are in seconds.
 
-    `interval` is the time between two milestones (blocks); the real coordinator took about a minute, a lab is
-    watched. `spread` is the largest delay after which a node sees a new milestone. `pow` opens attachToTangle
-    to everybody, and has HORNET nodes do the proof of work of others; `trust_loopback` exempts the loopback from the remote limits, as the real node does, which
-    in a lab would leave nothing to see. `release` is one of `nodegate.tools.lab.iri.RELEASES`. `plugins` are
-    programs to which nodes pass requests on, the URL by the route: of HORNET nodes such as `mqtt/v1`, of beacon nodes the
-    events.
+    `interval` is the time between milestones (blocks), much shorter than the real coordinator's minute so that
+    there is something to watch. `spread` is the maximum delay before a node sees a new milestone. `pow` opens
+    attachToTangle to all clients and enables remote proof of work on HORNET nodes. `trust_loopback` exempts the
+    loopback from the remote limits as real nodes do, which in a lab disables them. `release` is one of
+    `nodegate.tools.lab.iri.RELEASES`. `plugins` maps routes to the URLs that nodes forward them to: a route such as
+    `mqtt/v1` for HORNET nodes, the events path for beacon nodes.
     """
 
     seed: str = "nodegate"
@@ -60,9 +60,9 @@ class LabOptions:
     pow: bool = False
     trust_loopback: bool = False
     neighbors: int = 3
-    stall: Seconds = iri.STALL
-    walk: Seconds = iri.WALK
-    work: Seconds = iri.POW
+    stall: Seconds = iri.STALL_SECONDS
+    walk: Seconds = iri.WALK_SECONDS
+    work: Seconds = iri.POW_SECONDS
     workers: int = WORKERS
     plugins: Mapping[str, str] = field(default_factory=dict)
 
@@ -71,14 +71,14 @@ Network = TypeVar("Network", bound=Chain)
 
 
 class Lab:
-    """Simulated nodes, their network, and the switches for their faults.
+    """Simulated nodes, their network, and fault injection.
 
     `start` may be called again to add nodes of another kind; `add` adds one. All nodes of one kind share one
     growing chain of milestones or blocks. Use it as an async context manager, or call `stop`.
     """
 
     def __init__(self, options: LabOptions | None = None) -> None:
-        """Raises Refused for a release or an interval that cannot be."""
+        """Raises Refused for an invalid release or interval."""
         self.options = options or LabOptions()
         if self.options.release not in RELEASES:
             raise Refused(f"unknown release {self.options.release!r}: choose one of {', '.join(RELEASES)}")
@@ -89,17 +89,17 @@ class Lab:
         self._listeners: dict[str, Listener] = {}  # by node
         self._addresses = map(_address, count())
         self._common_port = 0
-        """That of all nodes with an address of their own."""
+        """The port shared by all nodes that have their own address."""
         self._ticker: asyncio.Task[None] | None = None
         self._epoch = time.time() - time.monotonic()
 
     def now(self) -> Instant:
-        """The lab's clock: seconds since the epoch, never stepping."""
+        """The lab's clock: Unix time, but monotonic."""
         return Instant(self._epoch + time.monotonic())
 
     @property
     def tangle(self) -> Tangle | None:
-        """What the IRI nodes share, None while there are none."""
+        """The ledger shared by the IRI nodes; None until one is started."""
         found = self._networks.get(Tangle)
         return found if isinstance(found, Tangle) else None
 
@@ -113,7 +113,7 @@ class Lab:
         try:
             return self._nodes[name]
         except KeyError:
-            raise NotFound(f"this lab has no node {name!r}: it has {_some(self._nodes)}") from None
+            raise NotFound(f"this lab has no node {name!r}: it has {_format_names(self._nodes)}") from None
 
     async def start(
         self,
@@ -126,15 +126,15 @@ class Lab:
     ) -> tuple[NodeServer, ...]:
         """Start `count` nodes and return them.
 
-        Ports are `base_port`, `base_port` + 1 and so on, or chosen by the system when it is 0. With
-        `addresses` each node has its own loopback address 127.x.y.z and all share one port. The nodes have the
-        `habits` in turn. Raises as `add` does; no node of this call is left then.
+        Ports count up from `base_port`, or are chosen by the system if it is 0. With `addresses` each node has its
+        own loopback address 127.x.y.z and all share one port. `habits` are assigned round robin. Raises the same
+        errors as `add`, after removing the nodes that this call started.
         """
         started: list[NodeServer] = []
         try:
-            for place in range(count):
-                port = base_port + place if base_port and not addresses else base_port
-                habit = habits[place % len(habits)] if habits else ""
+            for index in range(count):
+                port = base_port + index if base_port and not addresses else base_port
+                habit = habits[index % len(habits)] if habits else ""
                 started.append(await self.add(kind, port=port, addresses=addresses, habit=habit))
         except BaseException:
             for node in started:
@@ -151,22 +151,21 @@ class Lab:
         addresses: bool = False,
         habit: str = "",
     ) -> NodeServer:
-        """Start one more node; one with a habit (of `nodegate.tools.lab.habits`) is named after it.
+        """Start one more node. A node with a habit (see `nodegate.tools.lab.habits`) is named after it by default.
 
-        Raises Conflict when its name is taken, Unavailable when its port is, Refused for a habit that it cannot
-        have.
+        Raises Conflict if the name is taken, Unavailable if the port is in use, and Refused for an invalid habit.
         """
         if habit and (kind != "evm" or habit not in HABITS):
             raise Refused(f"no {kind} node has the habit {habit!r}: EVM nodes have {', '.join(HABITS)}")
         name = name or self._free_name(habit or kind)
         if name in self._nodes:
             raise Conflict(f"this lab already has a node {name!r}")
-        simulated = self._simulated(kind, name, HABITS.get(habit, NONE))
+        simulated = self._create_node(kind, name, HABITS.get(habit, NONE))
         host = next(self._addresses) if addresses else LOOPBACK
         node = NodeServer(host=host, simulated=simulated, now=self.now, workers=self.options.workers)
         node.path = HABITS.get(habit, NONE).path
-        speaks = GrpcConnection if kind == "rebased-grpc" else Connection
-        listener = Listener(lambda: speaks(node), host=host)
+        factory = GrpcConnection if kind == "rebased-grpc" else Connection
+        listener = Listener(lambda: factory(node), host=host)
         await listener.start(self._common_port or port if addresses else port)
         node.port = listener.port
         if addresses:
@@ -178,26 +177,26 @@ class Lab:
         return node
 
     async def remove(self, name: str) -> None:
-        """Stop one node for good: its connections are reset and its port is free. Raises NotFound."""
+        """Stop a node permanently, resetting its connections and releasing its port. Raises NotFound."""
         node = self.node(name)
         await self._listeners.pop(name).close()
         del self._nodes[name]
-        await _ended(node)
+        await _shut_down(node)
 
     async def fault(self, name: str, fault: Fault | FaultName | str, **parameters: float | int | str) -> None:
-        """Give the node a fault, in place of the one it has: `fault("iri-2", "lag", milestones=20)`.
+        """Inject a fault, replacing the current one: `fault("iri-2", "lag", milestones=20)`.
 
-        Returns when it is in force. Raises NotFound, and BadDocument for a fault that cannot be.
+        Returns once it is active. Raises NotFound, or BadDocument for an invalid fault.
         """
-        await self._suffer(name, fault if isinstance(fault, Fault) else faults.fault(fault, **parameters))
+        await self._set_fault(name, fault if isinstance(fault, Fault) else faults.fault(fault, **parameters))
 
     async def heal(self, name: str) -> None:
-        """Take the node's fault away; a node that refused listens again on the same port. Raises NotFound."""
-        await self._suffer(name, None)
+        """Clear the node's fault; after `refuse` it listens again on the same port. Raises NotFound."""
+        await self._set_fault(name, None)
 
-    async def _suffer(self, name: str, fault: Fault | None) -> None:
+    async def _set_fault(self, name: str, fault: Fault | None) -> None:
         node = self.node(name)
-        node.suffer(fault)
+        node.set_fault(fault)
         if fault is not None and fault.name is FaultName.REFUSE:
             await self._listeners[name].pause()
             node.reset_all()
@@ -205,7 +204,7 @@ class Lab:
             await self._listeners[name].resume()
 
     async def stop(self) -> None:
-        """Stop everything; calling it twice is harmless."""
+        """Stop everything. Idempotent."""
         if self._ticker is not None:
             self._ticker.cancel()
             with suppress(asyncio.CancelledError):
@@ -228,70 +227,67 @@ class Lab:
                 network.extend(self.now())
 
     def _network(self, kind: type[Network]) -> Network:
-        """What all nodes of one kind share, made with the first of them."""
+        """The chain shared by all nodes of one kind, created on first use."""
         if kind not in self._networks:
             options = self.options
             self._networks[kind] = kind(seed=options.seed, now=self.now(), step=options.interval)
         return cast(Network, self._networks[kind])
 
-    def _simulated(self, kind: Kind, name: str, habit: Habit) -> ChainNode:
+    def _create_node(self, kind: Kind, name: str, habit: Habit) -> ChainNode:
         options = self.options
-        chance = random.Random(f"{options.seed}/{name}")
-        delay = Seconds(chance.uniform(0, options.spread))
+        rng = random.Random(f"{options.seed}/{name}")
+        delay = Seconds(rng.uniform(0, options.spread))
         if kind == "beacon":
-            events = options.plugins.get(EVENTS)
+            events = options.plugins.get(EVENTS_PATH)
             return BeaconNode(self._network(Chain), name=name, delay=delay, events=events)
         if kind == "evm":
-            peers = 5 + chance.randrange(20)
+            peers = 5 + rng.randrange(20)
             return EvmNode(self._network(Chain), name=name, delay=delay, peers=peers, habit=habit)
         if kind == "hornet":
             network = self._network(Stardust)
             return StardustNode(network, name=name, delay=delay, pow=options.pow, programs=options.plugins)
         if kind in {"rebased", "rebased-grpc"}:
-            speaks = RebasedGrpcNode if kind == "rebased-grpc" else RebasedNode
-            return speaks(self._network(Ledger), name=name, delay=delay)
+            factory = RebasedGrpcNode if kind == "rebased-grpc" else RebasedNode
+            return factory(self._network(Ledger), name=name, delay=delay)
         profile = IriProfile(
             id=name,
             release=RELEASES[options.release],
             remote_limited=remote_limited(options),
-            neighbors=tuple(f"tcp://192.0.2.{1 + place}:15600" for place in range(options.neighbors)),
+            neighbors=tuple(f"tcp://192.0.2.{1 + index}:15600" for index in range(options.neighbors)),
             delay=delay,
-            solidify=Seconds(chance.uniform(0, options.spread / 2)),
+            solidify=Seconds(rng.uniform(0, options.spread / 2)),
             stall=options.stall,
             walk=options.walk,
             work=options.work,
         )
         return IriNode(profile, self._network(Tangle), COMMANDS)
 
-    def _free_name(self, word: str) -> str:
-        place = len(self._nodes) + 1
-        while f"{word}-{place}" in self._nodes:
-            place += 1
-        return f"{word}-{place}"
+    def _free_name(self, prefix: str) -> str:
+        index = len(self._nodes) + 1
+        while f"{prefix}-{index}" in self._nodes:
+            index += 1
+        return f"{prefix}-{index}"
 
     def __repr__(self) -> str:
         return f"<Lab nodes={len(self._nodes)} release={self.options.release} tangle={self.tangle}>"
 
 
 def remote_limited(options: LabOptions) -> frozenset[str]:
-    """The commands that a lab's IRI nodes refuse to strangers, who are all clients unless the loopback is
-    trusted."""
+    """The commands that a lab's IRI nodes refuse to remote clients: all clients, unless the loopback is trusted."""
     if options.trust_loopback:
         return frozenset()
     limited = RELEASES[options.release].remote_limited
     return limited - iri.POW_COMMANDS if options.pow else limited
 
 
-def _address(place: int) -> str:
-    """The loopback address of the node at `place` of those that have one of their own."""
-    if place >= _MAX_SHARED:
-        raise Refused(f"at most {_MAX_SHARED} nodes can have an address of their own")
-    block, last = divmod(place, _PER_BLOCK)
-    return f"127.{1 + block // _PER_BLOCK}.{block % _PER_BLOCK}.{1 + last}"
+def _address(index: int) -> str:
+    if index >= _MAX_ADDRESSES:
+        raise Refused(f"at most {_MAX_ADDRESSES} nodes can have an address of their own")
+    block, last = divmod(index, _ADDRESSES_PER_SUBNET)
+    return f"127.{1 + block // _ADDRESSES_PER_SUBNET}.{block % _ADDRESSES_PER_SUBNET}.{1 + last}"
 
 
-async def _ended(node: NodeServer) -> None:
-    """Reset the node's connections and end what it was doing."""
+async def _shut_down(node: NodeServer) -> None:
     node.reset_all()
     tasks = list(node.tasks)
     for task in tasks:
@@ -299,7 +295,6 @@ async def _ended(node: NodeServer) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _some(names: Iterable[str]) -> str:
-    """A few of the names, for a message."""
+def _format_names(names: Iterable[str]) -> str:
     listed = list(names)
     return ", ".join(listed[:5]) + (f" and {len(listed) - 5} more" if len(listed) > 5 else "") or "none"

@@ -1,8 +1,7 @@
-"""A stream of client requests that is counted and timed.
+"""Load generator: a stream of client requests, counted and timed.
 
-It speaks HTTP/1.1 itself, without a client library: a library may quietly send a request again when a
-connection breaks, and what this measures is exactly whether that would have been needed. Only the loopback is
-a target: this is a tool for a lab, not for the nodes of others.
+It implements HTTP/1.1 itself because a client library may silently retry on a broken connection, hiding the very
+failures that this measures. Targets must be on the loopback: this is a lab tool, not one for other people's nodes.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ from urllib.parse import urlsplit
 from nodegate.common.addresses import url_port
 from nodegate.common.errors import Malformed, Refused, Unsafe
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.http1 import Answer, read_answer
+from nodegate.tools.lab.http1 import Response, read_response
 
 NODE_HEADER: Final = "x-nodegate-node"
-# Nodes are measured, not the gateway's cache.
+# Bypass the gateway's cache, so that the nodes are measured.
 IRI_HEADERS: Final = {
     "Content-Type": "application/json", "X-IOTA-API-Version": "1", "Cache-Control": "no-cache",
 }  # fmt: skip
@@ -36,22 +35,21 @@ _TIMEOUT: Final = Seconds(10.0)
 _DURATION: Final = Seconds(600.0)
 _NO_TIME: Final = Seconds(0.0)
 _MAX_CONNECTIONS: Final = 5_000
-_PAUSE: Final = 0.05  # after a failure, so that a refused connection is not tried in a busy loop
-_SAMPLES: Final = 20
-_MAX_HEAD: Final = 64 * 1024
+_RETRY_DELAY: Final = 0.05  # after a failure; avoids a busy loop when connections are refused
+_MAX_SAMPLES: Final = 20
+_MAX_HEAD_BYTES: Final = 64 * 1024
 _MAX_NODES: Final = 20_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadOptions:
-    """What to send, and how much of it.
+    """The requests to send, and how many.
 
-    `bodies` are sent in turn. `rate` is requests per second over all connections, None for as fast as
-    answers come; with a rate a latency counts from the moment the request was due, so that a stall cannot
-    hide behind the requests that were not sent. `duration` and `requests` bound the stream, whichever comes
-    first. `expect` are bytes that a good answer contains. `tls` is for an https URL; None checks
-    certificates as usual. `clients` are the addresses that the connections come from, None for one each: to a
-    gateway they are as many clients.
+    `bodies` are sent in turn. `rate` is requests per second over all connections (None: unlimited). With a rate,
+    latency counts from when a request was due, so that a stall is not hidden by coordinated omission. The stream
+    ends after `duration` or `requests`, whichever comes first. A successful response must contain `expect`. `tls` is
+    for https URLs (None: default certificate checks). `clients` is the number of source addresses, each a separate
+    client to a gateway (None: one per connection).
     """
 
     url: str
@@ -70,11 +68,11 @@ class LoadOptions:
 
 @dataclass(slots=True, kw_only=True)
 class LoadReport:
-    """What came of the stream so far.
+    """The results of a load so far.
 
-    `failed` counts by reason in words (`refused`, `timeout`, `closed`, `status 503`, `malformed`,
-    `unexpected`, …); `by_node` counts good answers by the node that the gateway names, `latencies` those by their
-    seconds, which have three digits. `samples` are the first failures, one sentence each.
+    `failed` counts by reason (`refused`, `timeout`, `closed`, `status 503`, `malformed`, `unexpected`, …). Successes
+    are counted in `by_node` by the node that the gateway reports, and in `latencies` by seconds (three significant
+    digits). `samples` describes the first failures.
     """
 
     ok: int = 0
@@ -87,32 +85,30 @@ class LoadReport:
 
     @property
     def failures(self) -> int:
-        """All requests that got no good answer."""
         return self.failed.total()
 
     @property
     def per_second(self) -> float:
-        """Good answers per second."""
+        """Successful responses per second."""
         return self.ok / self.seconds if self.seconds > 0 else 0.0
 
     @property
     def p99(self) -> Seconds | None:
-        """The latency that 99 of 100 stay within."""
         return self.percentile(0.99)
 
     def percentile(self, share: float) -> Seconds | None:
-        """The latency that `share` (0 to 1) of all stay within; None when there are none."""
-        by_length = sorted(self.latencies)
-        counts = list(accumulate(self.latencies[each] for each in by_length))
-        return Seconds(by_length[bisect_left(counts, max(1, share * counts[-1]))]) if counts else None
+        """The latency at quantile `share` (0 to 1); None without data."""
+        ordered = sorted(self.latencies)
+        counts = list(accumulate(self.latencies[each] for each in ordered))
+        return Seconds(ordered[bisect_left(counts, max(1, share * counts[-1]))]) if counts else None
 
     def milliseconds(self, share: float, digits: int = 3) -> float | None:
-        """The same for documents."""
+        """`percentile` in milliseconds, rounded."""
         value = self.percentile(share)
         return None if value is None else round(value * 1000, digits)
 
     def document(self) -> dict[str, Any]:
-        """For JSON; latencies in milliseconds."""
+        """JSON form, with latencies in milliseconds."""
         shares = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
         return {
             "ok": self.ok,
@@ -129,8 +125,6 @@ class LoadReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """Where a client connects to."""
-
     host: str
     port: int
     path: str
@@ -139,8 +133,7 @@ class Target:
 
 
 class ClientConnection:
-    """One connection that is opened when it is needed and kept as long as the server keeps it. It comes from the
-    address `source` of this machine, None for the one that the system chooses."""
+    """A keep-alive connection, opened on demand from the local address `source` (None: the system's choice)."""
 
     def __init__(self, target: Target, *, without_body: bool, source: str | None = None) -> None:
         self._target = target
@@ -148,38 +141,37 @@ class ClientConnection:
         self._without_body = without_body
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
-    async def exchange(self, head: bytes, body: bytes) -> Answer:
-        """Send one request and read its answer. Raises OSError, EOFError or Malformed."""
+    async def exchange(self, head: bytes, body: bytes) -> Response:
+        """Send one request and read its response. Raises OSError, EOFError or Malformed."""
         if self._streams is not None and self._streams[0].at_eof():
-            self.close()  # closed by the server while nothing was under way: no request is lost
+            self.close()  # the server closed it while idle: no request is lost
         if self._streams is None:
             target = self._target
             self._streams = await asyncio.open_connection(
-                target.host, target.port, ssl=target.tls, limit=_MAX_HEAD, local_addr=self._source
+                target.host, target.port, ssl=target.tls, limit=_MAX_HEAD_BYTES, local_addr=self._source
             )
         reader, writer = self._streams
         writer.write(head + body)
-        answer = await read_answer(reader, without_body=self._without_body)
-        if not answer.keep_alive:
+        response = await read_response(reader, without_body=self._without_body)
+        if not response.keep_alive:
             self.close()
-        return answer
+        return response
 
     def close(self) -> None:
-        """Close the connection, if there is one."""
         if self._streams is not None:
             self._streams[1].close()
             self._streams = None
 
 
 class Load:
-    """A stream of requests in the background, on connections that are kept open.
+    """A background stream of requests on keep-alive connections.
 
     Use it as an async context manager, or call `start` and `stop`. It ends by itself after
     `LoadOptions.duration` or `LoadOptions.requests`.
     """
 
     def __init__(self, options: LoadOptions) -> None:
-        """Raises Unsafe for a target that is not the loopback, Refused for options that cannot be."""
+        """Raises Unsafe for a target off the loopback, Refused for invalid options."""
         self.options = options
         self._target = _target(options)
         self._request_heads = heads(options, self._target)
@@ -188,31 +180,29 @@ class Load:
         self._began = 0.0
         self._ended = 0.0
         self._started = 0.0
-        self._taken = 0
+        self._next_index = 0
         self._stopping = asyncio.Event()
 
     @property
     def running(self) -> bool:
-        """Whether requests are still being sent."""
         return any(not worker.done() for worker in self._workers)
 
     async def start(self) -> None:
-        """Begin; returns at once. Raises Refused when it was started before."""
+        """Start in the background. Raises Refused if already started."""
         if self._workers:
             raise Refused("a load runs once: make another one")
         self._began = self._started = time.monotonic()
         self._workers = [
-            asyncio.create_task(self._work(place), name=f"load {place}")
-            for place in range(self.options.connections)
+            asyncio.create_task(self._work(index), name=f"load {index}")
+            for index in range(self.options.connections)
         ]
 
     async def stop(self) -> LoadReport:
-        """Send nothing more, wait for the answers under way, and report. Raises what went wrong within."""
+        """Stop sending, wait for in-flight requests, and report. Re-raises any worker's exception."""
         self._stopping.set()
         return await self.wait()
 
     async def wait(self) -> LoadReport:
-        """Wait for the end that the options set, and report."""
         try:
             await asyncio.gather(*self._workers)
         finally:
@@ -222,12 +212,12 @@ class Load:
         return self.report()
 
     def report(self) -> LoadReport:
-        """What came of it so far."""
+        """The results so far."""
         until = self._ended or time.monotonic()
         return replace(deepcopy(self._counts), seconds=Seconds(until - self._began if self._began else 0.0))
 
     def restart_counts(self) -> LoadReport:
-        """Report, and count from zero again: the figures of one phase of a story."""
+        """Report and reset the counters, to measure one phase at a time."""
         report = self.report()
         self._counts = LoadReport()
         self._began = time.monotonic()
@@ -241,35 +231,33 @@ class Load:
         await self.stop()
 
     async def _work(self, number: int) -> None:
-        """The share of the connection `number` in the stream."""
         options = self.options
         source = _source(self._target.host, number % (options.clients or options.connections))
         connection = ClientConnection(self._target, without_body=options.method == "HEAD", source=source)
         try:
-            while not self._over():
-                place, self._taken = self._taken, self._taken + 1
-                due = await self._due(place)
+            while not self._finished():
+                index, self._next_index = self._next_index, self._next_index + 1
+                due = await self._wait_until_due(index)
                 if due is None:
                     return
-                if not await self._exchange(connection, place, due):
-                    await asyncio.sleep(_PAUSE)
+                if not await self._exchange(connection, index, due):
+                    await asyncio.sleep(_RETRY_DELAY)
         finally:
             connection.close()
 
-    def _over(self) -> bool:
+    def _finished(self) -> bool:
         options = self.options
         return (
             self._stopping.is_set()
             or time.monotonic() >= self._started + options.duration
-            or (options.requests is not None and self._taken >= options.requests)
+            or (options.requests is not None and self._next_index >= options.requests)
         )
 
-    async def _due(self, place: int) -> float | None:
-        """When the request at `place` is to be sent, once that moment has come; None when the stream ends
-        before."""
+    async def _wait_until_due(self, index: int) -> float | None:
+        """Wait until request `index` is due and return that time; None if the stream ends first."""
         if self.options.rate is None:
             return time.monotonic()
-        due = self._started + place / self.options.rate
+        due = self._started + index / self.options.rate
         if due >= self._started + self.options.duration:
             return None
         with suppress(TimeoutError):
@@ -277,38 +265,37 @@ class Load:
                 await self._stopping.wait()
         return None if self._stopping.is_set() else due
 
-    async def _exchange(self, connection: ClientConnection, place: int, due: float) -> bool:
-        """One request and its answer, counted. False when it failed."""
-        head, body = self._request_heads[place % len(self._request_heads)]
+    async def _exchange(self, connection: ClientConnection, index: int, due: float) -> bool:
+        """Send and count one request. Returns False if it failed."""
+        head, body = self._request_heads[index % len(self._request_heads)]
         try:
             async with asyncio.timeout(self.options.timeout):
-                answer = await connection.exchange(head, body)
+                response = await connection.exchange(head, body)
         except (OSError, EOFError, Malformed, TimeoutError) as error:
             connection.close()
-            self._failed(_reason(error), f"{type(error).__name__}: {error}")
+            self._record_failure(_reason(error), f"{type(error).__name__}: {error}")
             return False
-        self._counts.by_status[answer.status] += 1
-        if not 200 <= answer.status < 300:
-            self._failed(f"status {answer.status}", answer.body[:200].decode("utf-8", "replace"))
+        self._counts.by_status[response.status] += 1
+        if not 200 <= response.status < 300:
+            self._record_failure(f"status {response.status}", response.body[:200].decode("utf-8", "replace"))
             return False
-        if self.options.expect not in answer.body:
-            self._failed("unexpected", answer.body[:200].decode("utf-8", "replace"))
+        if self.options.expect not in response.body:
+            self._record_failure("unexpected", response.body[:200].decode("utf-8", "replace"))
             return False
         self._counts.ok += 1
         self._counts.latencies[float(f"{time.monotonic() - due:.3g}")] += 1
-        node = answer.headers.get(NODE_HEADER)
+        node = response.headers.get(NODE_HEADER)
         if node is not None and (node in self._counts.by_node or len(self._counts.by_node) < _MAX_NODES):
             self._counts.by_node[node] += 1
         return True
 
-    def _failed(self, reason: str, detail: str) -> None:
+    def _record_failure(self, reason: str, detail: str) -> None:
         self._counts.failed[reason] += 1
-        if len(self._counts.samples) < _SAMPLES:
+        if len(self._counts.samples) < _MAX_SAMPLES:
             self._counts.samples.append(f"{time.monotonic() - self._began:.3f} s: {reason}: {detail}")
 
 
 def _reason(error: BaseException) -> str:
-    """Why a request failed, from a small set of words."""
     reasons: tuple[tuple[type[BaseException], str], ...] = (
         (TimeoutError, "timeout"),
         (ConnectionRefusedError, "refused"),
@@ -318,7 +305,7 @@ def _reason(error: BaseException) -> str:
         (ssl.SSLError, "tls"),
         (Malformed, "malformed"),
     )
-    return next((words for kind, words in reasons if isinstance(error, kind)), "network")
+    return next((reason for kind, reason in reasons if isinstance(error, kind)), "network")
 
 
 def _target(options: LoadOptions) -> Target:
@@ -336,7 +323,7 @@ def _target(options: LoadOptions) -> Target:
 def target_of(
     url: str, schemes: Collection[str] = ("http", "https"), tls: ssl.SSLContext | None = None
 ) -> Target:
-    """What is at this URL. Raises Unsafe off the loopback, Refused for what is no URL with one of the schemes."""
+    """Parse a target URL. Raises Unsafe off the loopback, Refused for an invalid URL or scheme."""
     parts = urlsplit(url)
     if parts.scheme not in schemes or not parts.hostname:
         raise Refused(f"{url!r} is not a URL such as http://127.0.0.1:14267")
@@ -350,7 +337,7 @@ def target_of(
 
 
 def loopback(host: str) -> str:
-    """The loopback address that `host` is. Raises Unsafe for any other host, whatever it would resolve to."""
+    """The loopback address for `host`. Raises Unsafe for any other host, whatever it would resolve to."""
     if host == "localhost" or host.endswith(".localhost"):
         return "127.0.0.1"
     try:
@@ -362,7 +349,7 @@ def loopback(host: str) -> str:
 
 
 def _source(target: str, number: int) -> str | None:
-    """An address for the client `number`: on Linux all of 127.0.0.0/8 is this machine. IPv6 has one loopback address."""
+    """The source address of client `number`. On Linux all of 127.0.0.0/8 is local; IPv6 has only one loopback."""
     return f"127.0.{number // 250}.{number % 250 + 1}" if "." in target else None
 
 
@@ -375,5 +362,5 @@ def heads(options: LoadOptions, target: Target) -> list[tuple[bytes, bytes]]:
     if any(char in line for line in lines for char in "\r\n\0"):
         raise Refused("headers: a line break in a header")
     lengths = ([f"Content-Length: {len(body)}"] if body else [] for body in options.bodies)
-    written = ("\r\n".join([*lines, *length, "", ""]).encode("latin-1") for length in lengths)
-    return list(zip(written, options.bodies, strict=True))
+    encoded = ("\r\n".join([*lines, *length, "", ""]).encode("latin-1") for length in lengths)
+    return list(zip(encoded, options.bodies, strict=True))

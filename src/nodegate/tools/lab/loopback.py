@@ -1,4 +1,4 @@
-"""A web server on the loopback, which the simulated servers that aiohttp answers for have in common."""
+"""Base class of the lab's aiohttp servers on the loopback."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 class LoopbackServer:
-    """Serves what `_runner` makes; use it as an async context manager, or call `start` and `stop`."""
+    """Serves the app from `_runner`. Use it as an async context manager, or call `start` and `stop`."""
 
-    taken = "port {port} cannot be used: {why}"
-    """What is said when somebody else has the port."""
+    bind_error = "port {port} cannot be used: {why}"
+    """Error message template for a port that is in use."""
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.port = 0
@@ -25,26 +25,26 @@ class LoopbackServer:
 
     @property
     def url(self) -> str:
-        """Where it is, once it is started."""
+        """The base URL, valid after `start`."""
         return f"http://{LOOPBACK}:{self.port}"
 
     def _runner(self) -> web.BaseRunner:
         raise NotImplementedError
 
     async def start(self, port: int = 0) -> str:
-        """Listen (0: on a port that the system chooses); returns the URL. Raises Unavailable when the port is taken."""
+        """Listen on `port` (0: any free port) and return the URL. Raises Unavailable if the port is in use."""
         self._running = self._runner()
         await self._running.setup()
         try:
             await web.TCPSite(self._running, LOOPBACK, port, ssl_context=self._tls).start()
         except OSError as error:
             await self.stop()
-            raise Unavailable(self.taken.format(port=port, why=error.strerror or error)) from error
+            raise Unavailable(self.bind_error.format(port=port, why=error.strerror or error)) from error
         self.port = self._running.addresses[0][1]
         return self.url
 
     async def stop(self) -> None:
-        """Stop listening; calling it twice is harmless."""
+        """Stop listening. Idempotent."""
         if self._running is not None:
             await self._running.cleanup()
             self._running = None

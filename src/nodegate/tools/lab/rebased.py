@@ -1,4 +1,4 @@
-"""A simulated full node of IOTA Rebased: its JSON-RPC, one call in each request, and `/health`. Pure."""
+"""A simulated IOTA Rebased full node: JSON-RPC without batches, and `/health`. Pure."""
 
 from __future__ import annotations
 
@@ -12,22 +12,37 @@ from urllib.parse import parse_qs
 from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import rebased_documents as documents
-from nodegate.tools.lab.answers import Rejected, Reply, node_error, not_posted, rpc_answer, rpc_refusal
 from nodegate.tools.lab.chain import ChainNode
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.rebased_ledger import GAS_PRICE, Coin, Effects, Executed, Ledger, checked, execute
+from nodegate.tools.lab.outcomes import (
+    Rejected,
+    Reply,
+    non_post_reply,
+    rpc_error_response,
+    rpc_rejection,
+    rpc_response,
+)
+from nodegate.tools.lab.rebased_ledger import (
+    GAS_PRICE,
+    Coin,
+    Effects,
+    Executed,
+    Ledger,
+    execute,
+    validate_inputs,
+)
 from nodegate.tools.lab.rebased_transaction import Document, Transaction, base58, decode, digest_of
 
 PATHS: Final = ("/", "/json-rpc", "/public")
-EPOCH: Final = 100_000
-"""Checkpoints in an epoch, of which a lab never sees the end."""
+CHECKPOINTS_PER_EPOCH: Final = 100_000
+"""Large enough that a lab never reaches the end of an epoch."""
 VERSION: Final = "1.15.1"
 MAX_PAGE: Final = 50
 MAX_CHECKPOINTS: Final = 100
 _INVALID: Final = -32602
 _TRANSACTION_REFUSED: Final = -32002
-_NO_SIGNATURE: Final = "A" * 64  # nobody signs checkpoints here
+_NO_SIGNATURE: Final = "A" * 64  # lab checkpoints are not signed
 _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
 Value = TypeVar("Value")
@@ -45,48 +60,48 @@ class RebasedNode(ChainNode):
 
     def lowest(self, now: Instant) -> int:
         """The oldest checkpoint that the node still has, apart from the very first one."""
-        kept = self.blocks_of(FaultName.PRUNED)
+        kept = self.fault_blocks(FaultName.PRUNED)
         return max(0, self.height(now) - kept + 1) if kept else 0
 
     @property
     def network(self) -> str:
-        """The first bytes of the first checkpoint's digest, which name the network."""
-        first = -1 if self.has(FaultName.WRONG_CHAIN) else 0
+        """The chain identifier: the first bytes of the genesis checkpoint's digest."""
+        first = -1 if self.has_fault(FaultName.WRONG_CHAIN) else 0
         return self.chain.hash_of(first)[2:10]
 
-    def knows(self, done: Executed, now: Instant) -> bool:
-        """Whether the node has seen a transaction: its own at once, all others with their checkpoint."""
-        return done.node == self.name or done.checkpoint <= self.height(now)
+    def knows(self, executed: Executed, now: Instant) -> bool:
+        """True if the node has seen a transaction: its own immediately, others with their checkpoint."""
+        return executed.node == self.name or executed.checkpoint <= self.height(now)
 
-    def admit(self, request: Request, now: Instant) -> tuple[str, Reply]:
+    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply]:
         path, _, query = request.target.partition("?")
         if path == "/health" and request.method == "GET":
             return "health", self._health(query, now)
         if path not in PATHS:
             return "unreadable", Reply(status=404)
-        if (reply := not_posted(request)) is not None:
+        if (reply := non_post_reply(request)) is not None:
             return reply
         try:
             call = json.loads(request.body)
         except (ValueError, RecursionError):
-            return "unreadable", Reply(document=node_error(None, -32700, "Parse error"))
+            return "unreadable", Reply(document=rpc_error_response(None, -32700, "Parse error"))
         if isinstance(call, list):
-            words = "Batched requests are not supported by this server"
-            return "batch", Reply(document=node_error(None, -32005, words))
+            message = "Batched requests are not supported by this server"
+            return "batch", Reply(document=rpc_error_response(None, -32005, message))
         if not isinstance(call, dict) or not isinstance(call.get("method"), str):
-            return "unreadable", Reply(document=node_error(None, -32600, "Invalid request"))
-        name, identity, params = call["method"], call.get("id"), call.get("params")
+            return "unreadable", Reply(document=rpc_error_response(None, -32600, "Invalid request"))
+        name, id_, params = call["method"], call.get("id"), call.get("params")
         if name not in METHODS:
-            return "unknown", Reply(document=node_error(identity, -32601, "Method not found"))
+            return "unknown", Reply(document=rpc_error_response(id_, -32601, "Method not found"))
         try:
             if not isinstance(params, list | None):
-                raise rpc_refusal(_INVALID, "Invalid params")
-            return name, Reply(document=rpc_answer(identity, result=METHODS[name](self, params or [], now)))
+                raise rpc_rejection(_INVALID, "Invalid params")
+            return name, Reply(document=rpc_response(id_, result=METHODS[name](self, params or [], now)))
         except Rejected as rejected:
-            return name, Reply(document=rpc_answer(identity, error=rejected.reply.document))
+            return name, Reply(document=rpc_response(id_, error=rejected.reply.document))
 
     def _health(self, query: str, now: Instant) -> Reply:
-        """Whether the newest checkpoint is young enough for who asks."""
+        """Check the newest checkpoint's age against the caller's threshold."""
         wanted = parse_qs(query).get("threshold_seconds", [""])[-1]
         if wanted and not (wanted.isascii() and wanted.isdigit()):
             return Reply(status=400, document=b"Failed to deserialize query string")
@@ -99,25 +114,25 @@ class RebasedNode(ChainNode):
 
 
 Method = Callable[[RebasedNode, list[Any], Instant], Any]
-"""Gives a call's result. Raises Rejected with the error."""
+"""Returns a call's result. Raises Rejected with the error."""
 
 
-def _given(params: Params, place: int, kind: type[Value], default: Value | None = None) -> Value:
-    """A parameter, or what counts where it was left out. Raises Rejected if it has another type."""
-    value = params[place] if place < len(params) and params[place] is not None else default
+def _param(params: Params, index: int, kind: type[Value], default: Value | None = None) -> Value:
+    """A positional parameter, or `default` if omitted. Raises Rejected if it has the wrong type."""
+    value = params[index] if index < len(params) and params[index] is not None else default
     if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
-        raise _invalid(f"parameter {place} is missing or has the wrong type")
+        raise _invalid(f"parameter {index} is missing or has the wrong type")
     return value
 
 
 def _invalid(message: str) -> Rejected:
-    return rpc_refusal(_INVALID, f"Invalid params: {message}")
+    return rpc_rejection(_INVALID, f"Invalid params: {message}")
 
 
 def _address(text: object) -> str:
-    """An address or an object's id, written in full."""
+    """Normalise an address or object id to its full length."""
     if not isinstance(text, str) or _ADDRESS.fullmatch(text) is None:
-        raise _invalid("not a hexadecimal address with 0x before it")
+        raise _invalid("not a 0x-prefixed hexadecimal address")
     return "0x" + text[2:].lower().zfill(64)
 
 
@@ -128,7 +143,7 @@ def _checkpoint(node: RebasedNode, number: int, now: Instant) -> Document:
     ledger = node.ledger
     own = digest_of("TransactionData", f"{ledger.seed}/{number}".encode())
     return {
-        "epoch": str(number // EPOCH),
+        "epoch": str(number // CHECKPOINTS_PER_EPOCH),
         "sequenceNumber": str(number),
         "digest": _digest(node, number),
         "networkTotalTransactions": str(ledger.total(number)),
@@ -146,26 +161,26 @@ def _digest(node: RebasedNode, number: int) -> str:
 
 
 def _available(node: RebasedNode, number: int, now: Instant) -> int:
-    """The number, if the node has that checkpoint. Pruning leaves the very first one."""
+    """Return `number` if the node has that checkpoint; genesis is never pruned. Raises Rejected."""
     if number > node.height(now) or 0 < number < node.lowest(now):
-        raise rpc_refusal(_INVALID, f"Verified checkpoint not found for sequence number {number}")
+        raise rpc_rejection(_INVALID, f"Verified checkpoint not found for sequence number {number}")
     return number
 
 
 def _get_checkpoint(node: RebasedNode, params: Params, now: Instant) -> Any:
-    wanted, newest = str(_given(params, 0, object)), node.height(now)
+    wanted, newest = str(_param(params, 0, object)), node.height(now)
     if _NUMBER.fullmatch(wanted) is not None:
         return _checkpoint(node, _available(node, int(wanted), now), now)
     recent = range(newest, max(node.lowest(now), newest - 1_000), -1)
     found = next((number for number in recent if _digest(node, number) == wanted), None)
     if found is None:
-        raise rpc_refusal(_INVALID, f"Verified checkpoint not found for digest {wanted[:64]}")
+        raise rpc_rejection(_INVALID, f"Verified checkpoint not found for digest {wanted[:64]}")
     return _checkpoint(node, found, now)
 
 
 def _get_checkpoints(node: RebasedNode, params: Params, now: Instant) -> Any:
-    cursor, limit = str(_given(params, 0, object, "")), _given(params, 1, int, MAX_CHECKPOINTS)
-    step, end = (-1, -1) if _given(params, 2, bool, default=False) else (1, node.height(now) + 1)
+    cursor, limit = str(_param(params, 0, object, "")), _param(params, 1, int, MAX_CHECKPOINTS)
+    step, end = (-1, -1) if _param(params, 2, bool, default=False) else (1, node.height(now) + 1)
     if cursor and _NUMBER.fullmatch(cursor) is None:
         raise _invalid("the cursor is not a number")
     first = int(cursor) + step if cursor else 0 if step > 0 else node.height(now)
@@ -182,13 +197,13 @@ def _get_checkpoints(node: RebasedNode, params: Params, now: Instant) -> Any:
 
 def _coins(node: RebasedNode, params: Params, now: Instant, kind: object = documents.COIN) -> list[Coin]:
     """The coins of the address in the first parameter, if they are of this kind."""
-    found = node.ledger.coins(_address(_given(params, 0, object)), lambda done: node.knows(done, now))
+    found = node.ledger.coins(_address(_param(params, 0, object)), lambda executed: node.knows(executed, now))
     return found if str(kind or documents.COIN).endswith("::iota::IOTA") else []
 
 
 def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], Any]) -> Document:
     """One page of coins; its cursor and its limit are the parameters from `first` on."""
-    cursor, limit = _given(params, first, str, ""), _given(params, first + 1, int, MAX_PAGE)
+    cursor, limit = _param(params, first, str, ""), _param(params, first + 1, int, MAX_PAGE)
     names = [coin.id for coin in coins]
     begin = names.index(cursor) + 1 if cursor in names else 0
     shown = coins[begin : begin + min(max(limit, 1), MAX_PAGE)]
@@ -200,82 +215,81 @@ def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], 
 
 
 def _get_coins(node: RebasedNode, params: Params, now: Instant) -> Any:
-    found = _coins(node, params, now, _given(params, 1, object, documents.COIN))
+    found = _coins(node, params, now, _param(params, 1, object, documents.COIN))
     return _page(found, params, 2, documents.coin_document)
 
 
 def _get_balance(node: RebasedNode, params: Params, now: Instant) -> Any:
-    kind = _given(params, 1, str, documents.COIN)
+    kind = _param(params, 1, str, documents.COIN)
     found = _coins(node, params, now, kind)
     total = str(sum(coin.balance for coin in found))
     return {"coinType": kind, "coinObjectCount": len(found), "totalBalance": total}
 
 
 def _get_owned_objects(node: RebasedNode, params: Params, now: Instant) -> Any:
-    options = _given(params, 1, dict, {}).get("options") or {}
+    options = _param(params, 1, dict, {}).get("options") or {}
     return _page(_coins(node, params, now), params, 2, lambda coin: documents.object_document(coin, options))
 
 
 def _object(node: RebasedNode, name: Any, options: Mapping[str, Any], now: Instant) -> Any:
-    identity = _address(name)
-    coin = node.ledger.coin(identity, lambda done: node.knows(done, now))
+    id_ = _address(name)
+    coin = node.ledger.coin(id_, lambda executed: node.knows(executed, now))
     if coin is None:
-        return {"error": {"code": "notExists", "object_id": identity}}
+        return {"error": {"code": "notExists", "object_id": id_}}
     if coin.owner is None:
-        gone = {"object_id": identity, "version": coin.version, "digest": coin.ref.digest}
+        gone = {"object_id": id_, "version": coin.version, "digest": coin.ref.digest}
         return {"error": {"code": "deleted", **gone}}
     return documents.object_document(coin, options)
 
 
-def _each(
+def _multi_get(
     show: Callable[[RebasedNode, Any, Mapping[str, Any], Instant], Any],
 ) -> Method:
-    """The method that answers for a list what `show` does for one."""
-
-    def answer(node: RebasedNode, params: Params, now: Instant) -> Any:
-        wanted = _given(params, 0, list)
+    def method(node: RebasedNode, params: Params, now: Instant) -> Any:
+        wanted = _param(params, 0, list)
         if len(wanted) > MAX_PAGE:
             raise _invalid(f"Input exceeds limit of {MAX_PAGE}")
-        return [show(node, each, _given(params, 1, dict, {}), now) for each in wanted]
+        return [show(node, each, _param(params, 1, dict, {}), now) for each in wanted]
 
-    return answer
+    return method
 
 
 # ---- Transactions
 
 
 def _known(node: RebasedNode, digest: Any, now: Instant) -> Executed | None:
-    """A transaction, if the node has seen it, and still has it."""
-    done = node.ledger.executed.get(digest) if isinstance(digest, str) else None
+    executed = node.ledger.executed.get(digest) if isinstance(digest, str) else None
     return (
-        done if done is not None and node.knows(done, now) and done.checkpoint >= node.lowest(now) else None
+        executed
+        if executed is not None and node.knows(executed, now) and executed.checkpoint >= node.lowest(now)
+        else None
     )
 
 
 def _transaction(node: RebasedNode, digest: Any, options: Mapping[str, Any], now: Instant) -> Any:
-    done = _known(node, digest, now)
-    if done is None:
-        raise rpc_refusal(
+    executed = _known(node, digest, now)
+    if executed is None:
+        raise rpc_rejection(
             _INVALID, f"Could not find the referenced transaction [TransactionDigest({digest})]."
         )
-    document = documents.transaction_document(done, options, done.checkpoint // EPOCH)
-    if done.checkpoint <= node.height(now):
-        document["timestampMs"] = str(node.time_of(done.checkpoint, now) * 1000)
-        document["checkpoint"] = str(done.checkpoint)
+    document = documents.transaction_document(executed, options, executed.checkpoint // CHECKPOINTS_PER_EPOCH)
+    if executed.checkpoint <= node.height(now):
+        document["timestampMs"] = str(node.time_of(executed.checkpoint, now) * 1000)
+        document["checkpoint"] = str(executed.checkpoint)
     return document
 
 
 def _execute(node: RebasedNode, params: Params, now: Instant) -> Any:
-    raw, signatures = _bytes(params[0] if params else None), tuple(_given(params, 1, list))
+    raw, signatures = _bytes(params[0] if params else None), tuple(_param(params, 1, list))
     for signature in signatures:
         _bytes(signature)
-    options, wait = _given(params, 2, dict, {}), _given(params, 3, str, "")
+    options, wait = _param(params, 2, dict, {}), _param(params, 3, str, "")
     digest = digest_of("TransactionData", raw)
-    done = node.ledger.executed.get(digest)
-    if done is None:
-        transaction, outcome = _tried(node, raw, paid=True)
+    executed = node.ledger.executed.get(digest)
+    if executed is None:
+        transaction, outcome = _simulate(node, raw, paid=True)
         next_one = node.chain.height(now) + 1
-        done = Executed(
+        executed = Executed(
             transaction=transaction,
             raw=raw,
             signatures=signatures,
@@ -283,15 +297,15 @@ def _execute(node: RebasedNode, params: Params, now: Instant) -> Any:
             node=node.name,
             checkpoint=next_one,
         )
-        node.ledger.add(done)
-    document = documents.transaction_document(done, options, done.checkpoint // EPOCH)
+        node.ledger.add(executed)
+    document = documents.transaction_document(executed, options, executed.checkpoint // CHECKPOINTS_PER_EPOCH)
     return document | {"confirmedLocalExecution": wait == "WaitForLocalExecution"}
 
 
 def _dry_run(node: RebasedNode, params: Params, now: Instant) -> Any:
-    transaction, outcome = _tried(node, _bytes(params[0] if params else None), paid=False)
+    transaction, outcome = _simulate(node, _bytes(params[0] if params else None), paid=False)
     return {
-        "effects": documents.effects(transaction, outcome, node.height(now) // EPOCH),
+        "effects": documents.effects(transaction, outcome, node.height(now) // CHECKPOINTS_PER_EPOCH),
         "events": [],
         "objectChanges": documents.object_changes(transaction, outcome),
         "balanceChanges": documents.balance_changes(outcome),
@@ -303,20 +317,20 @@ def _bytes(text: object) -> bytes:
     try:
         return base64.b64decode(text if isinstance(text, str) else "-", validate=True)
     except ValueError as error:
-        raise _invalid("not a text in base 64") from error
+        raise _invalid("not a base64 string") from error
 
 
-def _tried(node: RebasedNode, raw: bytes, *, paid: bool) -> tuple[Transaction, Effects]:
-    """What the transaction in these bytes would do now. Raises Rejected for one that no node would take."""
+def _simulate(node: RebasedNode, raw: bytes, *, paid: bool) -> tuple[Transaction, Effects]:
+    """Decode and simulate a transaction. Raises Rejected if nodes would not accept it."""
     try:
         transaction = decode(raw)
         if paid and not transaction.payment:
             raise Refused("No gas payment")
-        return transaction, execute(transaction, checked(transaction, node.ledger))
+        return transaction, execute(transaction, validate_inputs(transaction, node.ledger))
     except Malformed as error:
         raise _invalid(str(error)) from error
     except Refused as error:
-        raise rpc_refusal(
+        raise rpc_rejection(
             _TRANSACTION_REFUSED,
             "Transaction execution failed due to issues with transaction inputs, please review the errors and "
             f"try again:\n- {error}",
@@ -339,17 +353,17 @@ METHODS: Final[Mapping[str, Method]] = {
     "iota_getCheckpoints": _get_checkpoints,
     "iota_getLatestCheckpointSequenceNumber": lambda node, params, now: str(node.height(now)),
     "iota_getObject": lambda node, params, now: _object(
-        node, _given(params, 0, str), _given(params, 1, dict, {}), now
+        node, _param(params, 0, str), _param(params, 1, dict, {}), now
     ),
     "iota_getTotalTransactionBlocks": lambda node, params, now: str(node.ledger.total(node.height(now))),
     "iota_getTransactionBlock": lambda node, params, now: _transaction(
-        node, _given(params, 0, str), _given(params, 1, dict, {}), now
+        node, _param(params, 0, str), _param(params, 1, dict, {}), now
     ),
     "iota_isTransactionIndexedOnNode": lambda node, params, now: (
-        _known(node, _given(params, 0, str), now) is not None
+        _known(node, _param(params, 0, str), now) is not None
     ),
-    "iota_multiGetObjects": _each(_object),
-    "iota_multiGetTransactionBlocks": _each(_transaction),
+    "iota_multiGetObjects": _multi_get(_object),
+    "iota_multiGetTransactionBlocks": _multi_get(_transaction),
     "iotax_getAllBalances": lambda node, params, now: [_get_balance(node, params[:1], now)],
     "iotax_getAllCoins": lambda node, params, now: _page(
         _coins(node, params, now), params, 1, documents.coin_document

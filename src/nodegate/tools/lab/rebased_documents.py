@@ -1,4 +1,4 @@
-"""Coins and transactions of a lab's ledger, in the form in which the JSON-RPC of IOTA Rebased shows them. Pure."""
+"""JSON-RPC representations of the lab's IOTA Rebased coins and transactions. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from nodegate.tools.lab.rebased_ledger import Coin, Effects, Executed
-from nodegate.tools.lab.rebased_transaction import Document, Transaction, sized
+from nodegate.tools.lab.rebased_transaction import Document, Transaction, length_prefixed
 
 COIN: Final = "0x2::iota::IOTA"
 OBJECT: Final = f"0x2::coin::Coin<{COIN}>"
@@ -16,7 +16,6 @@ _REBATE: Final = "980400"
 
 
 def coin_document(coin: Coin) -> Document:
-    """A coin in a list of coins."""
     return {
         "coinType": COIN,
         "coinObjectId": coin.id,
@@ -28,7 +27,6 @@ def coin_document(coin: Coin) -> Document:
 
 
 def object_document(coin: Coin, options: Mapping[str, Any]) -> Document:
-    """A coin as an object, with what the options ask for."""
     shown: Mapping[str, Any] = {
         "showType": {"type": OBJECT},
         "showOwner": {"owner": {"AddressOwner": coin.owner}},
@@ -43,19 +41,18 @@ def object_document(coin: Coin, options: Mapping[str, Any]) -> Document:
         },
     }
     document = {"objectId": coin.id, "version": str(coin.version), "digest": coin.ref.digest}
-    for option, members in shown.items():
-        document |= members if options.get(option) is True else {}
+    for option, fields in shown.items():
+        document |= fields if options.get(option) is True else {}
     return {"data": document}
 
 
-def transaction_document(done: Executed, options: Mapping[str, Any], epoch: int) -> Document:
-    """A transaction, with what the options ask for."""
-    transaction, outcome = done.transaction, done.outcome
+def transaction_document(executed: Executed, options: Mapping[str, Any], epoch: int) -> Document:
+    transaction, outcome = executed.transaction, executed.outcome
     document: Document = {"digest": transaction.digest}
     if options.get("showInput") is True:
-        document["transaction"] = {"data": transaction.document(), "txSignatures": list(done.signatures)}
+        document["transaction"] = {"data": transaction.document(), "txSignatures": list(executed.signatures)}
     if options.get("showRawInput") is True:
-        document["rawTransaction"] = _signed(done)
+        document["rawTransaction"] = _signed(executed)
     if options.get("showEffects") is True:
         document["effects"] = effects(transaction, outcome, epoch)
     if options.get("showEvents") is True:
@@ -68,7 +65,6 @@ def transaction_document(done: Executed, options: Mapping[str, Any], epoch: int)
 
 
 def effects(transaction: Transaction, outcome: Effects, epoch: int) -> Document:
-    """What the transaction did to which objects."""
     created, mutated, deleted = _changed(outcome)
     status = {"status": "success"} if outcome.error is None else {"status": "failure", "error": outcome.error}
     return {
@@ -89,7 +85,7 @@ def effects(transaction: Transaction, outcome: Effects, epoch: int) -> Document:
 
 
 def gas(computation: int = 0, storage: int = 0, rebate: int = 0) -> Document:
-    """What something cost, in nanos."""
+    """A gas cost summary, in nanos."""
     return {
         "computationCost": str(computation),
         "computationCostBurned": str(computation),
@@ -100,28 +96,26 @@ def gas(computation: int = 0, storage: int = 0, rebate: int = 0) -> Document:
 
 
 def object_changes(transaction: Transaction, outcome: Effects) -> list[Document]:
-    """The same with types and former versions."""
     created, mutated, deleted = _changed(outcome)
 
     def change(kind: str, coin: Coin, **more: Any) -> Document:
         about = {"objectType": OBJECT, "objectId": coin.id, "version": str(coin.version)}
         return {"type": kind, "sender": transaction.sender, **about, **more}
 
-    def held(coin: Coin) -> Document:
+    def ownership(coin: Coin) -> Document:
         return {"owner": {"AddressOwner": coin.owner}, "digest": coin.ref.digest}
 
     return [
         *(
-            change("mutated", coin, previousVersion=str(outcome.before[coin.id].version), **held(coin))
+            change("mutated", coin, previousVersion=str(outcome.before[coin.id].version), **ownership(coin))
             for coin in mutated
         ),
-        *(change("created", coin, **held(coin)) for coin in created),
+        *(change("created", coin, **ownership(coin)) for coin in created),
         *(change("deleted", coin) for coin in deleted),
     ]
 
 
 def balance_changes(outcome: Effects) -> list[Document]:
-    """What each address has more or less than before."""
     changes: Counter[str | None] = Counter()
     for coin in outcome.after.values():
         changes[coin.owner] += coin.balance
@@ -135,7 +129,6 @@ def balance_changes(outcome: Effects) -> list[Document]:
 
 
 def _changed(outcome: Effects) -> tuple[list[Coin], list[Coin], list[Coin]]:
-    """The coins that were made, those that changed, and those that are gone."""
     left = [coin for coin in outcome.after.values() if coin.owner is not None]
     return (
         [coin for coin in left if coin.id not in outcome.before],
@@ -148,8 +141,8 @@ def _owned(coin: Coin) -> Document:
     return {"owner": {"AddressOwner": coin.owner}, "reference": coin.ref.document()}
 
 
-def _signed(done: Executed) -> str:
-    """The transaction as it was signed, in BCS: a list of one, with three bytes that say what was signed."""
-    signatures = b"".join(sized(base64.b64decode(each)) for each in done.signatures)
-    raw = bytes((1, 0, 0, 0)) + done.raw + bytes((len(done.signatures),)) + signatures
+def _signed(executed: Executed) -> str:
+    """The signed transaction in BCS: a one-element list, with the three-byte intent prefix."""
+    signatures = b"".join(length_prefixed(base64.b64decode(each)) for each in executed.signatures)
+    raw = bytes((1, 0, 0, 0)) + executed.raw + bytes((len(executed.signatures),)) + signatures
     return base64.b64encode(raw).decode()

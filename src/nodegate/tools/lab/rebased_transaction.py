@@ -1,6 +1,6 @@
-"""Transactions of IOTA Rebased, from the bytes that clients sign (BCS) to what the API shows of them. Pure.
+"""IOTA Rebased transactions: decoding from BCS, and their JSON form. Pure.
 
-Only the commands that move coins are read: a lab has no Move packages to call.
+Only commands that move coins are supported: a lab has no Move packages to call.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from typing import Any, Final, TypeVar
 
 from nodegate.common.errors import Malformed
 
-MAX_SIZE: Final = 131_072
-"""Bytes of the largest transaction."""
-_ID: Final = 32
+MAX_TRANSACTION_BYTES: Final = 131_072
+_ID_BYTES: Final = 32
 _BASE58: Final = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 Document = dict[str, Any]
@@ -23,21 +22,19 @@ Name = TypeVar("Name", bound=str)
 
 
 def digest_of(kind: str, raw: bytes) -> str:
-    """The digest of a value of this type, as nodes write it."""
-    return base58(hashlib.blake2b(f"{kind}::".encode() + raw, digest_size=_ID).digest())
+    return base58(hashlib.blake2b(f"{kind}::".encode() + raw, digest_size=_ID_BYTES).digest())
 
 
 def base58(raw: bytes) -> str:
-    """Bytes as text in base 58, with a 1 for each leading zero."""
+    """Encode in base58, with a 1 for each leading zero byte."""
     number, text = int.from_bytes(raw), ""
     while number:
-        number, place = divmod(number, 58)
-        text = _BASE58[place] + text
+        number, digit = divmod(number, 58)
+        text = _BASE58[digit] + text
     return "1" * (len(raw) - len(raw.lstrip(b"\0"))) + text
 
 
-def sized(raw: bytes) -> bytes:
-    """Bytes with their number before them, in BCS."""
+def length_prefixed(raw: bytes) -> bytes:
     length, head = len(raw), b""
     while length >= 0x80:
         head += bytes((length & 0x7F | 0x80,))
@@ -47,20 +44,17 @@ def sized(raw: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObjectRef:
-    """One version of an object."""
-
     id: str
     version: int
     digest: str
 
     def document(self) -> Document:
-        """The reference as effects have it."""
         return {"objectId": self.id, "version": self.version, "digest": self.digest}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transaction:
-    """One transaction; without a `payment` it can only be tried out. Amounts are in nanos."""
+    """One transaction; without a `payment` it can only be dry-run. Amounts are in nanos."""
 
     digest: str
     sender: str
@@ -72,7 +66,6 @@ class Transaction:
     budget: int
 
     def document(self) -> Document:
-        """The data as the API shows them."""
         return {
             "messageVersion": "v1",
             "transaction": {
@@ -92,19 +85,19 @@ class Transaction:
 
 def decode(raw: bytes) -> Transaction:
     """The transaction in these bytes. Raises Malformed."""
-    if len(raw) > MAX_SIZE:
-        raise Malformed(f"the transaction has more than {MAX_SIZE} bytes")
-    rest = Reader(raw)
-    rest.variant("TransactionData", ("V1",))
-    rest.variant("TransactionKind", ("ProgrammableTransaction",))
-    inputs = rest.many(_input)
-    commands = rest.many(_command)
-    sender = rest.address()
-    payment = rest.many(_ref)
-    payer, price, budget = rest.address(), rest.number(8), rest.number(8)
-    if rest.variant("TransactionExpiration", ("None", "Epoch")) == "Epoch":
-        rest.number(8)  # a lab's epochs are too long for one to end
-    rest.end()
+    if len(raw) > MAX_TRANSACTION_BYTES:
+        raise Malformed(f"the transaction has more than {MAX_TRANSACTION_BYTES} bytes")
+    reader = Reader(raw)
+    reader.variant("TransactionData", ("V1",))
+    reader.variant("TransactionKind", ("ProgrammableTransaction",))
+    inputs = reader.many(_input)
+    commands = reader.many(_command)
+    sender = reader.address()
+    payment = reader.many(_ref)
+    payer, price, budget = reader.address(), reader.number(8), reader.number(8)
+    if reader.variant("TransactionExpiration", ("None", "Epoch")) == "Epoch":
+        reader.number(8)  # a lab's epochs are too long for one to end
+    reader.end()
     return Transaction(
         digest=digest_of("TransactionData", raw),
         sender=sender,
@@ -118,7 +111,7 @@ def decode(raw: bytes) -> Transaction:
 
 
 class Reader:
-    """Bytes from the beginning to the end, as BCS and Stardust write values: numbers begin with their lowest byte."""
+    """A sequential reader of little-endian BCS and Stardust values."""
 
     def __init__(self, raw: bytes) -> None:
         self._raw, self._at = raw, 0
@@ -134,7 +127,7 @@ class Reader:
         return int.from_bytes(self.take(length), "little")
 
     def length(self) -> int:
-        """A length, seven bits in each byte."""
+        """Read a ULEB128 length."""
         found = 0
         for shift in range(0, 35, 7):
             byte = self.number(1)
@@ -147,57 +140,56 @@ class Reader:
         return tuple(read(self) for _ in range(self.length()))
 
     def variant(self, name: str, known: tuple[Name, ...]) -> Name:
-        """The variant of an enumeration that comes next."""
         index = self.length()
         if index >= len(known):
             raise Malformed(f"{name} {index} is not known to this simulated node")
         return known[index]
 
     def address(self) -> str:
-        return "0x" + self.take(_ID).hex()
+        return "0x" + self.take(_ID_BYTES).hex()
 
     def end(self) -> None:
         if self._at != len(self._raw):
             raise Malformed("remaining input")
 
 
-def _ref(rest: Reader) -> ObjectRef:
-    identity, version = rest.address(), rest.number(8)
-    return ObjectRef(id=identity, version=version, digest=base58(rest.take(rest.length())))
+def _ref(reader: Reader) -> ObjectRef:
+    object_id, version = reader.address(), reader.number(8)
+    return ObjectRef(id=object_id, version=version, digest=base58(reader.take(reader.length())))
 
 
-def _input(rest: Reader) -> bytes | ObjectRef:
-    if rest.variant("CallArg", ("Pure", "Object")) == "Pure":
-        return rest.take(rest.length())
-    rest.variant("ObjectArg", ("ImmOrOwnedObject",))
-    return _ref(rest)
+def _input(reader: Reader) -> bytes | ObjectRef:
+    if reader.variant("CallArg", ("Pure", "Object")) == "Pure":
+        return reader.take(reader.length())
+    reader.variant("ObjectArg", ("ImmOrOwnedObject",))
+    return _ref(reader)
 
 
-def _argument(rest: Reader) -> Document | str:
-    """What a command works on, as the API shows it: the gas coin, an input, or a result of an earlier command."""
-    kind = rest.variant("Argument", ("GasCoin", "Input", "Result", "NestedResult"))
+def _argument(reader: Reader) -> Document | str:
+    """Read a command argument in its JSON form: the gas coin, an input, or an earlier command's result."""
+    kind = reader.variant("Argument", ("GasCoin", "Input", "Result", "NestedResult"))
     if kind == "GasCoin":
         return kind
-    place = rest.number(2)
-    return {kind: (place, rest.number(2)) if kind == "NestedResult" else place}
+    index = reader.number(2)
+    return {kind: (index, reader.number(2)) if kind == "NestedResult" else index}
 
 
-def _command(rest: Reader) -> Document:
-    """Transfers objects to an address, splits amounts off a coin, or merges coins into one, as the API shows it."""
-    kind = rest.variant("Command", ("MoveCall", "TransferObjects", "SplitCoins", "MergeCoins"))
+def _command(reader: Reader) -> Document:
+    """Read a TransferObjects, SplitCoins or MergeCoins command in its JSON form."""
+    kind = reader.variant("Command", ("MoveCall", "TransferObjects", "SplitCoins", "MergeCoins"))
     if kind == "MoveCall":
         raise Malformed("this simulated node has no Move packages to call")
     if kind == "TransferObjects":
-        return {kind: (rest.many(_argument), _argument(rest))}
-    return {kind: (_argument(rest), rest.many(_argument))}
+        return {kind: (reader.many(_argument), _argument(reader))}
+    return {kind: (_argument(reader), reader.many(_argument))}
 
 
-def _input_document(given: bytes | ObjectRef) -> Document:
-    if isinstance(given, ObjectRef):
-        shown = given.document() | {"version": str(given.version)}
+def _input_document(value: bytes | ObjectRef) -> Document:
+    if isinstance(value, ObjectRef):
+        shown = value.document() | {"version": str(value.version)}
         return {"type": "object", "objectType": "immOrOwnedObject", **shown}
-    if len(given) == _ID:
-        return {"type": "pure", "valueType": "address", "value": "0x" + given.hex()}
-    if len(given) == 8:
-        return {"type": "pure", "valueType": "u64", "value": str(int.from_bytes(given, "little"))}
-    return {"type": "pure", "valueType": None, "value": list(given)}
+    if len(value) == _ID_BYTES:
+        return {"type": "pure", "valueType": "address", "value": "0x" + value.hex()}
+    if len(value) == 8:
+        return {"type": "pure", "valueType": "u64", "value": str(int.from_bytes(value, "little"))}
+    return {"type": "pure", "valueType": None, "value": list(value)}

@@ -20,7 +20,7 @@ _TIMEOUT: Final = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabNode:
-    """One node of a lab, as its ready line or its control port names it."""
+    """A lab node, as listed by the ready line or the control API."""
 
     id: str
     url: str
@@ -28,13 +28,12 @@ class LabNode:
 
 
 class RemoteLab:
-    """The commands of a lab's control port. Every method raises Unavailable when nobody answers there."""
+    """Client of a lab's control API. Every method raises Unavailable if the lab is unreachable."""
 
     def __init__(self, control: str) -> None:
         self.control = control.rstrip("/")
 
     async def nodes(self) -> tuple[dict[str, Any], ...]:
-        """All nodes with faults and counters, as `GET /nodes` shows them."""
         document = await self._call("GET", "/nodes")
         return tuple(document["nodes"])
 
@@ -45,23 +44,22 @@ class RemoteLab:
     async def fault(
         self, name: str, fault_name: FaultName | str, **parameters: float | int | str
     ) -> dict[str, Any]:
-        """Give a node a fault. Raises NotFound, and BadDocument for a fault that cannot be."""
+        """Inject a fault. Raises NotFound, or BadDocument for an invalid fault."""
         wanted = fault(fault_name, **parameters)
         return await self._call("PUT", f"/nodes/{name}/fault", wanted.document())
 
     async def heal(self, name: str) -> dict[str, Any]:
-        """Take a node's fault away. Raises NotFound."""
+        """Clear a node's fault. Raises NotFound."""
         return await self._call("DELETE", f"/nodes/{name}/fault")
 
     async def add(self, kind: str = "iri", *, name: str = "", habit: str = "") -> LabNode:
-        """Start one more node; without a `name` the lab chooses one. Raises Conflict when it is taken, Refused for a
-        habit that there is not."""
+        """Start one more node, named by the lab by default. Raises Conflict (name taken) or Refused (unknown habit)."""
         wanted = {"kind": kind, "name": name, "habit": habit}
         node = await self._call("POST", "/nodes", {key: value for key, value in wanted.items() if value})
         return LabNode(id=node["id"], url=node["url"], kind=node["kind"])
 
     async def remove(self, name: str) -> None:
-        """Stop a node for good. Raises NotFound."""
+        """Stop a node permanently. Raises NotFound."""
         await self._call("DELETE", f"/nodes/{name}")
 
     async def _call(self, method: str, path: str, document: object = None) -> dict[str, Any]:
@@ -85,19 +83,18 @@ class RemoteLab:
 
 
 def _failure(status: int, body: dict[str, Any]) -> NodegateError:
-    """The error that the control port answered with, as it was raised there."""
     details = body.get("error")
     message = str(details.get("message")) if isinstance(details, dict) else str(body)
     kinds: dict[int, type[NodegateError]] = {404: NotFound, 409: Conflict, 503: Unavailable}
     return kinds.get(status, Refused)(message)
 
 
-_READY_WITHIN: Final = 30.0
-_STOP_WITHIN: Final = 10.0
+_START_TIMEOUT: Final = 30.0
+_STOP_TIMEOUT: Final = 10.0
 
 
 class LabProcess:
-    """A running child with a lab in it. Make one with `LabProcess.start`."""
+    """A lab running in a child process. Create one with `LabProcess.start`."""
 
     def __init__(
         self, process: asyncio.subprocess.Process, nodes: tuple[LabNode, ...], remote: RemoteLab
@@ -110,10 +107,7 @@ class LabProcess:
 
     @classmethod
     async def start(cls, count: int = 5, kind: str = "iri", *, arguments: Sequence[str] = ()) -> LabProcess:
-        """Start a lab; `arguments` are further options of `nodegate lab nodes`.
-
-        Raises Unavailable with the child's own words when it does not become ready.
-        """
+        """Run `nodegate lab nodes` with `arguments`. Raises Unavailable, with its stderr, if it never gets ready."""
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "nodegate", "lab", "nodes", "--json", "--control", "0"),
             *("--count", str(count), "--kind", kind, *arguments),
@@ -124,32 +118,31 @@ class LabProcess:
         )
         assert process.stdout is not None
         try:
-            async with asyncio.timeout(_READY_WITHIN):
+            async with asyncio.timeout(_START_TIMEOUT):
                 line = await process.stdout.readline()
             document = json.loads(line)
         except (TimeoutError, ValueError) as error:
-            raise Unavailable(f"the lab did not start: {await _ended(process)}") from error
+            raise Unavailable(f"the lab did not start: {await _kill(process)}") from error
         except BaseException:
-            await _ended(process)
+            await _kill(process)
             raise
         nodes = tuple(LabNode(**node) for node in document["nodes"])
         return cls(process, nodes, RemoteLab(document["control"]))
 
     @property
     def pid(self) -> int:
-        """The child's process id."""
         return self._process.pid
 
     async def stop(self) -> None:
-        """End the child in order; after ten seconds, in disorder."""
+        """Terminate the child gracefully; kill it after ten seconds."""
         if self._process.returncode is None:
             with suppress(ProcessLookupError):
                 self._process.terminate()
             try:
-                async with asyncio.timeout(_STOP_WITHIN):
+                async with asyncio.timeout(_STOP_TIMEOUT):
                     await self._process.communicate()
             except TimeoutError:
-                await _ended(self._process)
+                await _kill(self._process)
 
     async def __aenter__(self) -> Self:
         return self
@@ -158,10 +151,10 @@ class LabProcess:
         await self.stop()
 
 
-async def _ended(process: asyncio.subprocess.Process) -> str:
-    """Kill the child and return what it said on its standard error."""
+async def _kill(process: asyncio.subprocess.Process) -> str:
+    """Kill the child and return its stderr."""
     if process.returncode is None:
         with suppress(ProcessLookupError):
             process.kill()
     _, output = await process.communicate()
-    return output.decode("utf-8", "replace").strip() or "it said nothing"
+    return output.decode("utf-8", "replace").strip() or "no error output"

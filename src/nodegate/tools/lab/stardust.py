@@ -1,8 +1,7 @@
 """A simulated HORNET 2 node: the core REST API of Stardust. Pure.
 
-All nodes of a lab share one chain of milestones and the blocks that any of them took. Which routes are public is
-decided as the real node does it: its lists are compared with the end of the whole URI, query included, so that
-`?/health` opens every route. That is what a gateway has to be safe against.
+All nodes of a lab share one milestone chain and all submitted blocks. Public routes are matched as on the real node:
+against the end of the whole URI, query included, so `?/health` opens every route. A gateway must guard against that.
 """
 
 from __future__ import annotations
@@ -18,24 +17,24 @@ from typing import Any, Final
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import PassedOn, Rejected, Reply, Work
 from nodegate.tools.lab.chain import Chain, ChainNode
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import Forwarded, Rejected, Reply, Work
 from nodegate.tools.lab.stardust_blocks import Block, decode, from_document
 
-MAX_SILENCE: Final = Seconds(300.0)
-"""A node whose newest milestone is older calls itself unhealthy."""
-ALMOST_SYNCED: Final = 2
-"""Milestones that a node may be behind and still serve tips and take blocks."""
-KEPT_BLOCKS: Final = 20_000
+MAX_MILESTONE_AGE: Final = Seconds(300.0)
+"""A node whose newest milestone is older than this reports itself unhealthy."""
+MAX_SYNCED_LAG: Final = 2
+"""Milestones that a node may lag and still serve tips and accept blocks."""
+RETAINED_BLOCKS: Final = 20_000
 INDEXER: Final = "indexer/v1"
 """The route of the plug-in that every node of a lab has."""
 
 NETWORK: Final = "nodegate-lab"
 OTHER_NETWORK: Final = "another-network"
 RAW: Final = "application/vnd.iota.serializer-v1"
-POW_SCORE: Final = 10  # real networks want 1,500; clients of a lab need not sweat
+POW_SCORE: Final = 10  # real networks require 1,500; low so that lab clients are fast
 
 _PUBLIC: Final = (
     "/health", "/api/routes", "/api/core/v2/info", "/api/core/v2/tips", "/api/core/v2/blocks*",
@@ -48,8 +47,6 @@ _PROTECTED_URI: Final = re.compile("/api/.*$")
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A block, and when the first node took it."""
-
     block: Block
     at: Instant
 
@@ -62,27 +59,27 @@ class Stardust(Chain):
         self.blocks: dict[str, Stored] = {}
 
     def store(self, block: Block, now: Instant) -> str:
-        """Keep a block; returns its id. A known one stays as it is."""
-        identity = block.id
-        self.blocks.setdefault(identity, Stored(block, now))
-        if len(self.blocks) > KEPT_BLOCKS:
+        """Store a block (idempotent) and return its id."""
+        block_id = block.id
+        self.blocks.setdefault(block_id, Stored(block, now))
+        if len(self.blocks) > RETAINED_BLOCKS:
             del self.blocks[next(iter(self.blocks))]
-        return identity
+        return block_id
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One route of the API; `name` is what its requests are counted as."""
+    """An API route; `name` is its request counter."""
 
     name: str
     method: str
     path: str
-    answer: Callable[[StardustNode, Request, re.Match[str], Instant], Reply]
+    handler: Callable[[StardustNode, Request, re.Match[str], Instant], Reply]
 
 
 class StardustNode(ChainNode):
-    """One node; the network is shared by all. `pow`: it does the proof of work of blocks that come without. `programs` are
-    those that it offers beside its indexer: the route, such as `mqtt/v1`, and the URL."""
+    """One node; the network is shared by all. `pow` enables remote proof of work. `programs` maps the routes of
+    plug-ins other than the indexer, such as `mqtt/v1`, to their URLs."""
 
     kind = "hornet"
 
@@ -104,24 +101,24 @@ class StardustNode(ChainNode):
 
     @property
     def plugins(self) -> tuple[str, ...]:
-        """The routes of its plug-ins, without the `/api/` before them."""
-        return () if self.has(FaultName.UNPLUGGED) else (INDEXER, *self.programs)
+        """The routes of its plug-ins, without the `/api/` prefix."""
+        return () if self.has_fault(FaultName.UNPLUGGED) else (INDEXER, *self.programs)
 
     def pruning_index(self, now: Instant) -> int:
-        """The newest milestone that the node has no longer."""
-        kept = self.blocks_of(FaultName.PRUNED)
+        kept = self.fault_blocks(FaultName.PRUNED)
         return max(self.chain.first - 1, self.pruned, self.height(now) - kept if kept else 0)
 
     def synced(self, now: Instant) -> bool:
-        """Whether the node serves tips and takes blocks."""
-        return self.latest(now) - self.height(now) <= ALMOST_SYNCED and not self.has(FaultName.SNAPSHOT)
+        """True if the node serves tips and accepts blocks."""
+        return self.latest(now) - self.height(now) <= MAX_SYNCED_LAG and not self.has_fault(
+            FaultName.SNAPSHOT
+        )
 
     def healthy(self, now: Instant) -> bool:
-        """The node's own word."""
         age = now - self.time_of(self.latest(now), now)
-        return self.synced(now) and not self.has(FaultName.UNHEALTHY) and age < MAX_SILENCE
+        return self.synced(now) and not self.has_fault(FaultName.UNHEALTHY) and age < MAX_MILESTONE_AGE
 
-    def admit(self, request: Request, now: Instant) -> tuple[str, Reply | Work | PassedOn]:
+    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work | Forwarded]:
         path, _, _ = request.target.partition("?")
         found = [(route, match) for route in ROUTES if (match := re.fullmatch(route.path, path)) is not None]
         name = found[0][0].name if found else "unknown"
@@ -130,14 +127,14 @@ class StardustNode(ChainNode):
             return "OPTIONS", Reply(status=204, headers={"Access-Control-Allow-Methods": "GET, POST, DELETE"})
         for plugin, url in self.programs.items():
             if plugin in self.plugins and f"{path}/".startswith(f"/api/{plugin}/"):
-                return plugin, PassedOn(url)
+                return plugin, Forwarded(url)
         if _PUBLIC_URI.search(uri) is None and not self._is_own_token(request):
             exposed = _PROTECTED_URI.search(uri) is not None
             return name, error(401, "missing or malformed jwt") if exposed else error(403, "Forbidden")
         for route, match in found:
             if route.method == request.method:
                 try:
-                    return name, route.answer(self, request, match, now)
+                    return name, route.handler(self, request, match, now)
                 except Rejected as rejected:
                     return name, rejected.reply
         return name, error(405, "Method Not Allowed") if found else error(404, "Not Found")
@@ -149,25 +146,23 @@ class StardustNode(ChainNode):
 
 
 def error(status: int, message: str) -> Reply:
-    """A refusal in the API's form."""
     return Reply(status=status, document={"error": {"code": str(status), "message": message}})
 
 
 def peer_id_of(name: str) -> str:
-    """A node's name among its peers, made up."""
     return "12D3KooW" + hashlib.sha256(name.encode()).hexdigest()[:44]
 
 
 def issued_by(name: str) -> str:
-    """The token of the node of this name. It never expires, as the real ones."""
+    """The named node's JWT. Like real ones, it never expires."""
     peer_id = peer_id_of(name)
     claims = {"iss": peer_id, "aud": peer_id, "sub": "HORNET"}
-    parts = [_encoded(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims)]
+    parts = [_base64url(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims)]
     signature = hmac.digest(f"secret of {name}".encode(), ".".join(parts).encode(), "sha256")
-    return ".".join([*parts, _encoded(signature)])
+    return ".".join([*parts, _base64url(signature)])
 
 
-def _encoded(raw: bytes) -> str:
+def _base64url(raw: bytes) -> str:
     return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
@@ -193,7 +188,7 @@ def _info(node: StardustNode, request: Request, match: re.Match[str], now: Insta
             "supportedProtocolVersions": [2],
             "protocol": {
                 "version": 2,
-                "networkName": OTHER_NETWORK if node.has(FaultName.WRONG_CHAIN) else NETWORK,
+                "networkName": OTHER_NETWORK if node.has_fault(FaultName.WRONG_CHAIN) else NETWORK,
                 "bech32Hrp": "tst",
                 "minPowScore": POW_SCORE,
                 "belowMaxDepth": 15,
@@ -213,7 +208,7 @@ def _info(node: StardustNode, request: Request, match: re.Match[str], now: Insta
 
 def _milestone_info(node: StardustNode, index: int, now: Instant) -> dict[str, Any]:
     """A milestone in the info; one that the node only knows from its snapshot has neither time nor id."""
-    if node.has(FaultName.SNAPSHOT):
+    if node.has_fault(FaultName.SNAPSHOT):
         return {"index": index}
     return {
         "index": index,
@@ -229,7 +224,7 @@ def _tips(node: StardustNode, request: Request, match: re.Match[str], now: Insta
 
 def _tips_of(node: StardustNode, now: Instant) -> tuple[bytes, ...]:
     """The newest blocks, or where there are none yet those of the newest milestones."""
-    newest = [identity for identity in reversed(node.network.blocks) if _seen(node, identity, now)][:4]
+    newest = [block_id for block_id in reversed(node.network.blocks) if _seen(node, block_id, now)][:4]
     indexes = range(node.height(now), node.height(now) - 4, -1)
     return tuple(sorted(bytes.fromhex(each[2:]) for each in newest or map(node.chain.hash_of, indexes)))
 
@@ -242,7 +237,7 @@ def _require_synced(node: StardustNode, now: Instant) -> None:
 def _submit(node: StardustNode, request: Request, match: re.Match[str], now: Instant) -> Reply:
     _require_synced(node, now)
     try:
-        block = _sent(request)
+        block = _parse_block(request)
     except Malformed as malformed:
         return error(400, f"invalid block, error: {malformed}")
     if not block.parents:
@@ -253,12 +248,12 @@ def _submit(node: StardustNode, request: Request, match: re.Match[str], now: Ins
         if not node.pow:
             return error(503, "failed to attach block: proof of work is not available on this node")
         block = replace(block, nonce=1 + len(node.network.blocks))  # no work is done
-    identity = node.network.store(block, now)
-    return Reply(status=201, document={"blockId": identity}, headers={"Location": identity})
+    block_id = node.network.store(block, now)
+    return Reply(status=201, document={"blockId": block_id}, headers={"Location": block_id})
 
 
-def _sent(request: Request) -> Block:
-    """The block in a request. Raises Malformed, and Rejected for a type that the API does not take."""
+def _parse_block(request: Request) -> Block:
+    """Parse the block in a request. Raises Malformed, or Rejected for an unsupported content type."""
     kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if kind == RAW:
         return decode(request.body)
@@ -266,13 +261,12 @@ def _sent(request: Request) -> Block:
         raise Rejected(error(415, "Unsupported Media Type"))
     try:
         return from_document(json.loads(request.body))
-    except (ValueError, RecursionError) as fault:
-        raise Malformed("not JSON") from fault
+    except (ValueError, RecursionError) as cause:
+        raise Malformed("not JSON") from cause
 
 
-def _seen(node: StardustNode, identity: str, now: Instant) -> Stored | None:
-    """A block, if the node has it now."""
-    stored = node.network.blocks.get(identity)
+def _seen(node: StardustNode, block_id: str, now: Instant) -> Stored | None:
+    stored = node.network.blocks.get(block_id)
     return stored if stored is not None and _milestone_of(node, stored) > node.pruning_index(now) else None
 
 
@@ -282,14 +276,14 @@ def _milestone_of(node: StardustNode, stored: Stored) -> int:
 
 
 def _block(node: StardustNode, request: Request, match: re.Match[str], now: Instant) -> Reply:
-    stored = _found(node, match, now)
+    stored = _require_block(node, match, now)
     if RAW in request.headers.get("accept", ""):
         return Reply(document=stored.block.encode(), headers={"Content-Type": RAW})
     return Reply(document=stored.block.document())
 
 
 def _metadata(node: StardustNode, request: Request, match: re.Match[str], now: Instant) -> Reply:
-    stored = _found(node, match, now)
+    stored = _require_block(node, match, now)
     document: dict[str, Any] = {
         "blockId": stored.block.id,
         "parents": stored.block.document()["parents"],
@@ -303,7 +297,7 @@ def _metadata(node: StardustNode, request: Request, match: re.Match[str], now: I
     return Reply(document=document)
 
 
-def _found(node: StardustNode, match: re.Match[str], now: Instant) -> Stored:
+def _require_block(node: StardustNode, match: re.Match[str], now: Instant) -> Stored:
     stored = _seen(node, match["id"].lower(), now)
     if stored is None:
         raise Rejected(error(404, f"block not found: {match['id']}"))
@@ -315,7 +309,7 @@ def _milestone(node: StardustNode, request: Request, match: re.Match[str], now: 
     if not node.pruning_index(now) < index <= node.height(now):
         return error(404, f"milestone index not found: {index}")
     chain = node.chain
-    nothing = "0x" + "0e5751c026e543b2e8ab2eb06099daa1d1e5df47778f7787faab45cdf12fe3a8"  # of an empty tree
+    empty_root = "0x" + "0e5751c026e543b2e8ab2eb06099daa1d1e5df47778f7787faab45cdf12fe3a8"  # of an empty tree
     return Reply(
         document={
             "type": 7,
@@ -324,15 +318,15 @@ def _milestone(node: StardustNode, request: Request, match: re.Match[str], now: 
             "protocolVersion": 2,
             "previousMilestoneId": chain.hash_of(index - 1),
             "parents": [chain.hash_of(index - 1)],
-            "inclusionMerkleRoot": nothing,
-            "appliedMerkleRoot": nothing,
+            "inclusionMerkleRoot": empty_root,
+            "appliedMerkleRoot": empty_root,
             "signatures": [{"type": 0, "publicKey": "0x" + "00" * 32, "signature": "0x" + "00" * 64}],
         }
     )
 
 
 def _outputs(node: StardustNode, request: Request, match: re.Match[str], now: Instant) -> Reply:
-    """What the indexer finds: nothing, for there is no ledger."""
+    """The indexer's result, always empty because there is no ledger."""
     if INDEXER not in node.plugins:
         return error(404, "Not Found")
     return Reply(document={"ledgerIndex": node.height(now), "pageSize": 1000, "items": []})

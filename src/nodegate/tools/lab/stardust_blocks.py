@@ -15,24 +15,22 @@ from nodegate.common.errors import Malformed
 from nodegate.tools.lab.rebased_transaction import Reader
 
 PROTOCOL: Final = 2
-MAX_SIZE: Final = 32_768
+MAX_BLOCK_BYTES: Final = 32_768
 _MAX_PARENTS: Final = 8
-_MAX_TAG: Final = 64
+_MAX_TAG_BYTES: Final = 64
 _TAGGED_DATA: Final = 5
-_ID: Final = 32
+_ID_BYTES: Final = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaggedData:
-    """A payload that only carries data."""
-
     tag: bytes = b""
     data: bytes = b""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Block:
-    """One block; without parents the node has yet to choose some, with `nonce` 0 no work is proven."""
+    """One block. Empty `parents` leaves their choice to the node; `nonce` 0 means no proof of work."""
 
     parents: tuple[bytes, ...] = ()
     payload: TaggedData | None = None
@@ -40,11 +38,9 @@ class Block:
 
     @property
     def id(self) -> str:
-        """The block's id, as the network computes it."""
-        return "0x" + hashlib.blake2b(self.encode(), digest_size=_ID).hexdigest()
+        return "0x" + hashlib.blake2b(self.encode(), digest_size=_ID_BYTES).hexdigest()
 
     def encode(self) -> bytes:
-        """The bytes that nodes exchange."""
         payload = b""
         if self.payload is not None:
             tag, data = self.payload.tag, self.payload.data
@@ -53,7 +49,6 @@ class Block:
         return head + struct.pack("<I", len(payload)) + payload + struct.pack("<Q", self.nonce)
 
     def document(self) -> dict[str, Any]:
-        """The block as the REST API writes it."""
         document: dict[str, Any] = {
             "protocolVersion": PROTOCOL,
             "parents": [_hex(each) for each in self.parents],
@@ -66,18 +61,18 @@ class Block:
 
 def decode(raw: bytes) -> Block:
     """The block in these bytes. Raises Malformed."""
-    rest = Reader(raw)
-    _check_protocol(rest.number(1))
-    parents = tuple(rest.take(_ID) for _ in range(rest.number(1)))
-    length = rest.number(4)
-    payload = _payload(Reader(rest.take(length))) if length else None
-    block = Block(parents=parents, payload=payload, nonce=rest.number(8))
-    rest.end()
-    return _checked(block)
+    reader = Reader(raw)
+    _check_protocol(reader.number(1))
+    parents = tuple(reader.take(_ID_BYTES) for _ in range(reader.number(1)))
+    length = reader.number(4)
+    payload = _payload(Reader(reader.take(length))) if length else None
+    block = Block(parents=parents, payload=payload, nonce=reader.number(8))
+    reader.end()
+    return _validate(block)
 
 
 def from_document(document: object) -> Block:
-    """The block in a JSON document, where everything but the version may be left out. Raises Malformed."""
+    """Parse a block from JSON; only the version is required. Raises Malformed."""
     if not isinstance(document, Mapping):
         raise Malformed("the block is not an object")
     _check_protocol(document.get("protocolVersion"))
@@ -89,30 +84,34 @@ def from_document(document: object) -> Block:
         payload = TaggedData(tag=_bytes(payload.get("tag", "0x")), data=_bytes(payload.get("data", "0x")))
     nonce = str(document.get("nonce") or "0")
     if not nonce.isascii() or not nonce.isdecimal() or len(nonce) > 20 or int(nonce) >= 2**64:
-        raise Malformed("the nonce is not a number of 64 bits in a text")
-    return _checked(Block(parents=tuple(_bytes(each) for each in parents), payload=payload, nonce=int(nonce)))
+        raise Malformed("the nonce is not a string with a 64-bit number")
+    return _validate(
+        Block(parents=tuple(_bytes(each) for each in parents), payload=payload, nonce=int(nonce))
+    )
 
 
-def _payload(rest: Reader) -> TaggedData:
-    _check_payload(rest.number(4))
-    tag = rest.take(rest.number(1))
-    data = rest.take(rest.number(4))
-    rest.end()
+def _payload(reader: Reader) -> TaggedData:
+    _check_payload(reader.number(4))
+    tag = reader.take(reader.number(1))
+    data = reader.take(reader.number(4))
+    reader.end()
     return TaggedData(tag=tag, data=data)
 
 
-def _checked(block: Block) -> Block:
+def _validate(block: Block) -> Block:
     parents, tag = block.parents, block.payload.tag if block.payload is not None else b""
     rules: Mapping[str, Callable[[], bool]] = {
-        f"a parent's id does not have {_ID} bytes": lambda: all(len(each) == _ID for each in parents),
+        f"a parent's id does not have {_ID_BYTES} bytes": lambda: all(
+            len(each) == _ID_BYTES for each in parents
+        ),
         "the parents are not sorted, or one is there twice": lambda: sorted(set(parents)) == list(parents),
         f"more than {_MAX_PARENTS} parents": lambda: len(parents) <= _MAX_PARENTS,
-        f"the tag has more than {_MAX_TAG} bytes": lambda: len(tag) <= _MAX_TAG,
-        f"the block has more than {MAX_SIZE} bytes": lambda: len(block.encode()) <= MAX_SIZE,
+        f"the tag has more than {_MAX_TAG_BYTES} bytes": lambda: len(tag) <= _MAX_TAG_BYTES,
+        f"the block has more than {MAX_BLOCK_BYTES} bytes": lambda: len(block.encode()) <= MAX_BLOCK_BYTES,
     }
-    for fault, holds in rules.items():
+    for problem, holds in rules.items():
         if not holds():
-            raise Malformed(fault)
+            raise Malformed(problem)
     return block
 
 
@@ -136,4 +135,4 @@ def _bytes(text: object) -> bytes:
             raise ValueError
         return bytes.fromhex(text[2:])
     except ValueError as error:
-        raise Malformed("a text is not hexadecimal with 0x before it") from error
+        raise Malformed("not a 0x-prefixed hexadecimal string") from error

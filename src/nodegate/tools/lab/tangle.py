@@ -1,8 +1,7 @@
 """The ledger that all IRI nodes of a lab share: milestones, transactions, balances. Pure: time is passed in.
 
-What is simplified against the real network: gossip is instantaneous (each node sees milestones after its own
-delay, but what is broadcast at once), signatures and proof of work are not checked, and a milestone approves the
-milestone before it and the oldest tip that leaves all balances at zero or above.
+Simplifications: broadcasts arrive instantly (only milestones have a per-node delay), signatures and proof of work
+are not checked, and a milestone approves the previous one and the oldest tip that keeps all balances non-negative.
 """
 
 from __future__ import annotations
@@ -15,12 +14,14 @@ from typing import Final
 from nodegate.common.model import Instant
 from nodegate.tools.lab import transaction
 from nodegate.tools.lab.chain import Chain
-from nodegate.tools.lab.transaction import GENESIS, SUPPLY, Transaction, made_up
+from nodegate.tools.lab.transaction import GENESIS, SUPPLY, Transaction, fake_trytes
 
-KEPT_TRANSACTIONS: Final = 20_000
+RETAINED_TRANSACTIONS: Final = 20_000
 """About 60 MB. Older ones are pruned as a real node's snapshot does."""
-FIRST_INDEX: Final = 1_500_000  # where the main network stood when IRI 1.8 was current
-HISTORY: Final = 30  # milestones before the lab's start: references can be old and a lag shows from the start
+FIRST_INDEX: Final = 1_500_000  # the mainnet index when IRI 1.8 was current
+HISTORY_MILESTONES: Final = (
+    30  # milestones before the lab's start: references can be old and a lag shows from the start
+)
 OLD_REFERENCE: Final = "GFCCGTGSUEVBZYFK9QNAHOVHXUMEATUFLGBZLDKMOGWCXVUZDVEJVCLLCJJ9NQOIMOLMUMFMGZSI99999"
 """The reference that was sent to the public nodes in January 2018; every lab knows it as a very old one."""
 
@@ -29,30 +30,30 @@ class Tangle(Chain):
     """Grows by `extend` (a milestone) and `add` (a transaction); everything else reads."""
 
     def __init__(self, *, seed: str, now: Instant, step: float = 2.0) -> None:
-        """A tangle with `HISTORY` milestones, `step` seconds apart, the last one issued at `now`."""
-        super().__init__(seed=seed, now=now, history=0, first=FIRST_INDEX - HISTORY + 1)
-        self.coordinator = made_up(f"{seed}/coordinator")
-        self.treasury = made_up(f"{seed}/treasury")
+        """A tangle with `HISTORY_MILESTONES` milestones, `step` seconds apart, the last issued at `now`."""
+        super().__init__(seed=seed, now=now, history=0, first=FIRST_INDEX - HISTORY_MILESTONES + 1)
+        self.coordinator = fake_trytes(f"{seed}/coordinator")
+        self.treasury = fake_trytes(f"{seed}/treasury")
         """The address that holds all iotas at first."""
         self._transactions: dict[str, Transaction] = {GENESIS.hash: GENESIS}
-        self.confirmed: dict[str, int] = {GENESIS.hash: FIRST_INDEX - HISTORY}
+        self.confirmed: dict[str, int] = {GENESIS.hash: FIRST_INDEX - HISTORY_MILESTONES}
         """Index of the milestone that confirmed a transaction, by hash."""
         self._approvers: defaultdict[str, list[str]] = defaultdict(list)
         self._by_field: defaultdict[tuple[str, str], dict[str, None]] = defaultdict(dict)
         self.tips: dict[str, None] = {}
         """Transactions that nothing approves yet, oldest first."""
         self.missing: dict[str, None] = {}
-        """What stored transactions approve and nobody has."""
+        """Unknown transactions that stored ones approve."""
         self._holders: dict[str, str] = {}
         """The only node that has a transaction, by hash: it was stored there and never broadcast."""
         self._ledger: defaultdict[str, list[tuple[int, int]]] = defaultdict(list)
         self._ledger[self.treasury].append((0, SUPPLY))
         self.spent: set[str] = set()
-        """Addresses that a stored transaction takes iotas from, confirmed or pending."""
+        """Addresses that a stored transaction spends from, confirmed or pending."""
         self._pruned: dict[str, None] = {}
         self._milestones: dict[int, str] = {}
         """Hashes by index."""
-        for back in range(HISTORY, 0, -1):
+        for back in range(HISTORY_MILESTONES, 0, -1):
             self.extend(Instant(now - (back - 1) * step))
 
     # --- milestones ---
@@ -60,16 +61,16 @@ class Tangle(Chain):
     def extend(self, now: Instant) -> int:
         """Issue the coordinator's next milestone, which confirms what it approves; returns its index."""
         index = super().extend(now)
-        before = self._milestones.get(index - 1, GENESIS.hash)
-        tips = (tip for tip in self.tips if tip != before and tip not in self._holders)
-        chosen = next((tip for tip in tips if self.is_consistent([tip])), before)
-        issued = transaction.parsed(
+        previous = self._milestones.get(index - 1, GENESIS.hash)
+        tips = (tip for tip in self.tips if tip != previous and tip not in self._holders)
+        chosen = next((tip for tip in tips if self.is_consistent([tip])), previous)
+        issued = transaction.parse(
             transaction.milestone(
                 coordinator=self.coordinator,
                 index=index,
-                trunk=before,
+                trunk=previous,
                 branch=chosen,
-                bundle=made_up(f"{self.seed}/milestone/{index}"),
+                bundle=fake_trytes(f"{self.seed}/milestone/{index}"),
                 seconds=int(now),
             )
         )
@@ -82,19 +83,18 @@ class Tangle(Chain):
 
     @property
     def snapshot(self) -> int:
-        """The milestone before the oldest kept one, which a node's snapshot stands for."""
+        """The snapshot index: the milestone before the oldest retained one."""
         return self.first - 1
 
     def hash_of(self, height: int) -> str:
         """The milestone's hash. One that is not known (pruned, or never issued) has a made-up one."""
-        return self._milestones.get(height) or made_up(f"{self.seed}/unknown/{height}")
+        return self._milestones.get(height) or fake_trytes(f"{self.seed}/unknown/{height}")
 
     # --- transactions ---
 
     def add(self, trytes: str, holder: str | None = None) -> Transaction:
-        """Store a transaction (2673 trytes); storing one twice changes nothing. `holder` is the node that keeps it for
-        itself, None when it is broadcast."""
-        new = transaction.parsed(trytes)
+        """Store a transaction (2673 trytes); idempotent. `holder` is the only node that has it, None if broadcast."""
+        new = transaction.parse(trytes)
         if new.hash not in self._transactions:
             self._store(new)
             if holder is not None:
@@ -104,13 +104,12 @@ class Tangle(Chain):
         return new
 
     def get(self, name: str, node: str | None = None) -> Transaction | None:
-        """The transaction with the hash `name`, None if no node has it, or not this one."""
+        """The transaction with hash `name`; None if it is unknown, or unknown to `node`."""
         holder = self._holders.get(name)
         return self._transactions.get(name) if None in (node, holder) or node == holder else None
 
     def age_of(self, name: str) -> int | None:
-        """Index of the milestone that confirmed a transaction which tip selection may start from; 0 while it
-        is unconfirmed, None when nobody has ever heard of it. A pruned one counts as very old."""
+        """Index of the milestone that confirmed a reference: 0 if unconfirmed, None if unknown, very old if pruned."""
         if name == OLD_REFERENCE or name in self._pruned:
             return 1
         return self.confirmed.get(name, 0) if name in self._transactions else None
@@ -127,22 +126,22 @@ class Tangle(Chain):
         todo = list(names)
         while todo:
             name = todo.pop()
-            held = self._transactions.get(name)
-            if held is None or name in found or name in self.confirmed:
+            tx = self._transactions.get(name)
+            if tx is None or name in found or name in self.confirmed:
                 continue
-            found[name] = held
-            todo += (held.trunk, held.branch)
+            found[name] = tx
+            todo += (tx.trunk, tx.branch)
         return found
 
     def is_solid(self, name: str) -> bool:
-        """Whether everything that the transaction approves is known down to what is confirmed."""
+        """True if the transaction's past cone is known, down to confirmed transactions."""
         cone = self.pending([name])
         if name not in cone:
             return name in self._transactions
         return all(
             approved in self._transactions or approved in self._pruned
-            for held in cone.values()
-            for approved in (held.trunk, held.branch)
+            for tx in cone.values()
+            for approved in (tx.trunk, tx.branch)
         )
 
     # --- balances ---
@@ -155,27 +154,25 @@ class Tangle(Chain):
         """The tail's whole bundle in order, or an empty list when it is not complete or does not add up."""
         found = [tail]
         while found[-1].current_index < tail.last_index:
-            held, place = self._transactions.get(found[-1].trunk), found[-1].current_index + 1
-            if held is None or (held.bundle, held.current_index) != (tail.bundle, place):
+            tx, index = self._transactions.get(found[-1].trunk), found[-1].current_index + 1
+            if tx is None or (tx.bundle, tx.current_index) != (tail.bundle, index):
                 return []
-            found.append(held)
+            found.append(tx)
         return found if tail.current_index == 0 and sum(part.value for part in found) == 0 else []
 
     def is_consistent(self, names: Iterable[str]) -> bool:
-        """Whether confirming `names` with all they approve keeps each balance at zero or above, and every
-        bundle in it is whole."""
+        """True if confirming `names` and their past cone leaves all bundles complete and balances non-negative."""
         changes = self.changes(names)
         return changes is not None and all(
             self.balance(address) + change >= 0 for address, change in changes.items()
         )
 
     def changes(self, names: Iterable[str]) -> Mapping[str, int] | None:
-        """What confirming `names` with all they approve does to each address's balance, None when one of the
-        bundles is not whole."""
+        """Balance changes from confirming `names` and their past cone; None if a bundle is incomplete."""
         changes: Counter[str] = Counter()
-        for held in self.pending(names).values():
-            if held.current_index == 0:
-                if not (parts := self.bundle_of(held)):
+        for tx in self.pending(names).values():
+            if tx.current_index == 0:
+                if not (parts := self.bundle_of(tx)):
                     return None
                 for part in parts:
                     if part.value:
@@ -206,10 +203,10 @@ class Tangle(Chain):
             self.confirmed[confirmed] = index
 
     def _prune(self) -> None:
-        """Forget the oldest transactions beyond the ceiling, whether confirmed or not: memory is bounded."""
-        while len(self._pruned) > KEPT_TRANSACTIONS:
+        """Prune the oldest transactions beyond the limit, confirmed or not, to bound memory."""
+        while len(self._pruned) > RETAINED_TRANSACTIONS:
             del self._pruned[next(iter(self._pruned))]
-        while len(self._transactions) > KEPT_TRANSACTIONS:
+        while len(self._transactions) > RETAINED_TRANSACTIONS:
             name = next(key for key in self._transactions if key != GENESIS.hash)
             old = self._transactions.pop(name)
             self._pruned[name] = None
@@ -231,10 +228,10 @@ class Tangle(Chain):
         return f"<Tangle milestone={newest} transactions={transactions} tips={len(self.tips)}>"
 
 
-def _index_keys(held: Transaction) -> tuple[tuple[str, str], ...]:
+def _index_keys(tx: Transaction) -> tuple[tuple[str, str], ...]:
     return (
-        ("bundle", held.bundle),
-        ("address", held.address),
-        ("tag", held.tag),
-        ("obsolete tag", held.obsolete_tag),
+        ("bundle", tx.bundle),
+        ("address", tx.address),
+        ("tag", tx.tag),
+        ("obsolete tag", tx.obsolete_tag),
     )

@@ -1,4 +1,4 @@
-"""One IOTA transaction: 2673 trytes with fields at fixed places, and the Curl-P-81 hash that names it. Pure.
+"""Legacy IOTA transactions: 2673 trytes with fields at fixed offsets, and their Curl-P-81 hash. Pure.
 
 A tryte is one of 27 letters and stands for three balanced trits, least significant first. Transaction hashes
 are real (clients compute them themselves), so the sponge is too: its state is held as two integers of 729
@@ -25,11 +25,11 @@ _STATE: Final = 729
 _RATE: Final = 243
 _ROUNDS: Final = 81
 _FULL: Final = (1 << _STATE) - 1
-_STEP: Final = 364  # Curl reads trit i from place 364*i mod 729
+_STEP: Final = 364  # Curl reads trit i from index 364*i mod 729
 
 
 # The number that each letter stands for (0 to 13, then -13 to -1), and its trits.
-_VALUES: Final = {letter: (place + 13) % 27 - 13 for place, letter in enumerate(ALPHABET)}
+_VALUES: Final = {letter: (index + 13) % 27 - 13 for index, letter in enumerate(ALPHABET)}
 _TRITS = {letter: [(value + 13) // 3**at % 3 - 1 for at in range(3)] for letter, value in _VALUES.items()}
 _NOT_MINUS = {letter: "".join("01"[trit >= 0] for trit in trits) for letter, trits in _TRITS.items()}
 _NOT_PLUS = {letter: "".join("01"[trit <= 0] for trit in trits) for letter, trits in _TRITS.items()}
@@ -39,7 +39,6 @@ _NOT_PLUS_TABLE = str.maketrans(_NOT_PLUS)
 
 
 def is_trytes(text: object, length: int | None = None) -> bool:
-    """Whether `text` is a string of trytes, of exactly `length` if given."""
     return (
         isinstance(text, str)
         and (length is None or len(text) == length)
@@ -60,15 +59,15 @@ def number(value: int, length: int) -> str:
 
 
 def value_of(trytes: str) -> int:
-    """The number that `trytes` stand for, the opposite of `number`."""
+    """Decode `trytes` as a number; the inverse of `number`."""
     total = 0
     for letter in reversed(trytes):
         total = total * 27 + _VALUES[letter]
     return total
 
 
-def made_up(seed: str, length: int = HASH_TRYTES) -> str:
-    """`length` trytes that look random and always are the same for the same `seed`."""
+def fake_trytes(seed: str, length: int = HASH_TRYTES) -> str:
+    """`length` pseudo-random trytes, deterministic for a given `seed`."""
     # Two bytes for each tryte keep the 27 letters evenly spread.
     stream = hashlib.shake_256(seed.encode()).digest(2 * length)
     return "".join(
@@ -77,8 +76,8 @@ def made_up(seed: str, length: int = HASH_TRYTES) -> str:
 
 
 _ROTATIONS: Final = tuple(pow(_STEP, turn + 1, _STATE) for turn in range(_ROUNDS))
-_REORDER = itemgetter(*(_ROTATIONS[-1] * place % _STATE for place in range(_STATE)))
-"""Takes each trit of the state from where it stands in the integers after all rounds."""
+_REORDER = itemgetter(*(_ROTATIONS[-1] * index % _STATE for index in range(_STATE)))
+"""Restores the order of the state's trits after all rounds."""
 
 
 def _transform(low: int, high: int) -> tuple[int, int]:
@@ -118,10 +117,10 @@ def curl(trytes: str) -> str:
 
 TRANSACTION_TRYTES: Final = 2673
 SUPPLY: Final = 2_779_530_283_277_761
-"""All iotas there are: (3**33 - 1) / 2."""
+"""The total supply of iotas: (3**33 - 1) / 2."""
 
 # Field: (first tryte, length), as the protocol lays a transaction out.
-_PLACES: Final[Mapping[str, tuple[int, int]]] = {
+_FIELD_SPANS: Final[Mapping[str, tuple[int, int]]] = {
     "address": (2187, 81),
     "value": (2268, 27),
     "obsolete_tag": (2295, 27),
@@ -137,19 +136,18 @@ _PLACES: Final[Mapping[str, tuple[int, int]]] = {
     "attached_before": (2637, 9),
     "nonce": (2646, 27),
 }
-_LATEST_TIME = (3**27 - 1) // 2  # the largest number that 9 trytes hold
+_MAX_TIMESTAMP = (3**27 - 1) // 2  # the largest number that 9 trytes hold
 
 
 def field(trytes: str, name: str) -> str:
-    """The trytes of one field of a transaction."""
-    start, length = _PLACES[name]
+    start, length = _FIELD_SPANS[name]
     return trytes[start : start + length]
 
 
-def replaced(trytes: str, **fields: str) -> str:
+def with_fields(trytes: str, **fields: str) -> str:
     """The transaction with some fields replaced; each value is padded with 9 to its field's length."""
     for name, value in fields.items():
-        start, length = _PLACES[name]
+        start, length = _FIELD_SPANS[name]
         trytes = trytes[:start] + value[:length].ljust(length, "9") + trytes[start + length :]
     return trytes
 
@@ -173,12 +171,11 @@ class Transaction:
 
 @lru_cache(maxsize=1024)
 def hash_of(trytes: str) -> str:
-    """The hash that names a transaction. Remembered, because a client attaches, stores and broadcasts the
-    same one and each hash costs about 4 ms of CPU."""
+    """The transaction hash. Cached: each costs about 4 ms, and clients attach, store and broadcast the same one."""
     return curl(trytes)
 
 
-def parsed(trytes: str) -> Transaction:
+def parse(trytes: str) -> Transaction:
     """`trytes` (2673 of them) as a transaction."""
     return Transaction(
         hash=hash_of(trytes),
@@ -196,24 +193,23 @@ def parsed(trytes: str) -> Transaction:
 
 
 def attached(trytes: str, *, trunk: str, branch: str, milliseconds: int, nonce: str) -> str:
-    """The transaction with what attaching to the tangle writes into it. The nonce is made up: a lab does no
-    proof of work."""
+    """Fill in the fields that attachToTangle sets. The nonce is fake: a lab does no proof of work."""
     tag = field(trytes, "tag")
-    return replaced(
+    return with_fields(
         trytes,
         trunk=trunk,
         branch=branch,
         tag=tag if tag.strip("9") else field(trytes, "obsolete_tag"),
         attached_at=number(milliseconds, 9),
         attached_after="9" * 9,
-        attached_before=number(_LATEST_TIME, 9),
+        attached_before=number(_MAX_TIMESTAMP, 9),
         nonce=nonce,
     )
 
 
 def milestone(*, coordinator: str, index: int, trunk: str, branch: str, bundle: str, seconds: int) -> str:
     """The trytes of the milestone `index`, issued at `seconds` since the epoch."""
-    return replaced(
+    return with_fields(
         "9" * TRANSACTION_TRYTES,
         address=coordinator,
         obsolete_tag=number(index, 27),
@@ -228,4 +224,4 @@ def milestone(*, coordinator: str, index: int, trunk: str, branch: str, bundle: 
     )
 
 
-GENESIS: Final = parsed("9" * TRANSACTION_TRYTES)
+GENESIS: Final = parse("9" * TRANSACTION_TRYTES)

@@ -1,6 +1,6 @@
-"""WebSockets of simulated EVM nodes: calls are answered as by HTTP, and subscribers hear of new blocks and their logs.
+"""WebSockets of simulated EVM nodes: calls work as over HTTP, and subscribers are notified of new blocks and logs.
 
-aiohttp speaks the protocol, on the connection that the client made.
+aiohttp takes over the client's connection and handles the protocol.
 """
 
 from __future__ import annotations
@@ -15,30 +15,30 @@ from aiohttp import WSMsgType, web
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS, SERVER_ERROR
-from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic, read_topic
-from nodegate.tools.lab.answers import node_error, rpc_answer
+from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic, parse_topic
 from nodegate.tools.lab.evm import EvmNode
 from nodegate.tools.lab.faults import FaultName
-from nodegate.tools.lab.http1 import Request, written
+from nodegate.tools.lab.http1 import Request, format_request
+from nodegate.tools.lab.outcomes import rpc_error_response, rpc_response
 from nodegate.tools.lab.server import NodeServer
 
-_LOOK: Final = 0.01
-"""Seconds between two looks whether the node has a new block."""
-_MOST_NEW: Final = 10
-"""Blocks that are told after a jump."""
+_POLL_INTERVAL: Final = 0.01
+"""Seconds between checks for a new block."""
+_MAX_CATCH_UP_BLOCKS: Final = 10
+"""Limits the blocks announced after a jump in height."""
 
 
-def talk(
+def serve_websocket(
     node: NodeServer, transport: asyncio.Transport, request: Request, lost: Callable[[Exception | None], None]
 ) -> None:
-    """Open the WebSocket that the request asks for. `lost` is called when the client's connection has ended."""
+    """Upgrade the connection to a WebSocket. `lost` is called when the connection ends."""
 
     async def handle(opening: web.BaseRequest) -> web.WebSocketResponse:
         socket = web.WebSocketResponse()
         try:
-            await node.through_fault()
+            await node.fault_delay()
             await socket.prepare(opening)
-            await _Conversation(node, socket, request.target).run()
+            await _Session(node, socket, request.target).run()
         finally:
             lost(None)
         return socket
@@ -46,29 +46,26 @@ def talk(
     protocol = web.Server(handle, access_log=None)()
     transport.set_protocol(protocol)
     protocol.connection_made(transport)
-    protocol.data_received(written(request))
+    protocol.data_received(format_request(request))
 
 
-class _Conversation:
-    """One WebSocket and its subscriptions."""
-
+class _Session:
     def __init__(self, node: NodeServer, socket: web.WebSocketResponse, target: str) -> None:
         self._node, self._socket, self._target = node, socket, target
         self._topics: dict[str, Topic] = {}
 
     async def run(self) -> None:
-        """Answer calls one after the other, until the client leaves."""
-        telling = asyncio.create_task(self._tell())
+        publisher = asyncio.create_task(self._publish())
         try:
             async for message in self._socket:
                 if message.type in {WSMsgType.TEXT, WSMsgType.BINARY}:
-                    await self._socket.send_str(await self._answer(message.data))
+                    await self._socket.send_str(await self._respond(message.data))
         except ConnectionError:
             return
         finally:
-            telling.cancel()
+            publisher.cancel()
 
-    async def _answer(self, text: str | bytes) -> str:
+    async def _respond(self, text: str | bytes) -> str:
         try:
             call = json.loads(text)
         except ValueError:
@@ -79,39 +76,39 @@ class _Conversation:
             return json.dumps(self._subscribe(call) if method == "eth_subscribe" else self._unsubscribe(call))
         body = text.encode() if isinstance(text, str) else text
         request = Request(method="POST", target=self._target, headers={}, body=body, keep_alive=True)
-        response = await self._node.answer(request)
-        assert isinstance(response, bytes)  # a POST is neither passed on nor a WebSocket
+        response = await self._node.handle(request)
+        assert isinstance(response, bytes)  # a POST is never forwarded or upgraded
         return response.partition(b"\r\n\r\n")[2].decode(errors="replace")
 
     def _subscribe(self, call: dict[str, Any]) -> dict[str, Any]:
         try:
-            topic = read_topic(call.get("params"))
-        except Malformed as fault:
-            return node_error(call.get("id"), INVALID_PARAMS, str(fault))
+            topic = parse_topic(call.get("params"))
+        except Malformed as error:
+            return rpc_error_response(call.get("id"), INVALID_PARAMS, str(error))
         name = f"0x{token_hex(16)}"
         self._topics[name] = topic
-        return rpc_answer(call.get("id"), result=name)
+        return rpc_response(call.get("id"), result=name)
 
     def _unsubscribe(self, call: dict[str, Any]) -> dict[str, Any]:
         params = call.get("params") or [None]
         if self._topics.pop(str(params[0]), None) is None:
-            return node_error(call.get("id"), SERVER_ERROR, "subscription not found")
-        return rpc_answer(call.get("id"), result=True)
+            return rpc_error_response(call.get("id"), SERVER_ERROR, "subscription not found")
+        return rpc_response(call.get("id"), result=True)
 
-    async def _tell(self) -> None:
-        """Tell of each new block. All WebSockets look at the same moments, so that all clients hear of it together."""
+    async def _publish(self) -> None:
+        """Announce each new block. All WebSockets poll at the same instants, so clients are notified together."""
         node, loop = self._node, asyncio.get_running_loop()
         assert isinstance(node.simulated, EvmNode)
         known = node.simulated.height(node.now())
         while True:
-            await asyncio.sleep(_LOOK - loop.time() % _LOOK)
-            if node.simulated.has(FaultName.HANG):
+            await asyncio.sleep(_POLL_INTERVAL - loop.time() % _POLL_INTERVAL)
+            if node.simulated.has_fault(FaultName.HANG):
                 continue
             height = node.simulated.height(node.now())
-            for new in range(max(known + 1, height - _MOST_NEW), height + 1):
-                header, logs = node.simulated.news(new, node.now())
+            for new in range(max(known + 1, height - _MAX_CATCH_UP_BLOCKS), height + 1):
+                header, logs = node.simulated.header_and_logs(new, node.now())
                 for name, topic in list(self._topics.items()):
-                    for value in _of_topic(topic, header, logs):
+                    for value in _notifications(topic, header, logs):
                         await self._notify(name, value)
             known = height
 
@@ -122,9 +119,9 @@ class _Conversation:
         )
 
 
-def _of_topic(topic: Topic, header: dict[str, Any], logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _notifications(topic: Topic, header: dict[str, Any], logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
     if topic.name == HEADS:
         return [header]
     if topic.name == LOGS and topic.logs is not None:
-        return [log for log in logs if topic.logs.takes(log)]
-    return []  # no transaction waits, and the node is never syncing
+        return [log for log in logs if topic.logs.matches(log)]
+    return []  # the mempool is empty, and the node is never syncing

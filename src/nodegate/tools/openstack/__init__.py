@@ -1,2 +1,1 @@
-"""Tools for the OpenStack clouds that fleets are tested on: names in the hosts file, a clean sweep of Neutron, and
-the MAC addresses of virtual bare-metal machines."""
+"""Tools for OpenStack test clouds: hosts file entries, Neutron purge, and MAC addresses of virtual bare metal."""

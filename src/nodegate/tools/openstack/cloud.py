@@ -1,4 +1,4 @@
-"""The connection to a cloud, its errors in our words, and its servers with their addresses: from Nova, or from Ironic where there is none."""
+"""OpenStack access: connecting, translating SDK errors, and listing servers from Nova or, without it, Ironic."""
 
 from __future__ import annotations
 
@@ -15,32 +15,31 @@ from nodegate.tools.openstack.hostsfile import CloudServer
 if TYPE_CHECKING:
     from openstack.connection import Connection
 
-INSTALL = f"this command needs openstacksdk: {install_command('openstacksdk>=4.2')}"
-_SET = "set the OS_* variables, or name a cloud of clouds.yaml with --cloud"
+INSTALL_HINT = f"this command needs openstacksdk: {install_command('openstacksdk>=4.2')}"
+_CREDENTIALS_HINT = "set the OS_* variables, or name a cloud of clouds.yaml with --cloud"
 _REQUIRED = re.compile(r"(\w+) is a required attribute")
 
 
 def connect(cloud: str | None, environ: Mapping[str, str] = os.environ) -> Connection:
-    """A connection by clouds.yaml (`cloud`, or OS_CLOUD) or by the OS_* variables. Nothing is asked yet. Raises
-    Unavailable when openstacksdk is not installed, NotFound for a cloud that clouds.yaml does not name, Refused
-    when the credentials lack something or cannot be meant so."""
+    """Create a connection from clouds.yaml (`cloud` or OS_CLOUD) or the OS_* variables, without sending a request.
+    Raises Unavailable without openstacksdk, NotFound for an unknown cloud, Refused for invalid credentials."""
     try:
         import openstack
         from openstack import exceptions
     except ImportError as error:
-        raise Unavailable(INSTALL) from error
-    # It would print warnings before our one sentence.
+        raise Unavailable(INSTALL_HINT) from error
+    # Otherwise it prints warnings before the error message.
     logging.getLogger("keystoneauth").addHandler(logging.NullHandler())
     if cloud in {None, environ.get("OS_CLOUD")}:
         _check_values(environ)
-    with _Skipped() as skipped:
+    with _ConfigWarnings() as skipped:
         try:
-            with in_words():
+            with translate_errors():
                 connection = openstack.connect(cloud=cloud, app_name="nodegate")
         except exceptions.ConfigException as error:
             if cloud is not None:
                 raise NotFound(f"cloud {cloud!r}: {str(error).rstrip('.')}{skipped}") from error
-            raise Refused(f"no credentials ({error}): {_SET}{skipped}") from error
+            raise Refused(f"no credentials ({error}): {_CREDENTIALS_HINT}{skipped}") from error
         except Refused as error:
             raise Refused(f"{error}{skipped}") from error
     url = connection.config.config.get("auth", {}).get("auth_url")
@@ -50,7 +49,7 @@ def connect(cloud: str | None, environ: Mapping[str, str] = os.environ) -> Conne
 
 
 def log_in(connection: Connection) -> None:
-    """Get a token, and see that the region is one that the cloud has. Raises what openstacksdk raises, and NotFound."""
+    """Get a token and check that the region exists. Raises openstacksdk's errors, or NotFound."""
     connection.session.get_token()
     wanted, auth = connection.config.get_region_name(), connection.session.auth
     if not wanted or auth is None or not hasattr(auth, "get_access"):
@@ -64,16 +63,16 @@ def log_in(connection: Connection) -> None:
 
 
 def _check_values(environ: Mapping[str, str]) -> None:
-    """`docker --env-file` and others keep the quotation marks that a shell takes away, and a shell keeps the carriage
-    returns of a file from Windows. Raises Refused."""
+    """Raise Refused for OS_* values with stray quotes (`docker --env-file` and others keep them, unlike a shell) or
+    carriage returns (a shell keeps those of a Windows file)."""
     own = {name: value for name, value in sorted(environ.items()) if name.startswith("OS_")}
     if returns := [name for name, value in own.items() if value.endswith("\r")]:
         raise Refused(
-            f"{', '.join(returns)} end with a carriage return: the file that sets them has the line ends of Windows. "
+            f"{', '.join(returns)} end with a carriage return: the file that sets them has Windows line endings. "
             "Remove them with `sed -i 's/\\r$//' FILE`, and read it again"
         )
     quoted = [name for name, value in own.items() if _is_quoted(value)]
-    # A password may begin and end with one.
+    # A password may legitimately begin and end with a quote.
     if any("PASSWORD" not in name for name in quoted):
         raise Refused(f"remove the quotation marks, which are part of the value here: {', '.join(quoted)}")
 
@@ -82,8 +81,8 @@ def _is_quoted(value: str) -> bool:
     return len(value) > 1 and value[0] == value[-1] and value[0] in "\"'"
 
 
-class _Skipped(logging.Handler):
-    """What openstacksdk logs, and tells nobody, when it goes on without a clouds.yaml that it cannot read."""
+class _ConfigWarnings(logging.Handler):
+    """Collects the warnings that openstacksdk only logs when it skips an unreadable clouds.yaml."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -92,7 +91,7 @@ class _Skipped(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         self._messages.append(" ".join(record.getMessage().split()))
 
-    def __enter__(self) -> _Skipped:
+    def __enter__(self) -> _ConfigWarnings:
         logging.getLogger("openstack.config").addHandler(self)
         return self
 
@@ -104,76 +103,75 @@ class _Skipped(logging.Handler):
 
 
 @contextmanager
-def in_words() -> Iterator[None]:
-    """Turns what openstacksdk and keystoneauth raise into nodegate's errors. Needs openstacksdk."""
+def translate_errors() -> Iterator[None]:
+    """Translate openstacksdk and keystoneauth exceptions into nodegate's errors. Needs openstacksdk."""
     from openstack import exceptions
 
     try:
         yield
     except exceptions.ServiceDisabledException as error:
-        raise NotFound(f"the cloud lacks a service that is needed: {_short(error)}") from error
+        raise NotFound(f"the cloud lacks a service that is needed: {_short_message(error)}") from error
     except exceptions.ConfigException:
         raise
     except Exception as error:
-        if (known := _known(error)) is None:
+        if (known := _translate(error)) is None:
             raise
         raise known from error
 
 
-def _known(error: Exception) -> NodegateError | None:
-    """The same in our words, None for what is no answer of a cloud."""
+def _translate(error: Exception) -> NodegateError | None:
+    """The equivalent nodegate error, or None if the exception is not a cloud error."""
     from keystoneauth1 import exceptions as auth
     from openstack import exceptions
 
     # keystoneauth has no class for it.
     missing = _REQUIRED.search(str(error)) if type(error) is Exception else None
-    words = _short(error)
+    message = _short_message(error)
     match error:
         case auth.MissingRequiredOptions():
-            return _lacking([option.name for option in error.options])
+            return _missing_credentials([option.name for option in error.options])
         case _ if missing is not None:
-            return _lacking([missing[1]])
+            return _missing_credentials([missing[1]])
         case auth.MissingAuthPlugin():
-            return Refused(f"no credentials ({words}): {_SET}")
+            return Refused(f"no credentials ({message}): {_CREDENTIALS_HINT}")
         case auth.Unauthorized() | auth.AuthorizationFailure():
             quoted = _is_quoted(os.environ.get("OS_PASSWORD", ""))
             hint = "; OS_PASSWORD has quotation marks, which count as a part of it" if quoted else ""
-            return Refused(f"the cloud does not accept these credentials: {words}{hint}")
+            return Refused(f"the cloud does not accept these credentials: {message}{hint}")
         case exceptions.ForbiddenException():
-            return Refused(f"these credentials may not do that: {words}")
+            return Refused(f"these credentials may not do that: {message}")
         case auth.DiscoveryFailure() | auth.ConnectionError() | auth.EndpointNotFound():
-            return Unavailable(f"the cloud does not answer: {words}")
+            return Unavailable(f"the cloud does not respond: {message}")
         case exceptions.NotFoundException():
             return NotFound(str(error))
         case exceptions.HttpException():
-            return Unavailable(f"the cloud answered with an error: {words}")
+            return Unavailable(f"the cloud returned an error: {message}")
         case exceptions.SDKException() | auth.ClientException():
-            return Malformed(f"the cloud cannot be used: {words}")
+            return Malformed(f"the cloud cannot be used: {message}")
     return None
 
 
-def _lacking(names: list[str]) -> Refused:
+def _missing_credentials(names: list[str]) -> Refused:
     variables = " and ".join(f"OS_{name.upper().replace('-', '_')}" for name in names)
     return Refused(f"no credentials: {' and '.join(names)} missing ({variables}, or auth in clouds.yaml)")
 
 
-def _short(error: Exception) -> str:
-    """Its words without the insides of the HTTP library."""
+def _short_message(error: Exception) -> str:
     first, library, rest = str(error).partition(": HTTP")
     cause = re.search(r"\[Errno -?\d+\] ([^'\")]+)", rest)
     return f"{first} ({cause[1]})" if library and cause else first if library else str(error)
 
 
-DEPLOYED = ("active", "deploy done")
-"""Ironic's provision states of a machine that carries an instance."""
+DEPLOYED_STATES = ("active", "deploy done")
+"""Ironic's provision states of a machine that runs an instance."""
 
 
 def servers_on(connection: Connection, network: str) -> tuple[CloudServer, ...]:
-    """All servers of the project; addresses only those on `network`, floating ones left out. A late undercloud
-    has Ironic and Neutron but no Nova: there the deployed machines are listed. Raises Unavailable when a
-    service fails (never an empty answer then), NotFound when the cloud has neither."""
-    with in_words():
-        log_in(connection)  # `has_service` takes wrong credentials for a cloud without services
+    """The project's servers with their fixed addresses on `network`. Recent underclouds have no Nova; there, Ironic's
+    deployed machines are listed. Raises Unavailable if a service fails (instead of returning an empty list), and
+    NotFound if the cloud has neither service."""
+    with translate_errors():
+        log_in(connection)  # with wrong credentials `has_service` would just report no services
         if connection.has_service("compute"):
             return tuple(_from_nova(connection, network))
         if connection.has_service("baremetal"):
@@ -202,7 +200,7 @@ def _from_ironic(connection: Connection, network: str) -> Iterator[CloudServer]:
     for port in connection.baremetal.ports(details=True):
         macs.setdefault(port.node_id, []).append(port)
     for node in connection.baremetal.nodes(details=True):
-        if node.provision_state not in DEPLOYED:
+        if node.provision_state not in DEPLOYED_STATES:
             continue
         name = names.get(node.allocation_id) or (node.instance_info or {}).get("display_name") or node.name
         if not name:

@@ -1,6 +1,6 @@
-"""Virtual bare-metal machines: their interfaces as libvirt tells them, and the formats that other tools take.
+"""Virtual bare-metal machines: their interfaces according to libvirt, and export formats for other tools.
 
-libvirt is asked by its program `virsh`, read only: a library would have to be built.
+libvirt is queried read-only through `virsh`, because its Python bindings would have to be compiled.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ from nodegate.common.natural_order import natural
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """A domain with those of its interfaces that were asked for. `memory_mib` and `disk_gib` are rounded down,
-    `disk_gib` is None when no disk's size is known."""
+    """A domain with its matching interfaces. Sizes are rounded down; `disk_gib` is None if unknown."""
 
     name: str
     uuid: str
@@ -36,7 +35,7 @@ class Machine:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Power:
-    """How the machines are switched on and off: IPMI as virtualbmc gives it, one port a machine from `port` up."""
+    """Power management: IPMI as provided by virtualbmc, one port per machine from `port` up."""
 
     type: str = "ipmi"
     address: str = "127.0.0.1"
@@ -45,9 +44,9 @@ class Power:
     password: str = "password"  # noqa: S105 -- virtualbmc's own default
 
 
-def machine_of(xml: str, name: str, network: str, bridges: Mapping[str, str | None]) -> Machine:
-    """The domain `name` by its description, with its interfaces on `network`: a network's or a bridge's name, `bridges`
-    has the bridge of each network. Its first disk's size is not in it. Raises Malformed when it cannot be read."""
+def parse_machine(xml: str, name: str, network: str, bridges: Mapping[str, str | None]) -> Machine:
+    """Parse a domain's XML, keeping its interfaces on `network` (a network or bridge name). `bridges` maps networks to
+    their bridges. The disk size is left unset. Raises Malformed."""
     domain = _parse(xml, name)
     cpus, kind = domain.find("vcpu"), domain.find("os/type")
     macs = [
@@ -59,13 +58,13 @@ def machine_of(xml: str, name: str, network: str, bridges: Mapping[str, str | No
         name=name, uuid=domain.findtext("uuid", ""), running=domain.get("id") is not None,
         arch=(kind is not None and kind.get("arch")) or "x86_64",
         cpus=1 if cpus is None else int(cpus.get("current") or cpus.text or 1),
-        memory_mib=int(domain.findtext("memory", "0")) // 1024,  # libvirt tells KiB, whatever was defined
+        memory_mib=int(domain.findtext("memory", "0")) // 1024,  # libvirt always reports KiB
         disk_gib=None, macs=tuple(dict.fromkeys(macs)),
     )  # fmt: skip
 
 
 def _networks(interface: ElementTree.Element, bridges: Mapping[str, str | None]) -> set[str | None]:
-    """The names of what an interface is on. A running one of type `network` comes back as `bridge` with both names."""
+    """An interface's network and bridge names. While running, type `network` is reported as `bridge` with both."""
     source = interface.find("source")
     if source is None:
         return set()
@@ -73,7 +72,7 @@ def _networks(interface: ElementTree.Element, bridges: Mapping[str, str | None])
 
 
 def disk_of(xml: str, name: str) -> str | None:
-    """The target name (`vda`) of a domain's first disk; CD-ROM and floppy drives are none."""
+    """The target name (`vda`) of a domain's first disk, ignoring CD-ROM and floppy drives."""
     disks = _parse(xml, name).iterfind("devices/disk")
     targets = (disk.find("target") for disk in disks if disk.get("device", "disk") == "disk")
     return next((target.get("dev") for target in targets if target is not None), None)
@@ -143,61 +142,62 @@ def instackenv(machines: Sequence[Machine], power: Power) -> str:
 FORMATS = {"plain": plain, "json": as_json, "ironic": ironic, "instackenv": instackenv}
 
 
-INSTALL = "this command needs virsh: apt install libvirt-clients"
+INSTALL_HINT = "this command needs virsh: apt install libvirt-clients"
 GIB = 1 << 30
-PATIENCE = 60
-"""Seconds for one conversation; a hypervisor far away needs some of them."""
-_END = "=== end of answer ==="
+VIRSH_TIMEOUT = 60
+"""Seconds for one virsh call; a remote hypervisor can be slow."""
+_END = "=== end of output ==="
 _CAPACITY = re.compile(r"^Capacity:\s*(\d+)", re.MULTILINE)
 
 
 def machines_on(uri: str, network: str, match: str) -> tuple[Machine, ...]:
-    """The domains at `uri` whose name fits the shell pattern `match`, running or not, in natural order of name,
-    each with its MAC addresses on `network` (a network's or a bridge's name); those without one are left out.
-    Raises Unavailable when virsh is missing or the hypervisor does not answer, Refused when it does not let us
-    in."""
+    """The domains at `uri`, running or not, whose name matches the shell pattern `match` and that have MAC addresses on
+    `network` (a network or bridge name), in natural order. Raises Unavailable if virsh is missing or the hypervisor is
+    unreachable, and Refused if access is denied."""
     names, networks = (
-        text.splitlines() for text in _ask(uri, ["list --all --name", "net-list --all --name"])
+        text.splitlines() for text in _virsh(uri, ["list --all --name", "net-list --all --name"])
     )
     wanted = [name for name in names if fnmatchcase(name, match)]
-    told = _ask(
+    outputs = _virsh(
         uri,
         [f"net-dumpxml {quote(name)}" for name in networks] + [f"dumpxml {quote(name)}" for name in wanted],
     )
     bridges = {
         name: bridge.get("name")
-        for name, xml in zip(networks, told, strict=False)
+        for name, xml in zip(networks, outputs, strict=False)
         if xml and (bridge := _parse(xml, name).find("bridge")) is not None
     }
-    # One that was removed meanwhile has no description.
-    domains = {name: xml for name, xml in zip(wanted, told[len(networks) :], strict=True) if xml}
-    machines = (machine_of(xml, name, network, bridges) for name, xml in domains.items())
+    # A domain that was removed in the meantime has no XML.
+    domains = {name: xml for name, xml in zip(wanted, outputs[len(networks) :], strict=True) if xml}
+    machines = (parse_machine(xml, name, network, bridges) for name, xml in domains.items())
     found = sorted((machine for machine in machines if machine.macs), key=lambda each: natural(each.name))
     disks = {each.name: disk for each in found if (disk := disk_of(domains[each.name], each.name))}
-    told = _ask(uri, [f"domblkinfo {quote(name)} {quote(disk)}" for name, disk in disks.items()])
-    # A disk that cannot be read (not made yet, another pool) has no size.
-    sizes = {name: size for name, text in zip(disks, told, strict=True) if (size := _CAPACITY.search(text))}
+    outputs = _virsh(uri, [f"domblkinfo {quote(name)} {quote(disk)}" for name, disk in disks.items()])
+    # An unreadable disk (not created yet, or in another pool) has no size.
+    sizes = {
+        name: size for name, text in zip(disks, outputs, strict=True) if (size := _CAPACITY.search(text))
+    }
     return tuple(
         replace(each, disk_gib=int(sizes[each.name][1]) // GIB if each.name in sizes else None)
         for each in found
     )
 
 
-def _ask(uri: str, commands: Sequence[str]) -> list[str]:
-    """What virsh prints for each command, over one connection; empty for one that fails."""
+def _virsh(uri: str, commands: Sequence[str]) -> list[str]:
+    """Run virsh commands over one connection; return the output of each, empty if it failed."""
     if not commands:
         return []
     script = "; ".join(f"{command}; echo '{_END}'" for command in commands)
     try:
         done = subprocess.run(
             ["virsh", "--quiet", "--readonly", f"--connect={uri}", script],
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=PATIENCE,
+            stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=VIRSH_TIMEOUT,
             env={**os.environ, "LC_ALL": "C"},
         )  # fmt: skip
     except FileNotFoundError as error:
-        raise Unavailable(INSTALL) from error
+        raise Unavailable(INSTALL_HINT) from error
     except subprocess.TimeoutExpired as error:
-        raise Unavailable(f"{uri}: no answer within {PATIENCE} s") from error
+        raise Unavailable(f"{uri}: no response within {VIRSH_TIMEOUT} s") from error
     if done.returncode != 0:
         why = done.stderr.strip().rpartition("\n")[2].removeprefix("error: ")
         denied = re.search("permission denied|authentication", why, re.IGNORECASE)

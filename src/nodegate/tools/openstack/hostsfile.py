@@ -1,4 +1,4 @@
-"""The hosts file: a marked block that is ours, with the short names that operators type, and every other line that is not. Pure."""
+"""Hosts file editing: maintains a marked block of short server names and preserves all other lines. Pure."""
 
 from __future__ import annotations
 
@@ -17,27 +17,24 @@ _FLAGS = "dgi"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """One substitution in sed's form. `everywhere` replaces all matches, not only the first; `join` drops the
-    dashes of the result."""
+    """A sed-style substitution. `replace_all` replaces every match; `drop_dashes` removes dashes from the result."""
 
     pattern: re.Pattern[str]
     replacement: str
-    everywhere: bool = False
-    join: bool = False
+    replace_all: bool = False
+    drop_dashes: bool = False
 
     def apply(self, name: str) -> str | None:
         """The new name, None when the rule does not match."""
         if self.pattern.search(name) is None:
             return None
-        renamed = self.pattern.sub(self.replacement, name, count=0 if self.everywhere else 1)
-        return renamed.replace("-", "") if self.join else renamed
+        renamed = self.pattern.sub(self.replacement, name, count=0 if self.replace_all else 1)
+        return renamed.replace("-", "") if self.drop_dashes else renamed
 
 
 def parse_rule(text: str) -> Rule:
-    """`s/PATTERN/REPLACEMENT/FLAGS` as a rule. Any character may stand for the slash; PATTERN is a Python regular
-    expression, `\\1` in REPLACEMENT its first group. Flags: `g` all matches, `i` any case, `d` drop the dashes.
-
-    Raises BadDocument with what is wrong.
+    """Parse `s/PATTERN/REPLACEMENT/FLAGS`; any delimiter may replace the slash. PATTERN is a Python regular expression,
+    `\\1` in REPLACEMENT its first group. Flags: `g` all matches, `i` ignore case, `d` drop dashes. Raises BadDocument.
     """
     if len(text) < 2 or text[0] != "s" or text[1].isalnum() or text[1] in "\\ ":
         raise _bad(text, "should look like s/PATTERN/REPLACEMENT/")
@@ -49,8 +46,10 @@ def parse_rule(text: str) -> Rule:
         raise _bad(text, f"unknown flag {''.join(sorted(unknown))!r}; known: {', '.join(_FLAGS)}")
     try:
         compiled = re.compile(pattern.replace(f"\\{text[1]}", text[1]), re.IGNORECASE if "i" in flags else 0)
-        rule = Rule(pattern=compiled, replacement=replacement, everywhere="g" in flags, join="d" in flags)
-        # A replacement that names a group which is not there fails now, not at the first server.
+        rule = Rule(
+            pattern=compiled, replacement=replacement, replace_all="g" in flags, drop_dashes="d" in flags
+        )
+        # Fail now, not at the first server, if the replacement refers to a missing group.
         re.compile(f"{compiled.pattern}|", compiled.flags).sub(replacement, "", count=1)
     except (re.error, IndexError) as error:
         raise _bad(text, f"not a regular expression with its replacement: {error}") from error
@@ -67,8 +66,8 @@ DEFAULT_RULES = (
 )
 
 
-def friendly(name: str, rules: tuple[Rule, ...] = DEFAULT_RULES) -> str:
-    """The name that the first matching rule makes, in lower case; a name that no rule matches stays."""
+def friendly_name(name: str, rules: tuple[Rule, ...] = DEFAULT_RULES) -> str:
+    """Apply the first matching rule, if any, and convert to lower case."""
     for rule in rules:
         if (renamed := rule.apply(name)) is not None:
             return renamed.lower()
@@ -76,8 +75,7 @@ def friendly(name: str, rules: tuple[Rule, ...] = DEFAULT_RULES) -> str:
 
 
 def is_host_name(name: str) -> bool:
-    """Whether `name` may stand in a hosts file: labels of letters, digits and inner dashes, up to 63 characters
-    each and 253 in all (RFC 1123, section 2.1)."""
+    """RFC 1123, section 2.1: labels of letters, digits and inner dashes, up to 63 characters each, 253 in total."""
     return 0 < len(name) <= 253 and all(_LABEL.fullmatch(label) for label in name.split("."))
 
 
@@ -87,7 +85,7 @@ END = "# END nodegate openstack hosts"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CloudServer:
-    """A server as the cloud knows it, with its addresses on the network in question."""
+    """A cloud server with its addresses on the selected network."""
 
     name: str
     addresses: tuple[str, ...]
@@ -106,7 +104,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entries:
-    """What servers come to, and in `problems`, one sentence each, who is left out and why."""
+    """Hosts entries, and one message in `problems` for each server or name that was left out."""
 
     entries: tuple[Entry, ...]
     problems: tuple[str, ...] = ()
@@ -116,7 +114,7 @@ def entries_of(
     servers: Iterable[CloudServer], network: str, rules: tuple[Rule, ...] = DEFAULT_RULES
 ) -> Entries:
     """The lines for `servers`, by name in natural order, IPv4 before IPv6."""
-    named = [(friendly(server.name, rules), server) for server in servers]
+    named = [(friendly_name(server.name, rules), server) for server in servers]
     uses = Counter(name for name, _ in named)
     entries: list[Entry] = []
     problems: list[str] = []
@@ -136,20 +134,19 @@ def _problem(server: CloudServer, name: str, network: str, uses: Counter[str]) -
         renamed = "" if name == server.name.lower() else f" (from {server.name!r})"
         return f"{name!r}{renamed} cannot be a host name: choose another with --rename; left out"
     if uses[name] > 1:
-        return f"{server.name}: {uses[name]} servers would be called {name!r}: set them apart with --rename; left out"
+        return f"{server.name}: {uses[name]} servers would be called {name!r}: distinguish them with --rename; left out"
     if not server.addresses:
         return f"{server.name}: no address on network {network!r}; left out"
     for address in server.addresses:
         try:
             ip_address(address)
         except ValueError:
-            return f"{server.name}: {address!r} is no IP address; left out"
+            return f"{server.name}: {address!r} is not an IP address; left out"
     return None
 
 
 def without_collisions(text: str, found: Entries, tag: str) -> Entries:
-    """`found` without names that a line outside the block gives to another address: the hand-written line would
-    win or lose by its place in the file, which nobody should have to know."""
+    """Drop names that a line outside the block maps to another address; otherwise line order would decide."""
     taken = _names_of("\n".join(_split(text, tag)))
     entries: list[Entry] = []
     problems = list(found.problems)
@@ -157,8 +154,8 @@ def without_collisions(text: str, found: Entries, tag: str) -> Entries:
         family = ip_address(entry.address).version
         clashes = [name for name in entry.names if taken.get((name, family), entry.address) != entry.address]
         problems.extend(
-            f"{name!r} already stands in the file with {taken[name, family]}, the cloud says {entry.address}: "
-            "that name is left out; mend or remove the line by hand"
+            f"{name!r} is already in the file with {taken[name, family]}, but the cloud has {entry.address}: "
+            "that name is left out; fix or remove the line by hand"
             for name in clashes
         )
         if names := tuple(name for name in entry.names if name not in clashes):
@@ -167,15 +164,14 @@ def without_collisions(text: str, found: Entries, tag: str) -> Entries:
 
 
 def block(entries: Sequence[Entry], tag: str) -> str:
-    """The marked block, lines ended; empty for no entries."""
+    """The marked block with a trailing newline; empty if there are no entries."""
     lines = [f"{BEGIN} {tag}", *map(str, entries), f"{END} {tag}", ""] if entries else []
     return "\n".join(lines)
 
 
 def updated(text: str, entries: Sequence[Entry], tag: str) -> str:
-    """`text` with the block of `tag` brought up to date, where it stands; a new one goes to the end. Every
-    other byte stays. No entries: the block is taken out. Raises Conflict, naming the line, when the block's
-    marks are not a pair."""
+    """Replace the block of `tag` in place, append it if new, or remove it if there are no entries; all other bytes are
+    preserved. Raises Conflict, with line numbers, if the block's markers are not a pair."""
     before, after = _split(text, tag)
     new = block(entries, tag)
     if new and before and not before.endswith("\n"):
@@ -184,8 +180,8 @@ def updated(text: str, entries: Sequence[Entry], tag: str) -> str:
 
 
 def _split(text: str, tag: str) -> tuple[str, str]:
-    """What stands before and after the block; without a block, all is before."""
-    # Only "\n" ends a line here: what splitlines() takes for one more may stand in a hand-written comment.
+    """The text before and after the block; without a block, everything is before."""
+    # Split on "\n" only: the other separators of splitlines() may occur in a hand-written comment.
     lines = [line + "\n" for line in text.split("\n")]
     lines[-1] = lines[-1][:-1]
     begins = [number for number, line in enumerate(lines) if line.rstrip() == f"{BEGIN} {tag}"]
@@ -193,9 +189,9 @@ def _split(text: str, tag: str) -> tuple[str, str]:
     if not begins and not ends:
         return text, ""
     if len(begins) != 1 or len(ends) != 1 or begins[0] > ends[0]:
-        places = ", ".join(str(number + 1) for number in sorted([*begins, *ends]))
+        line_numbers = ", ".join(str(number + 1) for number in sorted([*begins, *ends]))
         raise Conflict(
-            f"the marks of the block {tag!r} are not one pair (lines {places}); mend them by hand, nothing was changed"
+            f"the markers of block {tag!r} are not one pair (lines {line_numbers}); fix them by hand, nothing was changed"
         )
     return "".join(lines[: begins[0]]), "".join(lines[ends[0] + 1 :])
 

@@ -1,4 +1,4 @@
-"""A node's server on OpenStack: made from an image and a flavour, and taken away again."""
+"""OpenStack servers for nodes: creation from an image and a flavour, and deletion."""
 
 from __future__ import annotations
 
@@ -9,20 +9,19 @@ from typing import TYPE_CHECKING, Any
 
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Seconds
-from nodegate.tools.openstack.cloud import in_words, log_in
+from nodegate.tools.openstack.cloud import log_in, translate_errors
 
 if TYPE_CHECKING:
     from openstack.connection import Connection
 
-MARK = "nodegate-node"
-"""The server's metadata that says whose node it is: only servers that carry it are ever deleted."""
+NODE_METADATA_KEY = "nodegate-node"
+"""Metadata key with the server's node id; only servers that have it are ever deleted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Template:
-    """What servers are made of. `image` None: an empty local disk of `disk` GiB, for machines that install
-    themselves over the network. `address` is the network whose address the gateway uses, `user_data` is handed to
-    cloud-init."""
+    """Server parameters. Without an `image` the server gets an empty local disk of `disk` GiB, for network installs.
+    The gateway uses the server's address on `network`. `user_data` is passed to cloud-init."""
 
     image: str | None
     flavor: str
@@ -34,48 +33,50 @@ class Template:
     metadata: Mapping[str, str] = field(default_factory=dict)
 
 
-def start(connection: Connection, node: str, template: Template, *, patience: Seconds) -> str:
-    """Make the server of `node`, or find the one that was made before, and wait until it is ACTIVE; returns its
-    address on the template's network. Raises NotFound for an image, flavour or network that is not there,
-    Unavailable when the server does not come up; a failed one is deleted, so that the next try starts anew."""
-    with in_words():
+def start(connection: Connection, node: str, template: Template, *, timeout: Seconds) -> str:
+    """Create or find the server of `node`, wait until it is ACTIVE, and return its address on the template's network.
+    Raises NotFound for an unknown image, flavour or network, and Unavailable if the server does not come up. A failed
+    server is deleted, so that a retry starts from scratch."""
+    with translate_errors():
         log_in(connection)
         server = _find(connection, node) or _create(connection, node, template)
-        server = _active(connection, server, patience)
+        server = _wait_until_active(connection, server, timeout)
         return _address(server, template.network)
 
 
-def stop(connection: Connection, node: str, *, patience: Seconds) -> bool:
+def stop(connection: Connection, node: str, *, timeout: Seconds) -> bool:
     """Delete the server of `node` and wait until it is gone; False when there was none. Raises Unavailable."""
-    with in_words():
+    with translate_errors():
         log_in(connection)
         server = _find(connection, node)
         if server is None:
             return False
         connection.compute.delete_server(server, ignore_missing=True)
-        _gone(connection, server, patience)
+        _wait_until_deleted(connection, server, timeout)
         return True
 
 
 def _find(connection: Connection, node: str) -> Any:
     servers = connection.compute.servers(details=True)
-    return next((each for each in servers if (each.metadata or {}).get(MARK) == node), None)
+    return next((each for each in servers if (each.metadata or {}).get(NODE_METADATA_KEY) == node), None)
 
 
 def _create(connection: Connection, node: str, template: Template) -> Any:
     compute = connection.compute
-    network = _need(connection.network.find_network(template.network), "network", template.network)
+    network = _require(connection.network.find_network(template.network), "network", template.network)
     options: dict[str, Any] = {
         "name": node,
-        "flavor_id": _need(compute.find_flavor(template.flavor), "flavour", template.flavor).id,
+        "flavor_id": _require(compute.find_flavor(template.flavor), "flavour", template.flavor).id,
         "networks": [{"uuid": network.id}],
-        "metadata": {**template.metadata, MARK: node},
+        "metadata": {**template.metadata, NODE_METADATA_KEY: node},
         "key_name": template.key_name,
         "security_groups": [{"name": name} for name in template.security_groups],
         "user_data": template.user_data,
     }
     if template.image is not None:
-        options["image_id"] = _need(connection.image.find_image(template.image), "image", template.image).id
+        options["image_id"] = _require(
+            connection.image.find_image(template.image), "image", template.image
+        ).id
     else:
         disk = {
             "boot_index": 0,
@@ -87,35 +88,35 @@ def _create(connection: Connection, node: str, template: Template) -> Any:
     return compute.create_server(**{name: value for name, value in options.items() if value})
 
 
-def _need(found: Any, what: str, name: str) -> Any:
+def _require(found: Any, what: str, name: str) -> Any:
     if found is None:
         raise NotFound(f"the cloud has no {what} {name!r}, or these credentials may not see it")
     return found
 
 
-def _active(connection: Connection, server: Any, patience: Seconds) -> Any:
+def _wait_until_active(connection: Connection, server: Any, timeout: Seconds) -> Any:
     from openstack.exceptions import ResourceFailure, ResourceTimeout
 
     try:
-        return connection.compute.wait_for_server(server, interval=1, wait=round(patience))
+        return connection.compute.wait_for_server(server, interval=1, wait=round(timeout))
     except ResourceFailure as error:
-        fault = (connection.compute.get_server(server.id).fault or {}).get("message", str(error))
+        reason = (connection.compute.get_server(server.id).fault or {}).get("message", str(error))
         connection.compute.delete_server(server, ignore_missing=True)
-        raise Unavailable(f"the server did not start and is deleted again: {fault}") from error
+        raise Unavailable(f"the server did not start and was deleted: {reason}") from error
     except ResourceTimeout as error:
         raise Unavailable(
-            f"the server is not ACTIVE after {patience:g} s; the next try goes on waiting"
+            f"the server is not ACTIVE after {timeout:g} s; a retry continues to wait"
         ) from error
 
 
-def _gone(connection: Connection, server: Any, patience: Seconds) -> None:
+def _wait_until_deleted(connection: Connection, server: Any, timeout: Seconds) -> None:
     from openstack.exceptions import ResourceTimeout
 
     try:
-        connection.compute.wait_for_delete(server, interval=1, wait=round(patience))
+        connection.compute.wait_for_delete(server, interval=1, wait=round(timeout))
     except ResourceTimeout as error:
         raise Unavailable(
-            f"server {server.id} is still there after {patience:g} s; the next try goes on"
+            f"server {server.id} still exists after {timeout:g} s; a retry continues to wait"
         ) from error
 
 

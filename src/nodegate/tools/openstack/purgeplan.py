@@ -1,4 +1,4 @@
-"""What Neutron holds for a project, what of it goes and in which order, what stays and why, and the digest of that decision. Pure."""
+"""Purge plans: which Neutron resources to delete and in what order, which to keep and why, and a digest. Pure."""
 
 from __future__ import annotations
 
@@ -16,25 +16,23 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
 
 Key = tuple[str, str]
-"""Kind and id: what names a resource."""
+"""A resource's kind and id."""
 
 
 class Kind(StrEnum):
-    """Kinds of resources, in the order in which a person would take them away."""
+    """Resource kinds, in the order in which one would delete them by hand."""
 
     PORT_FORWARDING = "port-forwarding"
     FLOATING_IP = "floating-ip"
     TRUNK = "trunk"
     ROUTE = "route"  # all static routes of one router; its id is the router's
     ROUTER_INTERFACE = "router-interface"
-    ROUTER = "router"  # takes its gateway along
+    ROUTER = "router"  # includes its gateway
     PORT = "port"
     SUBNET = "subnet"
     NETWORK = "network"
     RBAC = "rbac-policy"
-    SECURITY_GROUP_RULE = (
-        "security-group-rule"  # those added to the default group; others go with their group
-    )
+    SECURITY_GROUP_RULE = "security-group-rule"  # default group only; others are deleted with their group
     SECURITY_GROUP = "security-group"
     QOS_POLICY = "qos-policy"
     SUBNET_POOL = "subnet-pool"
@@ -44,11 +42,11 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resource:
-    """One thing of Neutron's. `uses` are things that cannot go while this one is there. `part_of` is the thing
-    it belongs to (a subnet to its network): when that is kept, this stays too, and with `goes_along` its
-    deletion takes this along. `worker` groups what one worker does in turn: the interfaces of one router change
-    one row. `created_at` is ISO 8601 as the server gave it, empty where it gives none. `spared` says why the
-    thing must not be touched unless it is named: shared with others, external, protected by its tag."""
+    """A Neutron resource. `uses` lists resources that cannot be deleted while this one exists. `part_of` is its parent
+    (a subnet's network): keeping the parent keeps this too, and with `cascades` deleting the parent deletes this.
+    Resources with the same `worker` are deleted sequentially, since a router's interfaces update the same row.
+    `created_at` is the server's ISO 8601 time, or empty. `protection` is the reason to keep the resource unless it is
+    explicitly included: shared, external, or tagged as protected."""
 
     kind: Kind
     id: str
@@ -56,10 +54,10 @@ class Resource:
     project_id: str
     uses: frozenset[Key] = frozenset()
     part_of: Key | None = None
-    goes_along: bool = False
+    cascades: bool = False
     worker: str = ""
     created_at: str = ""
-    spared: str = ""
+    protection: str = ""
     note: str = ""
 
     @property
@@ -67,26 +65,23 @@ class Resource:
         return (self.kind.value, self.id)
 
     def document(self) -> dict[str, str]:
-        """As plans and results name it."""
         return {"kind": self.kind.value, "id": self.id, "name": self.name}
 
     @property
     def label(self) -> str:
-        """Kind and name for people; the id where there is no name."""
         return f"{self.kind.value} {self.name or self.id}"
 
 
 def levels(resources: Iterable[Resource]) -> tuple[tuple[Resource, ...], ...]:
-    """The resources in layers: all of a layer can go side by side once the layers before are gone. The layers
-    are as few as the dependencies allow. Things in a cycle, which Neutron does not make, come together in a
-    last layer, so that the server decides."""
+    """Sort resources topologically into the fewest layers, each of which can be deleted in parallel after the earlier
+    ones. Cycles, which Neutron does not create, end up in a last layer for the server to sort out."""
     left = {each.key: each for each in resources}
     users: dict[Key, set[Key]] = {key: set() for key in left}
     for each in left.values():
         for used in each.uses:
             if used in users and used != each.key:
                 users[used].add(each.key)
-                if each.goes_along and each.part_of in left and each.part_of != used:
+                if each.cascades and each.part_of in left and each.part_of != used:
                     users[used].add(each.part_of)
     layers: list[tuple[Resource, ...]] = []
     while left:
@@ -102,28 +97,27 @@ def _order(resource: Resource) -> tuple[int, str, str]:
     return (list(Kind).index(resource.kind), resource.name, resource.id)
 
 
-def held_back(resources: Mapping[Key, Resource], kept: Mapping[Key, str]) -> dict[Key, str]:
-    """All that has to stay, with the reason: `kept`, whatever that uses, and so on."""
+def with_dependencies(resources: Mapping[Key, Resource], kept: Mapping[Key, str]) -> dict[Key, str]:
+    """Extend `kept` with its transitive dependencies, each with a reason."""
     stay = dict(kept)
     waiting = list(kept)
     while waiting:
         keeper = resources[waiting.pop()]
         for key in keeper.uses | ({keeper.part_of} if keeper.part_of is not None else set()):
             if key in resources and key not in stay:
-                stay[key] = f"used by {keeper.label}, which stays"
+                stay[key] = f"used by {keeper.label}, which is kept"
                 waiting.append(key)
     return stay
 
 
-DIGEST = 16
-"""Hexadecimal digits of a plan's digest: it tells plans of one operator apart, it is no signature."""
+DIGEST_HEX_DIGITS = 16
+"""Length of a plan's digest. It only distinguishes one operator's plans; it is not a signature."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """What the operator wants. `keep` are shell patterns on names and ids, `include` names or ids of spared
-    things that may go after all, `only` the kinds to touch (empty: all), `older_than` the least age in
-    seconds."""
+    """The operator's filters. `keep` are name patterns or ids, `include` names or ids of protected resources to delete
+    anyway, `only` the kinds to delete (empty: all), and `older_than` the minimum age in seconds."""
 
     keep: tuple[str, ...] = ()
     include: frozenset[str] = frozenset()
@@ -133,59 +127,59 @@ class Selection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PurgePlan:
-    """What goes, in layers, and what stays with its reason."""
+    """The resources to delete, in layers, and those to keep, with reasons."""
 
     project_id: str
     project: str
     layers: tuple[tuple[Resource, ...], ...]
-    stays: tuple[tuple[Resource, str], ...] = field(default=())
+    to_keep: tuple[tuple[Resource, str], ...] = field(default=())
 
     @property
-    def goes(self) -> tuple[Resource, ...]:
+    def to_delete(self) -> tuple[Resource, ...]:
         return tuple(each for layer in self.layers for each in layer)
 
     @property
     def digest(self) -> str:
-        """Names exactly this set of deletions in this project."""
-        keys = sorted("/".join(each.key) for each in self.goes)
-        return hashlib.sha256("\n".join([self.project_id, *keys]).encode()).hexdigest()[:DIGEST]
+        """Identifies exactly this set of deletions in this project."""
+        keys = sorted("/".join(each.key) for each in self.to_delete)
+        return hashlib.sha256("\n".join([self.project_id, *keys]).encode()).hexdigest()[:DIGEST_HEX_DIGITS]
 
     def counts(self) -> dict[Kind, int]:
-        found = Counter(each.kind for each in self.goes)
+        found = Counter(each.kind for each in self.to_delete)
         return {kind: found[kind] for kind in Kind if found[kind]}
 
 
 def plan(
     resources: Iterable[Resource], selection: Selection, *, project_id: str, project: str, now: Instant
 ) -> PurgePlan:
-    """Decide. Things of other projects stay, whatever was listed."""
+    """Build the plan. Resources of other projects are always kept."""
     everything = {each.key: each for each in resources}
     kept = {
         key: why for key, each in everything.items() if (why := _why_kept(each, selection, project_id, now))
     }
     for key, each in everything.items():
         if key not in kept and each.part_of in kept:
-            kept[key] = f"part of {everything[each.part_of].label}, which stays"
+            kept[key] = f"part of {everything[each.part_of].label}, which is kept"
     unwanted = {
-        key: "not of the kinds asked for"
+        key: "excluded by --only"
         for key, each in everything.items()
         if selection.only and each.kind not in selection.only and key not in kept
     }
-    stay = held_back(everything, kept | unwanted)
-    goes = [each for key, each in everything.items() if key not in stay]
+    stay = with_dependencies(everything, kept | unwanted)
+    to_delete = [each for key, each in everything.items() if key not in stay]
     return PurgePlan(
         project_id=project_id,
         project=project,
-        layers=levels(goes),
-        stays=tuple((everything[key], why) for key, why in stay.items() if key in everything),
+        layers=levels(to_delete),
+        to_keep=tuple((everything[key], why) for key, why in stay.items() if key in everything),
     )
 
 
 def _why_kept(resource: Resource, selection: Selection, project_id: str, now: Instant) -> str:
     if resource.project_id != project_id:
         return "belongs to another project"
-    if resource.spared and not {resource.id, resource.name} & selection.include:
-        return f"{resource.spared}; name it with --include to have it deleted"
+    if resource.protection and not {resource.id, resource.name} & selection.include:
+        return f"{resource.protection}; name it with --include to have it deleted"
     for pattern in selection.keep:
         if fnmatchcase(resource.name, pattern) or resource.id == pattern:
             return f"kept by --keep {pattern}"
@@ -193,7 +187,7 @@ def _why_kept(resource: Resource, selection: Selection, project_id: str, now: In
         if not resource.created_at:
             return "its age is not known"
         if now - _instant(resource.created_at) < selection.older_than:
-            return f"younger than asked for (of {resource.created_at})"
+            return f"too recent for --older-than (created {resource.created_at})"
     return ""
 
 
@@ -201,34 +195,36 @@ def _instant(text: str) -> Instant:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError as error:
-        raise Malformed(f"the cloud gave {text!r} as a time") from error
+        raise Malformed(f"the cloud returned an invalid time: {text!r}") from error
     return Instant((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
 
 
-def without_gone(reviewed: PurgePlan, there: Iterable[Resource]) -> PurgePlan:
-    """What is left of a plan that was reviewed, given what is there now; nothing new joins it. Dependencies are
-    those of now."""
-    wanted = {each.key for each in reviewed.goes}
-    left = [each for each in there if each.key in wanted and each.project_id == reviewed.project_id]
+def without_gone(reviewed: PurgePlan, existing: Iterable[Resource]) -> PurgePlan:
+    """Restrict a reviewed plan to the resources that still exist, ordered by their current dependencies."""
+    wanted = {each.key for each in reviewed.to_delete}
+    left = [each for each in existing if each.key in wanted and each.project_id == reviewed.project_id]
     return PurgePlan(
-        project_id=reviewed.project_id, project=reviewed.project, layers=levels(left), stays=reviewed.stays
+        project_id=reviewed.project_id,
+        project=reviewed.project,
+        layers=levels(left),
+        to_keep=reviewed.to_keep,
     )
 
 
-def to_json(made: PurgePlan) -> dict[str, Any]:
+def to_json(purge_plan: PurgePlan) -> dict[str, Any]:
     return {
-        "project_id": made.project_id,
-        "project": made.project,
-        "digest": made.digest,
-        "total": len(made.goes),
-        "counts": {kind.value: count for kind, count in made.counts().items()},
-        "layers": [[each.document() for each in layer] for layer in made.layers],
-        "stays": [{**each.document(), "why": why} for each, why in made.stays],
+        "project_id": purge_plan.project_id,
+        "project": purge_plan.project,
+        "digest": purge_plan.digest,
+        "total": len(purge_plan.to_delete),
+        "counts": {kind.value: count for kind, count in purge_plan.counts().items()},
+        "layers": [[each.document() for each in layer] for layer in purge_plan.layers],
+        "stays": [{**each.document(), "why": why} for each, why in purge_plan.to_keep],
     }
 
 
 def from_json(text: str) -> PurgePlan:
-    """A plan that `to_json` made; only names are in it, no dependencies. Raises Malformed."""
+    """Parse the output of `to_json`, which has names but no dependencies. Raises Malformed."""
     try:
         data: Mapping[str, Any] = json.loads(text)
         layers = tuple(

@@ -1,4 +1,4 @@
-"""Carrying a plan out: layer by layer, side by side within one, and again where the cloud was not ready yet."""
+"""Purge execution: deletes layer by layer, in parallel within a layer, with retries."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from nodegate.tools.openstack.purgeplan import Key, Kind, PurgePlan, Resource
 if TYPE_CHECKING:
     from openstack.connection import Connection
 
-TRIES = 4
-"""Tries of one deletion when the server fails or is busy."""
-PAUSE = 0.5
-"""Seconds before the second try; doubled for each further one."""
+MAX_ATTEMPTS = 4
+"""Attempts per deletion when the server fails or is busy."""
+INITIAL_BACKOFF = 0.5
+"""Seconds before the first retry; doubles each time."""
 
-OTHERWISE: dict[Kind, Callable[[Any, Resource], None]] = {
+SPECIAL_DELETES: dict[Kind, Callable[[Any, Resource], None]] = {
     Kind.PORT_FORWARDING: lambda network, each: network.delete_port_forwarding(
         each.id, each.worker, ignore_missing=False
     ),
@@ -30,18 +30,18 @@ OTHERWISE: dict[Kind, Callable[[Any, Resource], None]] = {
         each.worker, port_id=each.id
     ),
 }
-"""How openstacksdk takes away what has no method named after its kind, such as `delete_trunk`."""
+"""Kinds for which openstacksdk has no regular `delete_<kind>` method."""
 
 
 class Deletion(StrEnum):
     DELETED = "deleted"
-    GONE = "gone"  # somebody else was faster
+    GONE = "gone"  # already deleted by someone else
     STAYED = "stayed"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """What became of one resource, and in the server's words why it stayed."""
+    """The outcome for one resource, with the server's reason if it was not deleted."""
 
     resource: Resource
     outcome: Deletion
@@ -54,26 +54,25 @@ Progress = Callable[[Result], None]
 def purge(
     connection: Connection, plan: PurgePlan, *, workers: int, progress: Progress, stop: Callable[[], bool]
 ) -> tuple[Result, ...]:
-    """Delete what the plan names, `workers` things at a time; `progress` hears of each thing once it is
-    decided. What conflicts is tried again after the whole plan, as long as that still gets something away.
-    `stop` is asked before each deletion: what was not begun then stays, and a further run goes on from
-    there."""
-    along = _going_along(plan)
-    carried = {each.key for group in along.values() for each in group}
+    """Execute the plan with `workers` concurrent deletions, calling `progress` for each resource once it is gone.
+    Failures are retried after each round for as long as rounds make progress. `stop` is checked before each deletion;
+    the remaining resources are then left for a later run."""
+    cascaded = _cascades(plan)
+    carried = {each.key for group in cascaded.values() for each in group}
     results: dict[Key, Result] = {}
 
     def note(result: Result) -> None:
-        """Remember; a thing that stays may still go in the next round."""
-        stays = result.outcome is Deletion.STAYED
+        """Record a result; a failed deletion may still succeed in the next round."""
+        failed = result.outcome is Deletion.STAYED
         results[result.resource.key] = result
-        for each in along.get(result.resource.key, ()):
-            why = f"{result.resource.label} stays" if stays else ""
+        for each in cascaded.get(result.resource.key, ()):
+            why = f"{result.resource.label} was not deleted" if failed else ""
             results[each.key] = Result(resource=each, outcome=result.outcome, why=why)
-        if not stays:
-            for each in (result.resource, *along.get(result.resource.key, ())):
+        if not failed:
+            for each in (result.resource, *cascaded.get(result.resource.key, ())):
                 progress(results[each.key])
 
-    left = {each.key for each in plan.goes} - carried
+    left = {each.key for each in plan.to_delete} - carried
     with ThreadPoolExecutor(workers) as pool:
         while left:
             for layer in plan.layers:
@@ -86,27 +85,27 @@ def purge(
             before, left = left, {key for key in left if results[key].outcome is Deletion.STAYED}
             if stop() or left == before:
                 break
-    return tuple(results[each.key] for each in plan.goes)
+    return tuple(results[each.key] for each in plan.to_delete)
 
 
-def _going_along(plan: PurgePlan) -> dict[Key, list[Resource]]:
-    """The things that share the fate of another one, by that."""
-    planned, along = {each.key for each in plan.goes}, dict[Key, list[Resource]]()
-    for each in plan.goes:
-        if each.goes_along and each.part_of in planned and each.part_of is not None:
-            along.setdefault(each.part_of, []).append(each)
-    return along
+def _cascades(plan: PurgePlan) -> dict[Key, list[Resource]]:
+    """Resources that are deleted along with their parent, by parent."""
+    planned, cascaded = {each.key for each in plan.to_delete}, dict[Key, list[Resource]]()
+    for each in plan.to_delete:
+        if each.cascades and each.part_of in planned and each.part_of is not None:
+            cascaded.setdefault(each.part_of, []).append(each)
+    return cascaded
 
 
 def _chains(resources: Iterable[Resource]) -> list[list[Resource]]:
-    """What one worker does in turn: things of the same `worker`; everything else is on its own."""
+    """Group resources with the same `worker` for sequential deletion; all others stand alone."""
     ordered = sorted(resources, key=lambda each: (each.worker or each.id, each.kind))
     return [list(group) for _, group in groupby(ordered, key=lambda each: each.worker or each.id)]
 
 
-def _take_away(network: Any, resource: Resource) -> None:
-    if (otherwise := OTHERWISE.get(resource.kind)) is not None:
-        otherwise(network, resource)
+def _send_delete(network: Any, resource: Resource) -> None:
+    if (special := SPECIAL_DELETES.get(resource.kind)) is not None:
+        special(network, resource)
     else:
         getattr(network, f"delete_{resource.kind.value.replace('-', '_')}")(resource.id, ignore_missing=False)
 
@@ -115,12 +114,12 @@ def _delete(connection: Connection, resource: Resource, stop: Callable[[], bool]
     from keystoneauth1 import exceptions as auth
     from openstack import exceptions
 
-    pause = PAUSE
-    for attempt in range(1, TRIES + 1):
+    delay = INITIAL_BACKOFF
+    for attempt in range(1, MAX_ATTEMPTS + 1):
         if stop():
             return Result(resource=resource, outcome=Deletion.STAYED, why="stopped before its turn")
         try:
-            _take_away(connection.network, resource)
+            _send_delete(connection.network, resource)
         except exceptions.NotFoundException:
             return Result(resource=resource, outcome=Deletion.GONE)
         except (
@@ -128,16 +127,16 @@ def _delete(connection: Connection, resource: Resource, stop: Callable[[], bool]
             exceptions.ForbiddenException,
             exceptions.BadRequestException,
         ) as error:
-            return Result(resource=resource, outcome=Deletion.STAYED, why=_words(error))
+            return Result(resource=resource, outcome=Deletion.STAYED, why=_message(error))
         except (exceptions.SDKException, auth.ClientException) as error:
-            if attempt == TRIES:
-                return Result(resource=resource, outcome=Deletion.STAYED, why=_words(error))
+            if attempt == MAX_ATTEMPTS:
+                return Result(resource=resource, outcome=Deletion.STAYED, why=_message(error))
         else:
             return Result(resource=resource, outcome=Deletion.DELETED)
-        time.sleep(pause)
-        pause *= 2
+        time.sleep(delay)
+        delay *= 2
     raise AssertionError("the last try has returned")
 
 
-def _words(error: Exception) -> str:
+def _message(error: Exception) -> str:
     return str(getattr(error, "details", None) or error).strip()

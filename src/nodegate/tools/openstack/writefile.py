@@ -1,7 +1,7 @@
-"""Replacing a system file whole: atomic, with mode and owner kept, and a backup beside it.
+"""Atomic replacement of a system file, preserving mode and owner, with a backup next to it.
 
-Run as a program (`python -m nodegate.tools.openstack.writefile FILE DIGEST < TEXT`) it is the one step that needs
-root, so that `sudo` gets nothing else to do.
+As a program (`python -m nodegate.tools.openstack.writefile FILE DIGEST < TEXT`) this is the only step that runs
+under `sudo`.
 """
 
 from __future__ import annotations
@@ -19,14 +19,12 @@ BACKUP_SUFFIX = ".nodegate-backup"
 
 
 def digest(text: str) -> str:
-    """A fingerprint of a file's text."""
     return hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()
 
 
 def replace(path: Path, text: str, *, expected: str) -> Path:
-    """Put `text` into `path` if the file still has the digest `expected`; returns the backup's path. A link is
-    followed: what it leads to is replaced. Raises Conflict when somebody changed the file meanwhile, Refused
-    when it may not be written (the file is as before then)."""
+    """Write `text` to `path`, following symlinks, if its digest is still `expected`; return the backup's path. Raises
+    Conflict if the file changed in the meantime, and Refused, leaving it unchanged, if it is not writable."""
     target = path.resolve()
     if digest(systemfile.read(target)) != expected:
         raise Conflict(f"{path} was changed by somebody else meanwhile; run the command again")
@@ -36,8 +34,7 @@ def replace(path: Path, text: str, *, expected: str) -> Path:
 
 
 def replace_as_root(path: Path, text: str, *, expected: str) -> None:
-    """`replace` by way of sudo, which may ask for a password on the terminal. Raises as `replace`, and Refused when
-    there is no sudo or it says no."""
+    """Run `replace` through sudo, which may prompt for a password. Also raises Refused if sudo is missing or fails."""
     sudo = shutil.which("sudo")
     if sudo is None:
         raise Refused(
@@ -48,12 +45,12 @@ def replace_as_root(path: Path, text: str, *, expected: str) -> None:
         [sudo, "--", *step], input=text.encode(errors="surrogateescape"), stderr=subprocess.PIPE, check=False
     )
     if done.returncode:
-        message = done.stderr.decode(errors="replace").strip() or f"sudo ended with {done.returncode}"
+        message = done.stderr.decode(errors="replace").strip() or f"sudo exited with {done.returncode}"
         raise (Conflict if done.returncode == Conflict.exit_code else Refused)(message)
 
 
 def main(arguments: list[str]) -> int:
-    """The privileged step: FILE and the digest it must still have; the new text on standard input."""
+    """The privileged step: arguments are FILE and its expected digest; the new text comes on stdin."""
     path, expected = arguments
     text = sys.stdin.buffer.read().decode(errors="surrogateescape")
     try:

@@ -1,6 +1,6 @@
 """Files for other programs, made from nodegate's settings: keepalived, Consul, systemd, Prometheus, Grafana. Pure.
 
-Nothing here reads a file, a clock or a random number: what is secret or new is passed in.
+Nothing here reads files, the clock or random numbers: secrets and generated values are passed in.
 """
 
 from collections.abc import Iterable
@@ -11,8 +11,7 @@ from nodegate.common.errors import BadDocument, Fault
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rendered:
-    """One file: its path below the output directory, its text, and its mode. `install` is where it belongs
-    on the machine."""
+    """A generated file. `path` is relative to the output directory; `install` is its path on the target machine."""
 
     path: str
     text: str
@@ -20,9 +19,9 @@ class Rendered:
     mode: int = 0o644
 
 
-def refuse(faults: Iterable[tuple[str, str]]) -> None:
-    """Raises BadDocument where there are faults: options of the command line, and what is wrong with them."""
+def raise_option_errors(errors: Iterable[tuple[str, str]]) -> None:
+    """Raise BadDocument if there are any (option, message) pairs."""
     if found := [
-        Fault(file="command line", line=None, key=option, message=words) for option, words in faults
+        Fault(file="command line", line=None, key=option, message=message) for option, message in errors
     ]:
         raise BadDocument(found)

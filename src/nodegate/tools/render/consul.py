@@ -1,7 +1,7 @@
-"""A hardened Consul: configuration of a server, or of the agent beside a gateway or a node.
+"""Hardened Consul configuration for a server, or for the agent on a gateway or node.
 
-Everything is denied without a token, everything on the wire is encrypted, and what an API call could turn into
-a command on the machine is off: script checks come from files of this host only.
+ACLs deny everything without a token, all traffic is encrypted, and API calls cannot run commands on the machine:
+script checks come only from local files.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any
 
-from nodegate.tools.render import Rendered, refuse
+from nodegate.tools.render import Rendered, raise_option_errors
 
 _NAME = re.compile(r"[A-Za-z0-9-]{1,63}")
 _JOIN = re.compile(r"[A-Za-z0-9_.-]+(:[0-9]{1,5})?|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?|[0-9a-fA-F:]+|provider=.+")
@@ -25,9 +25,9 @@ KEY_BYTES = (16, 24, 32)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsulHost:
-    """One host. `servers` is how many servers the cluster has, 0 for an agent; `key` is the gossip key in
-    base64. `tls` is the directory with ca.pem, and on servers cert.pem and key.pem; None: no TLS, for a
-    network of its own only. `modern` writes the words of Consul 1.12 and newer."""
+    """One host. `servers` is the cluster's server count, 0 for an agent; `key` is the base64 gossip key. `tls` is
+    the directory with ca.pem, and on servers cert.pem and key.pem; None disables TLS, for private networks only.
+    `modern` selects the syntax of Consul 1.12 and newer."""
 
     node: str
     bind: str
@@ -41,14 +41,14 @@ class ConsulHost:
 
 
 def render_consul(host: ConsulHost) -> tuple[Rendered, ...]:
-    """The files of one host; the gossip key in one of its own. Raises BadDocument with every fault."""
-    refuse(_faults(host))
+    """Render one host's files, with the gossip key in a separate one. Raises BadDocument with all errors."""
+    raise_option_errors(_option_errors(host))
     sections: list[tuple[str, Mapping[str, Any]]] = [
         ("This host.", _identity(host)),
-        ("Commands and DNS on the loopback only; the rest of the cluster speaks by gossip and RPC.", _places(host)),
-        ("Nothing without a token. Cached answers stay good while no server can be asked.", _ACL),
-        ("No call over the API may become a command on this host.", _NO_REMOTE),
-        *([("Every byte to other hosts is encrypted, and both ends prove who they are.", _tls(host))] if host.tls else []),
+        ("HTTP API and DNS on the loopback only; other members use gossip and RPC.", _listeners(host)),
+        ("Deny by default. Cached ACL results stay valid while no server is reachable.", _ACL),
+        ("API calls must not run commands on this host.", _NO_REMOTE),
+        *([("All traffic to other hosts is encrypted, and both ends are authenticated.", _tls(host))] if host.tls else []),
     ]  # fmt: skip
     text = "\n".join(f"# {why}\n{_hcl(values)}" for why, values in sections)
     key = f"# The gossip key, the same on every host. Keep it secret.\n{_hcl({'encrypt': host.key})}"
@@ -87,26 +87,26 @@ def _identity(host: ConsulHost) -> dict[str, Any]:
         "retry_interval": "5s",
         # The default of 5 waits 12 to 19 s for a new leader, 1 waits 3.
         **({"performance": {"raft_multiplier": 1}} if host.servers else {}),
-        # An agent that is stopped says goodbye; a server that is restarted must stay a member.
+        # A stopped agent leaves the cluster; a restarted server must stay a member.
         "leave_on_terminate": not host.servers,
         "rejoin_after_leave": True,
         "log_level": "warn",
     }
 
 
-def _places(host: ConsulHost) -> dict[str, Any]:
+def _listeners(host: ConsulHost) -> dict[str, Any]:
     return {
         "client_addr": "127.0.0.1",
         "ports": {
             "http": 8500, "https": -1, "grpc": -1, "dns": 8600, "server": 8300, "serf_lan": 8301, "serf_wan": -1,
         },
-        # The answer names the living only.
+        # DNS returns healthy instances only.
         "dns_config": {"only_passing": True, "allow_stale": True, "max_stale": "10s"},
     }  # fmt: skip
 
 
 def _tls(host: ConsulHost) -> dict[str, Any]:
-    """Servers have certificates; agents get theirs from the servers, and need the authority's only."""
+    """Servers have certificates; agents get theirs from the servers, and need only the CA's."""
     server = bool(host.servers)
     files = {"ca_file": f"{host.tls}/ca.pem"}
     if server:
@@ -119,7 +119,7 @@ def _tls(host: ConsulHost) -> dict[str, Any]:
 
 
 def _hcl(values: Mapping[str, Any], indent: str = "") -> str:
-    """Plain values as JSON writes them, tables as blocks: both are HCL."""
+    """Format as HCL: scalars as JSON, mappings as blocks."""
     lines = []
     for key, value in values.items():
         if isinstance(value, Mapping):
@@ -129,8 +129,8 @@ def _hcl(values: Mapping[str, Any], indent: str = "") -> str:
     return "".join(lines)
 
 
-def _faults(host: ConsulHost) -> Iterator[tuple[str, str]]:
-    """Everything that Consul would not take, or that would leave the cluster open or split."""
+def _option_errors(host: ConsulHost) -> Iterator[tuple[str, str]]:
+    """Options that Consul would reject, or that would leave the cluster open or split."""
     for option, text in (("--node", host.node), ("--datacenter", host.datacenter)):
         if _NAME.fullmatch(text) is None:
             yield option, f"{text!r}: Consul's DNS takes letters, digits and hyphens, at most 63"
@@ -141,12 +141,12 @@ def _faults(host: ConsulHost) -> Iterator[tuple[str, str]]:
         yield "--bind", f"{host.bind!r} is not an IP address"
     if not host.join:
         yield "--join", "name at least one server, best all of them: one --join each"
-    for place in host.join:
-        if _JOIN.fullmatch(place) is None:
-            yield "--join", f"{place!r} is not an address, with a port if need be"
+    for address in host.join:
+        if _JOIN.fullmatch(address) is None:
+            yield "--join", f"{address!r} is not an address, with a port if need be"
     if host.servers not in {0, 1, 3, 5, 7}:
-        words = "3, 5 or 7 (or 1 to try things); an even number only adds one more that may die"
-        yield "--servers", f"{host.servers}: {words}"
+        message = "3, 5 or 7 (or 1 to try things); an even number only adds one more that may die"
+        yield "--servers", f"{host.servers}: {message}"
     size = 0
     with suppress(binascii.Error):
         size = len(base64.b64decode(host.key, validate=True))

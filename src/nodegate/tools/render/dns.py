@@ -1,8 +1,6 @@
-"""One name for gateways in several places: gdnsd's configuration, which answers each client with the nearest gateway that
-has enough healthy nodes.
+"""GeoDNS: gdnsd configuration that resolves one name to the client's nearest gateway with enough healthy nodes.
 
-gdnsd asks `gateway.health` of each gateway itself. It knows where a client is from a database of places, or from a list
-of networks.
+gdnsd polls each gateway's `gateway.health`, and locates clients with a GeoIP database or a list of networks.
 """
 
 from __future__ import annotations
@@ -17,14 +15,14 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import Unsafe
-from nodegate.tools.render import Rendered, refuse
+from nodegate.tools.render import Rendered, raise_option_errors
 
-EVERY = 3
-"""Seconds between two looks at a gateway; two that fail in a row take it out."""
-ANSWER_WITHIN = 2
-"""Seconds that a gateway has for its answer, which may come from another continent."""
-GOOD_LOOKS = 3
-"""Good looks in a row until a gateway that was down is named again."""
+CHECK_INTERVAL = 3
+"""Seconds between health checks; two consecutive failures remove a gateway."""
+CHECK_TIMEOUT = 2
+"""Seconds for a gateway to respond, possibly from another continent."""
+RISE_CHECKS = 3
+"""Consecutive successful checks until a gateway is returned again."""
 
 _LABEL = r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9])?"
 _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})+")
@@ -34,20 +32,19 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Site:
-    """A gateway as DNS names it. `place` is its latitude and longitude in degrees, None where nobody said."""
+    """A gateway in DNS. `location` is its latitude and longitude in degrees, if given."""
 
     name: str
     addresses: tuple[IPv4Address | IPv6Address, ...]
-    place: tuple[float, float] | None = None
+    location: tuple[float, float] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NearestGateway:
-    """The name `host`, and which gateway it leads to. `database` is the file in which gdnsd looks up where a
-    client is (GeoIP2, with cities). `networks` are clients whose gateway is known, by network; they count
-    before the database. `health_port` is the port of `gateway.health`, `pool` None for all pools together,
-    `ready` how many nodes must be ready. `ttl` is how long resolvers keep an answer, in seconds. `listen` are
-    gdnsd's own addresses, with a port where it is not 53; none: all of the host."""
+    """GeoDNS settings for the name `host`. `database` is a GeoIP2 city database; `networks` maps client networks to
+    gateways and takes precedence. `health_port` is the port of `gateway.health`, `pool` None for all pools, `ready`
+    the minimum of ready nodes, and `ttl` in seconds. `listen` has gdnsd's addresses, with a port unless it is 53;
+    empty means all."""
 
     host: str
     nameservers: Sequence[str]
@@ -62,7 +59,7 @@ class NearestGateway:
 
 
 def parse_site(text: str) -> Site:
-    """A gateway as the command line has it: NAME=ADDRESS[,ADDRESS]@LATITUDE,LONGITUDE. Raises ValueError in words."""
+    """Parse NAME=ADDRESS[,ADDRESS]@LATITUDE,LONGITUDE. Raises ValueError with a message for the user."""
     form = "write it as NAME=ADDRESS@LATITUDE,LONGITUDE, such as frankfurt=192.0.2.11@50.1,8.7"
     match = _GATEWAY.fullmatch(text.strip())
     if match is None or _NAME.fullmatch(match["name"]) is None:
@@ -71,19 +68,19 @@ def parse_site(text: str) -> Site:
         addresses = tuple(ip_address(word.strip()) for word in match["addresses"].split(","))
     except ValueError as error:
         raise ValueError(f"{text!r}: {error}; {form}") from None
-    return Site(name=match["name"], addresses=addresses, place=_place(match["place"], text))
+    return Site(name=match["name"], addresses=addresses, location=_parse_location(match["place"], text))
 
 
-def render_dns(wanted: NearestGateway) -> tuple[Rendered, ...]:
-    """gdnsd's configuration and the zone of the name. Raises BadDocument with every option that cannot be."""
-    refuse(_faults(wanted))
+def render_dns(geodns: NearestGateway) -> tuple[Rendered, ...]:
+    """Render gdnsd's configuration and the zone file. Raises BadDocument with all invalid options."""
+    raise_option_errors(_option_errors(geodns))
     return (
-        Rendered(path="config", install="/etc/gdnsd/config", text=_configuration(wanted)),
-        Rendered(path=f"zones/{wanted.host}", install=f"/etc/gdnsd/zones/{wanted.host}", text=_zone(wanted)),
+        Rendered(path="config", install="/etc/gdnsd/config", text=_configuration(geodns)),
+        Rendered(path=f"zones/{geodns.host}", install=f"/etc/gdnsd/zones/{geodns.host}", text=_zone(geodns)),
     )
 
 
-def _place(text: str | None, whole: str) -> tuple[float, float] | None:
+def _parse_location(text: str | None, whole: str) -> tuple[float, float] | None:
     if text is None:
         return None
     try:
@@ -91,44 +88,47 @@ def _place(text: str | None, whole: str) -> tuple[float, float] | None:
     except ValueError:
         latitude = longitude = math.nan
     if not (-90 <= latitude <= 90 and -180 <= longitude <= 180):
-        raise ValueError(f"{whole!r}: {text!r} is no place; latitude and longitude look like 50.1,8.7")
+        raise ValueError(f"{whole!r}: {text!r} is not a location; latitude and longitude look like 50.1,8.7")
     return latitude, longitude
 
 
-def _configuration(wanted: NearestGateway) -> str:
-    names = [site.name for site in wanted.sites]
-    nearest = [f"datacenters => {_words(names)}"]
-    if wanted.database is not None:
-        places = [f"{site.name} => {_words(site.place or ())}" for site in wanted.sites]
-        # All of them, or clients get none when the three nearest are down.
+def _configuration(geodns: NearestGateway) -> str:
+    names = [site.name for site in geodns.sites]
+    nearest = [f"datacenters => {_format_list(names)}"]
+    if geodns.database is not None:
+        locations = [f"{site.name} => {_format_list(site.location or ())}" for site in geodns.sites]
+        # No limit, or clients get no gateway when the three nearest are down.
         nearest += [
-            f'geoip2_db => "{wanted.database}"',
+            f'geoip2_db => "{geodns.database}"',
             "auto_dc_limit => 0",
-            *_block("auto_dc_coords", places),
+            *_block("auto_dc_coords", locations),
         ]
-    if wanted.networks:
+    if geodns.networks:
         others = {name: [name, *(other for other in names if other != name)] for name in names}
         nearest += _block(
             "nets",
-            [f'"{ip_network(text)}" => {_words(others[name])}' for text, name in wanted.networks.items()],
+            [
+                f'"{ip_network(text)}" => {_format_list(others[name])}'
+                for text, name in geodns.networks.items()
+            ],
         )
     check = [
-        "plugin => http_status", f"port => {wanted.health_port}",
-        f'url_path => "/{wanted.pool or ""}?ready={wanted.ready}"',
-        f"interval => {EVERY}", f"timeout => {ANSWER_WITHIN}",
-        "down_thresh => 2", f"ok_thresh => {GOOD_LOOKS}", f"up_thresh => {GOOD_LOOKS}",
+        "plugin => http_status", f"port => {geodns.health_port}",
+        f'url_path => "/{geodns.pool or ""}?ready={geodns.ready}"',
+        f"interval => {CHECK_INTERVAL}", f"timeout => {CHECK_TIMEOUT}",
+        "down_thresh => 2", f"ok_thresh => {RISE_CHECKS}", f"up_thresh => {RISE_CHECKS}",
     ]  # fmt: skip
-    listen = [f'"{text}"' for text in wanted.listen]
+    listen = [f'"{text}"' for text in geodns.listen]
     lines = [
-        "# The nearest gateway that has enough healthy nodes. gdnsd asks each of them for that (gateway.health).",
-        *(_block("options", [f"listen => {_words(listen)}"]) if listen else []),
+        "# The nearest gateway that has enough healthy nodes. gdnsd polls each gateway's gateway.health.",
+        *(_block("options", [f"listen => {_format_list(listen)}"]) if listen else []),
         *_block("service_types", _block("gateway", check)),
         *_block("plugins", _block("geoip", [
             *_block("maps", _block("nearest", nearest)),
             *_block("resources", _block("gateways", [
                 "map => nearest",
                 "service_types => gateway",
-                *_block("dcmap", [line for site in wanted.sites for line in _block(site.name, _addresses(site))]),
+                *_block("dcmap", [line for site in geodns.sites for line in _block(site.name, _addresses(site))]),
             ])),
         ])),
     ]  # fmt: skip
@@ -138,24 +138,24 @@ def _configuration(wanted: NearestGateway) -> str:
 def _addresses(site: Site) -> Iterator[str]:
     for version in (4, 6):
         if these := [str(address) for address in site.addresses if address.version == version]:
-            yield f"addrs_v{version} => {_words(these)}"
+            yield f"addrs_v{version} => {_format_list(these)}"
 
 
-def _zone(wanted: NearestGateway) -> str:
-    first = wanted.nameservers[0].rstrip(".")
+def _zone(geodns: NearestGateway) -> str:
+    first = geodns.nameservers[0].rstrip(".")
     return "\n".join(
         (
-            f"; The zone above must delegate {wanted.host} to these name servers. They have no zone transfers:",
+            f"; The zone above must delegate {geodns.host} to these name servers. They have no zone transfers:",
             "; each gets a copy of these files.",
-            f"@ {wanted.ttl} SOA {first}. hostmaster.{first}. ( 1 7200 1800 259200 {wanted.ttl} )",
-            *(f"@ 3600 NS {server.rstrip('.')}." for server in wanted.nameservers),
-            f"@ {wanted.ttl}/5 DYNA geoip!gateways",
+            f"@ {geodns.ttl} SOA {first}. hostmaster.{first}. ( 1 7200 1800 259200 {geodns.ttl} )",
+            *(f"@ 3600 NS {server.rstrip('.')}." for server in geodns.nameservers),
+            f"@ {geodns.ttl}/5 DYNA geoip!gateways",
             "",
         )
     )
 
 
-def _words(items: Sequence[object]) -> str:
+def _format_list(items: Sequence[object]) -> str:
     return f"[ {', '.join(map(str, items))} ]"
 
 
@@ -163,32 +163,31 @@ def _block(head: str, lines: Sequence[str] | Iterator[str]) -> list[str]:
     return [f"{head} => {{", *(f"    {line}" for line in lines), "}"]
 
 
-def _faults(wanted: NearestGateway) -> Iterator[tuple[str, str]]:
-    """Everything that gdnsd, or its clients, would not take."""
-    if _HOST.fullmatch(wanted.host) is None:
-        yield "--host", f"{wanted.host!r} is not a host name, such as api.example.org"
-    yield from _nameserver_faults(wanted)
-    yield from _site_faults(wanted)
-    names = {site.name for site in wanted.sites}
-    for text, name in wanted.networks.items():
+def _option_errors(geodns: NearestGateway) -> Iterator[tuple[str, str]]:
+    if _HOST.fullmatch(geodns.host) is None:
+        yield "--host", f"{geodns.host!r} is not a host name, such as api.example.org"
+    yield from _nameserver_errors(geodns)
+    yield from _site_errors(geodns)
+    names = {site.name for site in geodns.sites}
+    for text, name in geodns.networks.items():
         try:
             ip_network(text)
         except ValueError as error:
             yield "--network", str(error)
         if name not in names:
             yield "--network", f"{text}: there is no gateway {name!r}; there are {', '.join(sorted(names))}"
-    if wanted.database is None and not wanted.networks:
-        words = "name a GeoIP2 database with cities, or tell with --network NETWORK=GATEWAY where clients are"
-        yield "--database", words
-    for text in wanted.listen:
-        if not _is_place(text):
+    if geodns.database is None and not geodns.networks:
+        message = "name a GeoIP2 database with cities, or locate clients with --network NETWORK=GATEWAY"
+        yield "--database", message
+    for text in geodns.listen:
+        if not _is_listen_address(text):
             yield "--listen", f"{text!r} is not an IP address, with a port if need be"
-    for option, word in (("--database", wanted.database), ("--pool", wanted.pool)):
+    for option, word in (("--database", geodns.database), ("--pool", geodns.pool)):
         if word is not None and re.search(r'["\\\s]', word):
             yield option, f"{word!r}: gdnsd takes no quotes, backslashes and spaces"
 
 
-def _is_place(text: str) -> bool:
+def _is_listen_address(text: str) -> bool:
     with suppress(ValueError):  # as a whole first: the end of an IPv6 address looks like a port
         return bool(ip_address(text))
     with suppress(Unsafe, ValueError):
@@ -196,25 +195,25 @@ def _is_place(text: str) -> bool:
     return False
 
 
-def _nameserver_faults(wanted: NearestGateway) -> Iterator[tuple[str, str]]:
-    if not wanted.nameservers:
+def _nameserver_errors(geodns: NearestGateway) -> Iterator[tuple[str, str]]:
+    if not geodns.nameservers:
         yield "--nameserver", "name the hosts on which gdnsd runs, best two: one --nameserver each"
-    for server in wanted.nameservers:
+    for server in geodns.nameservers:
         if _HOST.fullmatch(server.lower().rstrip(".")) is None:
             yield "--nameserver", f"{server!r} is not a host name, such as ns1.example.org"
-        elif f".{server.lower().rstrip('.')}".endswith(f".{wanted.host}"):
-            words = f"{server} lies below {wanted.host}, so nobody could find it; give it a name beside it"
-            yield "--nameserver", words
+        elif f".{server.lower().rstrip('.')}".endswith(f".{geodns.host}"):
+            message = f"{server} lies below {geodns.host}, so nobody could find it; give it a name beside it"
+            yield "--nameserver", message
 
 
-def _site_faults(wanted: NearestGateway) -> Iterator[tuple[str, str]]:
-    if not wanted.sites:
+def _site_errors(geodns: NearestGateway) -> Iterator[tuple[str, str]]:
+    if not geodns.sites:
         yield "--gateway", "name each gateway, such as frankfurt=192.0.2.11@50.1,8.7"
-    for name, times in Counter(site.name for site in wanted.sites).items():
+    for name, times in Counter(site.name for site in geodns.sites).items():
         if times > 1:
             yield "--gateway", f"{name!r} is there {times} times"
-    if wanted.database is not None:
-        for site in wanted.sites:
-            if site.place is None:
-                words = f"add its latitude and longitude, such as {site.name}={site.addresses[0]}@50.1,8.7"
-                yield "--gateway", f"{site.name!r} has no place: {words}"
+    if geodns.database is not None:
+        for site in geodns.sites:
+            if site.location is None:
+                message = f"add its latitude and longitude, such as {site.name}={site.addresses[0]}@50.1,8.7"
+                yield "--gateway", f"{site.name!r} has no location: {message}"

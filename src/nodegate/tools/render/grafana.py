@@ -1,7 +1,7 @@
 """Grafana: dashboards over the metrics of nodegate and of its HAProxy. Pure.
 
-The JSON is that of Grafana's classic dashboards (schema version 39, Grafana 10 and newer): it can be imported by
-hand, and provisioned from a directory. Where the metrics are is a variable of the dashboard, not part of it.
+The JSON uses Grafana's classic dashboard format (schema version 39, Grafana 10 and newer), and can be imported by
+hand or provisioned from a directory. The data source is a dashboard variable.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from nodegate.tools.render import Rendered
 
 DIRECTORY = "/var/lib/grafana/dashboards/nodegate"
 _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
-_WHO = 'job="nodegate", instance=~"$instance"'
-_PROXY = 'job="nodegate-haproxy", instance=~"$instance"'
+_NODEGATE_LABELS = 'job="nodegate", instance=~"$instance"'
+_HAPROXY_LABELS = 'job="nodegate-haproxy", instance=~"$instance"'
 _WIDTH = 24
 _HEIGHT = 8
 
 
 class Panel(NamedTuple):
-    """One panel: its title, what it shows (PromQL and legend), the unit in Grafana's words, and its width of 24."""
+    """One panel. `targets` are (PromQL, legend) pairs, `unit` is a Grafana unit id, and `width` is out of 24."""
 
     title: str
     targets: Sequence[tuple[str, str]]
@@ -33,7 +33,7 @@ class Panel(NamedTuple):
 
 
 def _rate(metric: str, by: str) -> str:
-    return f"sum by ({by}) (rate({metric}{{{_WHO}}}[$__rate_interval]))"
+    return f"sum by ({by}) (rate({metric}{{{_NODEGATE_LABELS}}}[$__rate_interval]))"
 
 
 def _quantiles(metric: str) -> tuple[tuple[str, str], ...]:
@@ -44,56 +44,55 @@ def _quantiles(metric: str) -> tuple[tuple[str, str], ...]:
 
 
 GATEWAY: tuple[Panel, ...] = (
-    Panel("Up", [(f"min(nodegate_haproxy_up{{{_WHO}}})", "HAProxy"), (f"min(nodegate_registry_up{{{_WHO}}})", "registry"),
-                 (f"min(nodegate_ready{{{_WHO}}})", "ready")], "bool_on_off", 6, "stat"),
-    Panel("Nodes", [(f"sum by (status) (nodegate_nodes{{{_WHO}}})", "{{status}}")], "short", 6, "stat"),
-    Panel("Alerts that fire", [(f"sum by (severity) (nodegate_alerts{{{_WHO}}})", "{{severity}}")], "short", 6, "stat"),
-    Panel("Held back by safety", [(f"sum(nodegate_withheld_changes{{{_WHO}}}) or vector(0)", "changes")], "short", 6, "stat"),
+    Panel("Up", [(f"min(nodegate_haproxy_up{{{_NODEGATE_LABELS}}})", "HAProxy"), (f"min(nodegate_registry_up{{{_NODEGATE_LABELS}}})", "registry"),
+                 (f"min(nodegate_ready{{{_NODEGATE_LABELS}}})", "ready")], "bool_on_off", 6, "stat"),
+    Panel("Nodes", [(f"sum by (status) (nodegate_nodes{{{_NODEGATE_LABELS}}})", "{{status}}")], "short", 6, "stat"),
+    Panel("Firing alerts", [(f"sum by (severity) (nodegate_alerts{{{_NODEGATE_LABELS}}})", "{{severity}}")], "short", 6, "stat"),
+    Panel("Withheld changes", [(f"sum(nodegate_withheld_changes{{{_NODEGATE_LABELS}}}) or vector(0)", "changes")], "short", 6, "stat"),
     Panel("Requests", [(_rate("nodegate_method_requests_total", "kind"), "{{kind}}")], "reqps", stacked=True,
           about="Calls that the policy let through."),
     Panel("Refused, by rule", [(_rate("nodegate_refused_total", "rule"), "{{rule}}")], "reqps", stacked=True),
     Panel("Methods", [(f"topk(10, {_rate('nodegate_method_requests_total', 'method')})", "{{method}}")], "reqps"),
     Panel("Failures", [(_rate("nodegate_method_failures_total", "kind"), "{{kind}} 5xx"),
                        (_rate("nodegate_method_errors_total", "kind"), "{{kind}} 4xx")], "reqps"),
-    Panel("Nodes by status", [(f"sum by (pool, status) (nodegate_nodes{{{_WHO}}})", "{{pool}} {{status}}")], stacked=True),
-    Panel("Height", [(f"max by (pool) (nodegate_pool_height{{{_WHO}}})", "{{pool}}")], "none",
+    Panel("Nodes by status", [(f"sum by (pool, status) (nodegate_nodes{{{_NODEGATE_LABELS}}})", "{{pool}} {{status}}")], stacked=True),
+    Panel("Height", [(f"max by (pool) (nodegate_pool_height{{{_NODEGATE_LABELS}}})", "{{pool}}")], "none",
           about="The height that a quorum of the pool supports."),
-    Panel("Verdicts that changed", [(f"sum by (pool, now) (increase(nodegate_verdict_changes_total{{{_WHO}}}[5m]))",
+    Panel("Health state changes", [(f"sum by (pool, now) (increase(nodegate_verdict_changes_total{{{_NODEGATE_LABELS}}}[5m]))",
                                      "{{pool}} {{now}}")], about="Nodes that changed their status within five minutes."),
-    Panel("Events", [(f"sum by (severity) (increase(nodegate_events_total{{{_WHO}}}[5m]))", "{{severity}}")]),
+    Panel("Events", [(f"sum by (severity) (increase(nodegate_events_total{{{_NODEGATE_LABELS}}}[5m]))", "{{severity}}")]),
     Panel("Probes", [(_rate("nodegate_probes_total", "kind, outcome"), "{{kind}} {{outcome}}")], "ops", stacked=True),
-    Panel("How long probes take", _quantiles("nodegate_probe_duration_seconds"), "s"),
-    Panel("How long passes take", _quantiles("nodegate_pass_duration_seconds"), "s"),
-    Panel("Clients and bans", [(f"sum(nodegate_clients{{{_WHO}}})", "clients"),
-                               (f"sum by (by) (nodegate_bans{{{_WHO}}})", "banned by {{by}}")]),
-    Panel("CPU of nodegate", [(f"sum by (instance) (rate(process_cpu_seconds_total{{{_WHO}}}[$__rate_interval]))",
+    Panel("Probe duration", _quantiles("nodegate_probe_duration_seconds"), "s"),
+    Panel("Reconciliation duration", _quantiles("nodegate_pass_duration_seconds"), "s"),
+    Panel("Clients and bans", [(f"sum(nodegate_clients{{{_NODEGATE_LABELS}}})", "clients"),
+                               (f"sum by (by) (nodegate_bans{{{_NODEGATE_LABELS}}})", "banned by {{by}}")]),
+    Panel("CPU of nodegate", [(f"sum by (instance) (rate(process_cpu_seconds_total{{{_NODEGATE_LABELS}}}[$__rate_interval]))",
                                "{{instance}}")], "percentunit"),
-    Panel("Memory of nodegate", [(f"process_resident_memory_bytes{{{_WHO}}}", "{{instance}}")], "bytes"),
+    Panel("Memory of nodegate", [(f"process_resident_memory_bytes{{{_NODEGATE_LABELS}}}", "{{instance}}")], "bytes"),
 )  # fmt: skip
 
 HAPROXY: tuple[Panel, ...] = (
-    Panel("Requests per second", [(f'sum by (proxy) (rate(haproxy_frontend_http_requests_total{{{_PROXY}}}[$__rate_interval]))',
+    Panel("Requests per second", [(f'sum by (proxy) (rate(haproxy_frontend_http_requests_total{{{_HAPROXY_LABELS}}}[$__rate_interval]))',
                                    "{{proxy}}")], "reqps"),
-    Panel("Answers by code", [(f'sum by (code) (rate(haproxy_frontend_http_responses_total{{{_PROXY}}}[$__rate_interval]))',
+    Panel("Responses by code", [(f'sum by (code) (rate(haproxy_frontend_http_responses_total{{{_HAPROXY_LABELS}}}[$__rate_interval]))',
                                "{{code}}")], "reqps", stacked=True),
-    Panel("Connections", [(f"haproxy_process_current_connections{{{_PROXY}}}", "{{instance}} now"),
-                          (f"haproxy_process_max_connections{{{_PROXY}}}", "{{instance}} at most")]),
-    Panel("Waiting for a node", [(f'sum by (proxy) (haproxy_backend_current_queue{{{_PROXY}, proxy=~"pool_.*"}})', "{{proxy}}")]),
-    Panel("Time to answer, mean of 1024", [(f'haproxy_backend_response_time_average_seconds{{{_PROXY}, proxy=~"pool_.*"}}',
+    Panel("Connections", [(f"haproxy_process_current_connections{{{_HAPROXY_LABELS}}}", "{{instance}} now"),
+                          (f"haproxy_process_max_connections{{{_HAPROXY_LABELS}}}", "{{instance}} at most")]),
+    Panel("Waiting for a node", [(f'sum by (proxy) (haproxy_backend_current_queue{{{_HAPROXY_LABELS}, proxy=~"pool_.*"}})', "{{proxy}}")]),
+    Panel("Response time, mean of 1024", [(f'haproxy_backend_response_time_average_seconds{{{_HAPROXY_LABELS}, proxy=~"pool_.*"}}',
                                             "{{proxy}}")], "s"),
-    Panel("Time in the queue, mean of 1024", [(f'haproxy_backend_queue_time_average_seconds{{{_PROXY}, proxy=~"pool_.*"}}',
+    Panel("Time in the queue, mean of 1024", [(f'haproxy_backend_queue_time_average_seconds{{{_HAPROXY_LABELS}, proxy=~"pool_.*"}}',
                                                "{{proxy}}")], "s"),
-    Panel("Requests by node", [(f'topk(20, sum by (server) (rate(haproxy_server_http_responses_total{{{_PROXY}, proxy=~"pool_.*"}}'
+    Panel("Requests by node", [(f'topk(20, sum by (server) (rate(haproxy_server_http_responses_total{{{_HAPROXY_LABELS}, proxy=~"pool_.*"}}'
                                 "[$__rate_interval])))", "{{server}}")], "reqps", _WIDTH, stacked=True,
           about="Only up to the number of servers that the exporter reports one by one."),
-    Panel("Bytes out", [(f"sum by (proxy) (rate(haproxy_frontend_bytes_out_total{{{_PROXY}}}[$__rate_interval]))", "{{proxy}}")],
+    Panel("Bytes out", [(f"sum by (proxy) (rate(haproxy_frontend_bytes_out_total{{{_HAPROXY_LABELS}}}[$__rate_interval]))", "{{proxy}}")],
           "Bps"),
-    Panel("Idle time of HAProxy", [(f"haproxy_process_idle_time_percent{{{_PROXY}}}", "{{instance}}")], "percent"),
+    Panel("Idle time of HAProxy", [(f"haproxy_process_idle_time_percent{{{_HAPROXY_LABELS}}}", "{{instance}}")], "percent"),
 )  # fmt: skip
 
 
 def render_grafana() -> tuple[Rendered, ...]:
-    """The dashboards, and the file that has Grafana load them."""
     provider = (
         "# Written by `nodegate render grafana`.\n"
         "apiVersion: 1\n"
@@ -136,7 +135,7 @@ def dashboard(uid: str, title: str, panels: Sequence[Panel]) -> dict[str, Any]:
         "annotations": {"list": []},
         "links": [],
         "templating": {"list": [_datasource(), _instances(panels)]},
-        "panels": _placed(panels),
+        "panels": _layout(panels),
     }
 
 
@@ -155,7 +154,7 @@ def _instances(panels: Sequence[Panel]) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _placed(panels: Sequence[Panel]) -> list[dict[str, Any]]:
+def _layout(panels: Sequence[Panel]) -> list[dict[str, Any]]:
     placed = []
     x = y = row = 0
     for number, panel in enumerate(panels, start=1):

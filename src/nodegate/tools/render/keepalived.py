@@ -1,7 +1,7 @@
-"""A shared address by VRRP: keepalived's configuration, its health script, and a drop-in for its unit.
+"""Virtual IP with VRRP: keepalived's configuration, its health script, and a drop-in for its unit.
 
-The figures are measured, see docs/shared-address.md: three adverts are the time until a dead host is replaced, and
-below 0.2 s between two of them the health script decides, not the adverts.
+The timings are measured (docs/shared-address.md): a dead host is replaced after three adverts, and with an advert
+interval below 0.2 s the health script determines the failover time.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_interface
 from typing import TypeVar
 
-from nodegate.common.addresses import own_place, split_host_port
-from nodegate.tools.render import Rendered, refuse
+from nodegate.common.addresses import local_host_port, split_host_port
+from nodegate.tools.render import Rendered, raise_option_errors
 
 Address = IPv4Address | IPv6Address
 T = TypeVar("T")
 
-LOOKS = 5
-"""Looks of the health script in one run; keepalived starts it once a second at most."""
-BETWEEN = 0.18
-"""Seconds between two looks: five of them fill the second."""
-ANSWER_WITHIN = 0.4
-"""Seconds that HAProxy has for its answer; it takes one millisecond."""
+CHECKS_PER_RUN = 5
+"""Checks per run of the health script, which keepalived starts at most once a second."""
+CHECK_INTERVAL = 0.18
+"""Seconds between checks; five of them fill the second."""
+CHECK_TIMEOUT = 0.4
+"""Seconds for HAProxy to respond; it normally takes a millisecond."""
 
 _INTERFACE = re.compile(r"[A-Za-z0-9_.:-]{1,15}")
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,60}")
@@ -31,13 +31,12 @@ _NAME = re.compile(r"[A-Za-z0-9_-]{1,60}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vrrp:
-    """One gateway's part of a shared address. `addresses` are the shared ones with their prefix length; `own`
-    is this host's address on `interface`, and `peers` are those of the other gateways: adverts go to them
-    alone, because clouds and switches often drop multicast. `priority` (1 to 254) is higher on the gateway that
-    should have the address first. `advert` is in seconds. With `preempt` a gateway that comes back takes the
-    address again. `health` is HOST:PORT of `gateway.health`, `pool` None for all pools together, `ready` how
-    many nodes must be ready. `script_user` runs the script: with any other than root, `keepalived -t` of
-    version 2.2.7 ends itself by SIGTERM on a good configuration (running is not affected)."""
+    """One gateway's VRRP settings. `addresses` are the virtual IPs with their prefix length, `own` is this host's
+    address on `interface`, and `peers` are the other gateways: adverts are unicast, because clouds and switches often
+    drop multicast. The gateway with the highest `priority` (1 to 254) is preferred; with `preempt` it takes the address
+    back after recovering. `advert` is in seconds. `health` is HOST:PORT of `gateway.health`, `pool` None for all
+    pools, `ready` the minimum of ready nodes. With a `script_user` other than root, `keepalived -t` 2.2.7 kills itself
+    with SIGTERM on a valid configuration (normal operation is not affected)."""
 
     addresses: Sequence[str]
     interface: str
@@ -55,8 +54,8 @@ class Vrrp:
 
 
 def render_keepalived(vrrp: Vrrp, *, directory: str = "/etc/keepalived") -> tuple[Rendered, ...]:
-    """The files of one gateway. Raises BadDocument with every option that cannot be."""
-    refuse(_faults(vrrp))
+    """Render one gateway's files. Raises BadDocument with all invalid options."""
+    raise_option_errors(_option_errors(vrrp))
     script = f"{directory}/nodegate-ready"
     return (
         Rendered(path="keepalived.conf", install=f"{directory}/keepalived.conf", text=_configuration(vrrp, script)),
@@ -70,8 +69,8 @@ def render_keepalived(vrrp: Vrrp, *, directory: str = "/etc/keepalived") -> tupl
 
 
 DROP_IN = """\
-# keepalived that is killed leaves the shared address on this host, and another gateway takes it as well: two
-# hosts answer for one address. Started again it puts that right.
+# A killed keepalived leaves the virtual IP on this host while another gateway takes it too, so two hosts
+# have the same address. Restarting keepalived fixes that.
 [Unit]
 StartLimitIntervalSec=0
 
@@ -82,8 +81,8 @@ RestartSec=1
 
 SCRIPT = """\
 #!/bin/bash
-# Ends with 0 while this gateway answers and enough nodes are ready. Two looks in a row must fail, so that one slow
-# answer does not move the address. bash asks by itself: a look costs about a millisecond of CPU.
+# Exits with 0 while this gateway responds and enough nodes are ready. Two checks in a row must fail, so that one slow
+# response does not move the address. bash sends the request itself: a check costs about a millisecond of CPU.
 look() {{
     exec 3<>/dev/tcp/{host}/{port} || return 1
     printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' >&3 || return 1
@@ -101,10 +100,10 @@ exit 0
 
 
 def _script(vrrp: Vrrp) -> str:
-    host, port = split_host_port(own_place(vrrp.health))
+    host, port = split_host_port(local_host_port(vrrp.health))
     return SCRIPT.format(
         host=host, port=port, path=f"/{vrrp.pool or ''}?ready={vrrp.ready}",
-        within=ANSWER_WITHIN, between=BETWEEN, looks=" ".join(str(number) for number in range(LOOKS)),
+        within=CHECK_TIMEOUT, between=CHECK_INTERVAL, looks=" ".join(str(number) for number in range(CHECKS_PER_RUN)),
     )  # fmt: skip
 
 
@@ -115,7 +114,7 @@ def _configuration(vrrp: Vrrp, script: str) -> str:
     others = [f"{item.with_prefixlen} dev {vrrp.interface}" for item in shared if item.version != version]
     silence = 3 * vrrp.advert + vrrp.advert * (256 - vrrp.priority) / 256
     lines = [
-        "# A shared address in front of several gateways (VRRP version 3, which has no passwords: keep strangers",
+        "# A virtual IP in front of several gateways (VRRP version 3, which has no passwords: keep untrusted hosts",
         "# off this network). Firewalls between the gateways must let IP protocol 112 pass, else each of them takes",
         f"# the address. Silence of {silence:.2f} s makes the next gateway take it.",
         *_block("global_defs", [
@@ -129,7 +128,7 @@ def _configuration(vrrp: Vrrp, script: str) -> str:
             f'script "{script}"',
             "interval 1",
             "timeout 3",
-            "fall 1",  # the script itself looks twice
+            "fall 1",  # the script itself requires two failures
             "rise 2",
         ]),
         *_block(f"vrrp_instance {vrrp.name}", [
@@ -153,8 +152,7 @@ def _block(head: str, lines: Sequence[str]) -> list[str]:
     return [f"{head} {{", *(f"    {line}" for line in lines), "}"]
 
 
-def _faults(vrrp: Vrrp) -> Iterator[tuple[str, str]]:
-    """Everything that keepalived, or the network, would not take."""
+def _option_errors(vrrp: Vrrp) -> Iterator[tuple[str, str]]:
     own = _parsed(vrrp.own, ip_address)
     bounds = (
         ("--priority", vrrp.priority, 1, 254), ("--router-id", vrrp.router_id, 1, 255),
@@ -164,17 +162,17 @@ def _faults(vrrp: Vrrp) -> Iterator[tuple[str, str]]:
              ("--script-user", vrrp.script_user, _NAME))  # fmt: skip
     if own is None:
         yield "--own", f"{vrrp.own!r} is not an IP address"
-    yield from _address_faults(vrrp, own)
-    yield from _peer_faults(vrrp, own)
-    for option, value, least, most in bounds:
-        if not least <= value <= most:
-            yield option, f"{value:g} is not from {least:g} to {most:g}"
+    yield from _address_errors(vrrp, own)
+    yield from _peer_errors(vrrp, own)
+    for option, value, minimum, maximum in bounds:
+        if not minimum <= value <= maximum:
+            yield option, f"{value:g} is not from {minimum:g} to {maximum:g}"
     for option, text, pattern in names:
         if pattern.fullmatch(text) is None:
-            yield option, f"{text!r} is no name that keepalived takes"
+            yield option, f"{text!r} is not a valid name for keepalived"
 
 
-def _address_faults(vrrp: Vrrp, own: Address | None) -> Iterator[tuple[str, str]]:
+def _address_errors(vrrp: Vrrp, own: Address | None) -> Iterator[tuple[str, str]]:
     option = "--address"
     if not vrrp.addresses:
         yield option, "name at least one shared address, such as 192.0.2.100/24"
@@ -189,7 +187,7 @@ def _address_faults(vrrp: Vrrp, own: Address | None) -> Iterator[tuple[str, str]
         yield option, f"none of the shared addresses is an IPv{own.version} address as --own is"
 
 
-def _peer_faults(vrrp: Vrrp, own: Address | None) -> Iterator[tuple[str, str]]:
+def _peer_errors(vrrp: Vrrp, own: Address | None) -> Iterator[tuple[str, str]]:
     if not vrrp.peers:
         yield "--peer", "name the other gateways: one --peer each"
     for text in vrrp.peers:

@@ -1,11 +1,10 @@
 """Prometheus: scrape configuration and alerting rules. Pure.
 
-The rules say the same as nodegate's own (`nodegate.monitoring.alerting.defaults`), in the terms of the exported metrics; they
-also fire when nodegate itself is gone, which it cannot say.
+The rules mirror nodegate's own (`nodegate.monitoring.alerting.defaults`) using the exported metrics. They also fire
+when nodegate itself is down, which it cannot report.
 
-The thresholds of the machine are those that the IRI playbook's monitoring shipped (its `alert.rules.yml`). A neighbour
-is dead in the words of `nodegate neighbours watch`: quiet for its grace period. The hour before one dead neighbour is
-worth a word is the playbook's, too; that all are silent is told at once.
+The host thresholds are those of the IRI playbook's `alert.rules.yml`, as is the one-hour delay before alerting on a
+single dead neighbour (quiet for the grace period of `nodegate neighbours watch`). If all are silent, it alerts at once.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ PATHS = {JOB: "/metrics", "nodegate-haproxy": "/metrics/haproxy"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scrape:
-    """What Prometheus is told. `targets` are admin addresses of gateways, with `https://` before those that are behind a
-    TLS proxy; `token_file` holds the token for metrics on Prometheus's machine, `interval` is in seconds, `alertmanagers` are HOST:PORT. With `host` the rules for the
-    machine's own exporter (`node_exporter` at port 9100 of each gateway's host) come along. `neighbours` are
-    addresses of `nodegate neighbours watch --serve`."""
+    """Scrape settings. `targets` are gateways' admin addresses, prefixed with `https://` if behind a TLS proxy.
+    `token_file` holds the metrics token on Prometheus's machine, `interval` is in seconds, and `alertmanagers` are
+    HOST:PORT. `host` adds rules for `node_exporter` on port 9100 of each gateway's host. `neighbours` are addresses of
+    `nodegate neighbours watch --serve`."""
 
     targets: Sequence[str]
     token_file: str = f"{DIRECTORY}/nodegate.token"
@@ -70,22 +69,22 @@ class PromRule(NamedTuple):
 
 RULES: tuple[PromRule, ...] = (
     PromRule("NodegateDown", f'up{{job="{JOB}"}} == 0', CRITICAL, "1m",
-             "{{ $labels.instance }} does not answer", "HAProxy may well serve on; see the service's log."),
+             "{{ $labels.instance }} is not responding", "HAProxy may still be serving; see the service's log."),
     PromRule("NodegateHangs", "nodegate_pass_age_seconds > 30", CRITICAL, "30s",
-             "{{ $labels.instance }} made no pass for {{ $value | humanizeDuration }}",
-             "HAProxy serves on with its last state; nobody takes sick nodes out."),
+             "{{ $labels.instance }} has not reconciled for {{ $value | humanizeDuration }}",
+             "HAProxy keeps serving with its last state; unhealthy nodes are not taken out."),
     PromRule("NodegateHaproxyLost", "nodegate_haproxy_up == 0", CRITICAL, "30s",
-             "HAProxy of {{ $labels.instance }} does not answer", "Clients may get no answers."),
+             "HAProxy of {{ $labels.instance }} is not responding", "Clients may get no responses."),
     PromRule("NodegateHaproxyRestarted", "increase(nodegate_haproxy_restarts_total[10m]) > 0", WARNING, "0m",
              "HAProxy of {{ $labels.instance }} died and was started again", "Its log says why."),
     PromRule("NodegateRegistryLost", "nodegate_registry_up == 0", WARNING, "1m",
              "{{ $labels.instance }} cannot read its registry", "Changes by operators are not seen."),
     PromRule("NodegateInventoryStale", "nodegate_inventory_age_seconds > 300", CRITICAL, "0m",
              "{{ $labels.instance }} has not read its registry for {{ $value | humanizeDuration }}",
-             "The last inventory stays in force."),
+             "The last inventory stays active."),
     PromRule("NodegateSourceStale", "nodegate_source_age_seconds > 120", WARNING, "0m",
              "{{ $labels.instance }} has not read {{ $labels.source }} for {{ $value | humanizeDuration }}",
-             "Its last list of nodes stays in force."),
+             "Its last list of nodes stays active."),
     PromRule("NodegateNodesDown",
              'sum by (job, instance, pool) (nodegate_nodes{status=~"down|unknown"}) > 0', WARNING, "1m",
              "{{ $value }} nodes of pool {{ $labels.pool }} are out", "nodegate nodes list --status down says why."),
@@ -97,30 +96,30 @@ RULES: tuple[PromRule, ...] = (
              "the height of pool {{ $labels.pool }} has not risen for 30 minutes",
              "Milestones or blocks have stopped, or all nodes are cut off from their network."),
     PromRule("NodegateWithheld", "sum by (job, instance, rule) (nodegate_withheld_changes) > 0", WARNING, "10m",
-             "safety holds {{ $value }} changes back ({{ $labels.rule }})",
-             "Too many nodes are bad at once, so that bad ones keep serving: nodegate plan."),
+             "{{ $value }} changes are withheld by a safety check ({{ $labels.rule }})",
+             "Too many nodes are unhealthy at once, so unhealthy ones keep serving: nodegate plan."),
     PromRule("NodegatePolicyFault", "nodegate_policy_faults > 0", WARNING, "5m",
-             "a policy document of {{ $labels.instance }} is not in force", "nodegate events says what is wrong."),
+             "a policy document of {{ $labels.instance }} is not active", "nodegate events shows the error."),
     PromRule("NodegateFailures",
              "sum by (job, instance, kind) (rate(nodegate_method_failures_total[5m]))"
              " / sum by (job, instance, kind) (rate(nodegate_method_requests_total[5m])) > 0.05", WARNING, "5m",
              "{{ $value | humanizePercentage }} of the calls to {{ $labels.kind }} nodes fail",
-             "Answers of 5xx; nodegate why REQUEST-ID explains one."),
+             "5xx responses; nodegate why REQUEST-ID explains one."),
     PromRule("NodegateBannedGoOn",
              'sum by (job, instance) (increase(nodegate_refused_total{rule="banned"}[5m])) > 1000', WARNING, "0m",
-             "banned clients go on asking {{ $labels.instance }}", "nodegate clients shows who."),
+             "banned clients keep sending requests to {{ $labels.instance }}", "nodegate clients lists them."),
     PromRule("NodegateProbesLate",
              "histogram_quantile(0.9, sum by (job, instance, le) (rate(nodegate_probe_lateness_seconds_bucket[5m])))"
              " > 2", WARNING, "10m",
              "{{ $labels.instance }} is too busy to probe in time", "Give it CPU, or raise probe.interval."),
     PromRule("NodegateTaskRestarts", "increase(nodegate_task_restarts_total[15m]) > 3", WARNING, "0m",
-             "the task {{ $labels.task }} of {{ $labels.instance }} fails again and again", "Its log says why."),
+             "the task {{ $labels.task }} of {{ $labels.instance }} keeps failing", "Its log says why."),
     PromRule("NodegateCertificateEnds",
              "nodegate_certificate_expiry_timestamp_seconds - time() < 14 * 86400", WARNING, "1h",
-             "the certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}", "Renew it."),
+             "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}", "Renew it."),
     PromRule("NodegateCertificateEndsNow",
              "nodegate_certificate_expiry_timestamp_seconds - time() < 3 * 86400", CRITICAL, "1h",
-             "the certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}", "Renew it now."),
+             "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}", "Renew it now."),
     PromRule("NodegateAlertsWait", "nodegate_alerts_waiting > 0", WARNING, "10m",
              "{{ $value }} alerts wait for the channel {{ $labels.channel }}", "nodegate alerts list says why."),
     PromRule("NodegateHaproxyFull",
@@ -145,24 +144,24 @@ _ROWS = (
     ("Swap", _SWAP, 80, 95, "3m", "{{ $value | printf `%.0f` }} % of the swap space"),
     ("Memory", _MEMORY, 80, 95, "5m", "{{ $value | printf `%.0f` }} % of the memory"),
 )
-"""Name, value, limits for a warning and for critical, how long, and the words."""
+"""Name, expression, warning threshold, critical threshold, duration and summary."""
 
 
 _SOCKETS = "nodegate_host_sockets"
 _FILES = "nodegate_host_open_files / nodegate_host_open_files_limit"
 _DESCRIPTORS = "the node at port {{ $labels.port }} uses {{ $value | humanizePercentage }} of its descriptors"
 
-# By `nodegate sockets --textfile`; the limits are those of its own gauge.
+# Metrics of `nodegate sockets --textfile`, with that command's thresholds.
 SOCKET_RULES: tuple[PromRule, ...] = (
     PromRule("NodeCloseWait", f'{_SOCKETS}{{state="close_wait"}} > 50', WARNING, "5m",
              "{{ $value }} connections of the node at port {{ $labels.port }} are in CLOSE_WAIT",
-             "Clients gave up and the node has not noticed: nodegate capture says what they asked.", "host"),
+             "Clients gave up and the node has not noticed: nodegate capture shows their requests.", "host"),
     PromRule("NodeCloseWaitCritical", f'{_SOCKETS}{{state="close_wait"}} > 200', CRITICAL, "5m",
              "{{ $value }} connections of the node at port {{ $labels.port }} are in CLOSE_WAIT",
              "Its descriptors run out; a restart frees them.", "host"),
     PromRule("NodeOwesAnswers", f'{_SOCKETS}{{state="owed"}} > 50', WARNING, "1m",
-             "the node at port {{ $labels.port }} owes {{ $value }} answers",
-             "It takes requests and does not answer: nodegate capture says which.", "host"),
+             "the node at port {{ $labels.port }} has {{ $value }} unanswered requests",
+             "It accepts requests and does not respond: nodegate capture shows which.", "host"),
     PromRule("NodeDescriptors", f"{_FILES} > 0.8", WARNING, "2m", _DESCRIPTORS,
              "Raise LimitNOFILE of its unit, or see what leaks: nodegate sockets.", "host"),
     PromRule("NodeDescriptorsCritical", f"{_FILES} > 0.95", CRITICAL, "1m", _DESCRIPTORS,
@@ -190,13 +189,13 @@ NEIGHBOUR_RULES: tuple[PromRule, ...] = tuple(
     for rule in (
         PromRule("NeighboursUnseen", f'up{{job="{NEIGHBOUR_JOB}"}} == 0 or nodegate_neighbours_up == 0', WARNING, "5m",
                  "the neighbours of {{ $labels.instance }} cannot be seen",
-                 "The node does not answer, or nodegate neighbours watch does not run."),
+                 "The node is not responding, or nodegate neighbours watch is not running."),
         PromRule("NeighbourDead", "nodegate_neighbour_dead == 1", WARNING, "1h",
-                 "{{ $labels.neighbour }} brings {{ $labels.instance }} nothing new",
-                 "nodegate neighbours remove takes it away; watch --remove-dead does so by itself."),
+                 "{{ $labels.neighbour }} sends {{ $labels.instance }} nothing new",
+                 "Use nodegate neighbours remove, or watch --remove-dead to remove it automatically."),
         PromRule("NeighboursCutOff", "nodegate_neighbours_cut_off == 1", CRITICAL, "1m",
-                 "no neighbour brings {{ $labels.instance }} anything new",
-                 "The node is cut off, or its network stands still: see its link, its clock and its log."),
+                 "no neighbour sends {{ $labels.instance }} anything new",
+                 "The node is cut off, or its network is stalled: check its link, clock and log."),
         PromRule("NeighboursFew",
                  'sum by (job, instance) (nodegate_neighbours{state!="dead"}) < 2', WARNING, "1m",
                  "{{ $labels.instance }} has {{ $value }} neighbours that are alive",
@@ -206,8 +205,8 @@ NEIGHBOUR_RULES: tuple[PromRule, ...] = tuple(
 
 
 def render_prometheus(scrape: Scrape) -> tuple[Rendered, ...]:
-    """A whole `prometheus.yml`, the scrape jobs alone (for `scrape_config_files` of a Prometheus that runs
-    already), and the alerting rules. Raises BadDocument for targets that are no addresses."""
+    """Render a complete `prometheus.yml`, the scrape jobs alone (for `scrape_config_files` of an existing
+    Prometheus), and the alerting rules. Raises BadDocument for invalid addresses."""
     _check(scrape)
     rules_path = f"{DIRECTORY}/rules/nodegate.yml"
     whole: dict[str, Any] = {
@@ -229,10 +228,10 @@ def render_prometheus(scrape: Scrape) -> tuple[Rendered, ...]:
         ("rules/nodegate.yml", rules_path, _groups(rules)),
     )
     rendered = []
-    for path, place, data in files:
+    for path, install_path, data in files:
         text = yaml.safe_dump(data, sort_keys=False, width=110, allow_unicode=True)
         text = f"# Written by `nodegate render prometheus`.\n{text}"
-        rendered.append(Rendered(path=path, text=text, install=place))
+        rendered.append(Rendered(path=path, text=text, install=install_path))
     return tuple(rendered)
 
 
@@ -251,7 +250,9 @@ def _check(scrape: Scrape) -> None:
     if scrape.interval < 1:
         faults.append(("--interval", "at least 1 second"))
     if faults:
-        raise BadDocument(Fault(file=option, line=None, key="", message=words) for option, words in faults)
+        raise BadDocument(
+            Fault(file=option, line=None, key="", message=message) for option, message in faults
+        )
 
 
 def _jobs(scrape: Scrape) -> list[dict[str, Any]]:

@@ -1,7 +1,7 @@
-"""Units for systemd: nodegate and its HAProxy apart, unprivileged, and shut in.
+"""systemd units for nodegate and its HAProxy: separate, unprivileged and sandboxed.
 
-HAProxy has a unit of its own, so that an upgrade or a crash of nodegate never touches traffic: nodegate adopts
-the HAProxy that runs (`gateway.start_haproxy = false`).
+HAProxy has its own unit, so that an upgrade or crash of nodegate never affects traffic: nodegate adopts the running
+HAProxy (`gateway.start_haproxy = false`). Any change to a unit's text, comments included, makes `install` restart it.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from pathlib import PurePosixPath
 
 from nodegate.common.addresses import split_host_port
 from nodegate.common.settings import GatewaySettings
-from nodegate.tools.render import Rendered, refuse
+from nodegate.tools.render import Rendered, raise_option_errors
 
-PRIVILEGED = 1024
+FIRST_UNPRIVILEGED_PORT = 1024
 """Ports below this one need a capability."""
 
 _ALLOW_JIT = """\
@@ -35,10 +35,10 @@ _PATH = re.compile(r"/[A-Za-z0-9._/+@-]*")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
-    """One machine. `program` is nodegate's file, `config` its nodegate.toml, `state` a directory below
-    /var/lib that systemd makes for `user`. `maxconn` are the connections that HAProxy is to serve; `low_ports`
-    says that it listens below 1024. `own_haproxy` is False for an HAProxy that the operator chose, which may
-    compile patterns to machine code. `jit` is for the distribution's, which does."""
+    """One machine. `program` is nodegate's executable, `config` its nodegate.toml, and `state` a directory below
+    /var/lib that systemd creates for `user`. `maxconn` is HAProxy's connection limit; `low_ports` is set if it listens
+    below 1024. `own_haproxy` is False for an HAProxy that the operator chose, which may JIT-compile regular
+    expressions. `jit` is for the distribution's, which does."""
 
     program: str
     config: str = "/etc/nodegate/nodegate.toml"
@@ -50,17 +50,17 @@ class Host:
     jit: bool = False
 
     @classmethod
-    def of(cls, gateway: GatewaySettings, *, program: str, jit: bool = False, **places: str) -> Host:
-        """The machine for a gateway with these settings; `places` are `config`, `state` and `user`."""
+    def of(cls, gateway: GatewaySettings, *, program: str, jit: bool = False, **overrides: str) -> Host:
+        """Build a Host from the gateway's settings; the keyword arguments are `config`, `state` and `user`."""
         return cls(
             program=program, maxconn=gateway.maxconn, own_haproxy=gateway.haproxy is None, jit=jit,
-            low_ports=any(split_host_port(place)[1] < PRIVILEGED for place in gateway.places), **places,
+            low_ports=any(split_host_port(address)[1] < FIRST_UNPRIVILEGED_PORT for address in gateway.listen_addresses), **overrides,
         )  # fmt: skip
 
 
 def render_systemd(host: Host) -> tuple[Rendered, ...]:
-    """Both units and the user they run as. Raises BadDocument with every fault."""
-    refuse(_faults(host))
+    """Render both units and their sysusers entry. Raises BadDocument with all errors."""
+    raise_option_errors(_option_errors(host))
     sysusers = f'u {host.user} - "nodegate" {host.state} /usr/sbin/nologin\n'
     return (
         Rendered(path="nodegate.service", install="/etc/systemd/system/nodegate.service", text=_nodegate(host)),
@@ -132,8 +132,8 @@ WantedBy=multi-user.target
 
 
 def _sandbox(host: Host) -> str:
-    """What both units are shut in. The home directories are hidden unless the program or its configuration lies in one."""
-    at_home = any(place.startswith(("/home/", "/root/")) for place in (host.program, host.config))
+    """Sandbox settings of both units. Home directories are hidden unless they hold the program or its configuration."""
+    at_home = any(path.startswith(("/home/", "/root/")) for path in (host.program, host.config))
     state = PurePosixPath(host.state).relative_to("/var/lib")
     no_jit = "MemoryDenyWriteExecute=yes\n" if host.own_haproxy else ""
     return f"""\
@@ -167,16 +167,16 @@ SystemCallErrorNumber=EPERM
 {no_jit}"""
 
 
-def _faults(host: Host) -> Iterator[tuple[str, str]]:
+def _option_errors(host: Host) -> Iterator[tuple[str, str]]:
     for option, text in (("--program", host.program), ("--config", host.config), ("--state", host.state)):
         if _PATH.fullmatch(text) is None:
             yield option, f"{text!r} is not an absolute path without spaces"
-        for place in ("/tmp/", "/var/tmp/"):  # noqa: S108
-            if text.startswith(place) and option != "--state":
-                yield option, f"{text!r} is hidden from services, which have a {place}of their own"
+        for prefix in ("/tmp/", "/var/tmp/"):  # noqa: S108
+            if text.startswith(prefix) and option != "--state":
+                yield option, f"{text!r} is hidden from services, which have a {prefix}of their own"
     if not host.state.startswith("/var/lib/") or ".." in PurePosixPath(host.state).parts:
         yield "--state", f"{host.state!r} must be below /var/lib, where systemd makes it for the user"
     if _USER.fullmatch(host.user) is None:
-        yield "--user", f"{host.user!r} is no user's name"
+        yield "--user", f"{host.user!r} is not a valid user name"
     elif host.user == "root":
         yield "--user", "not root: neither of them needs it"

@@ -1,5 +1,5 @@
-"""The admin API as one ASGI application: it reads the Snapshot and writes intents to the registry. Of HAProxy
-it touches only what no registry keeps: counters and bans."""
+"""The admin API as one ASGI application: it reads the Snapshot and writes intents to the registry. It accesses HAProxy
+directly only for state that the registry does not hold: counters and bans."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ from nodegate.web.api import (
     requests,
     system,
 )
-from nodegate.web.api.guard import Guard
+from nodegate.web.api.middleware import AdminMiddleware
 from nodegate.web.api.reference import page
 
 DESCRIPTION = (
     "Send the token from the file `token` of the state directory as `Authorization: Bearer TOKEN`; only "
     "`/healthz`, `/readyz` and this documentation need none. Times are ISO 8601 in UTC, null means not known. "
-    "Failures answer with an `ErrorDocument`."
+    "Failed requests return an `ErrorDocument`."
 )
 
 
 def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None = None) -> FastAPI:
-    """The application for `context`, and beside it the `mounts` (see `Guard`)."""
+    """Build the application for `context`, with the `mounts` next to it (see `AdminMiddleware`)."""
     app = FastAPI(
         title="nodegate admin API",
         version=__version__,
@@ -45,14 +45,16 @@ def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None 
     )
     app.state.context = context
     errors.install(app)
-    # Both only document: `Guard` has asked for the token long before a route runs.
+    # Both are only for the OpenAPI schema: `AdminMiddleware` checks the token before a route runs.
     bearer = [Security(HTTPBearer(auto_error=False, description="the file `token` of the state directory"))]
-    refused: dict[int | str, dict[str, Any]] = {
+    unauthorized: dict[int | str, dict[str, Any]] = {
         401: {"model": errors.ErrorDocument, "description": "no token, or a wrong one"},
     }
     for module in (nodes, policy, clients, requests, registrations, events, system):
-        app.include_router(module.router, dependencies=bearer, responses=refused)
+        app.include_router(module.router, dependencies=bearer, responses=unauthorized)
     app.include_router(system.open_router)
     app.add_route("/api/docs", lambda request: HTMLResponse(page(app.openapi())), include_in_schema=False)
-    app.add_middleware(Guard, role_of=context.role_of, admin=context.settings.gateway.admin, mounts=mounts)
+    app.add_middleware(
+        AdminMiddleware, role_of=context.role_of, admin=context.settings.gateway.admin, mounts=mounts
+    )
     return app

@@ -1,4 +1,4 @@
-"""Request bodies of the API and of forms, and how strictly they are read."""
+"""Strict parsing of JSON request bodies and forms."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nodegate.nodes.registry.records.strictjson import strict_json
 
 
 class Body(BaseModel):
-    """Base of the documents that are sent: no unknown fields, and no value that only looks like the right one."""
+    """Base class of request bodies: no unknown fields, no type coercion."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True, allow_inf_nan=False)
 
@@ -38,7 +38,7 @@ class NodeChanges(NodeDocument):
     @field_validator("key")
     @classmethod
     def _is_used(cls, key: str | None, info: ValidationInfo) -> str | None:
-        """Only the whole node shows that."""
+        """Skip this check: it needs the complete node."""
         return key
 
     def given(self) -> dict[str, Any]:
@@ -46,10 +46,10 @@ class NodeChanges(NodeDocument):
 
 
 class StrictRequest(Request):
-    """A request whose JSON has one meaning: no name twice, no NaN, no bottomless nesting."""
+    """A request with unambiguous JSON: no duplicate keys, no NaN, no unbounded nesting."""
 
     async def json(self) -> Any:
-        """The body's value; what is not JSON at all is left to the framework's own report."""
+        """Parse the body; syntax errors are left to FastAPI's own handler."""
         body = await self.body()
         try:
             return strict_json(body)
@@ -73,31 +73,30 @@ class StrictRoute(APIRoute):
         return strict
 
 
-MAX_FORM = 8192
-"""Bytes of a form; the longest honest one has under 1,500."""
+MAX_FORM_BYTES = 8192
+"""The largest legitimate form has under 1,500 bytes."""
 MAX_FIELDS = 10
-MAX_FIELD = 1100
-"""Characters of one field; a password may have 1,024."""
-READ_WITHIN = 10.0
+MAX_FIELD_LENGTH = 1100
+"""Characters per field; a password may have 1,024."""
+FORM_TIMEOUT = 10.0
 
 
-async def form_of(request: Request) -> dict[str, str]:
-    """The fields of a form. Raises Malformed for anything else, for too much of it, and for one that does not
-    arrive in time."""
-    kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-    if kind != "application/x-www-form-urlencoded":
+async def read_form(request: Request) -> dict[str, str]:
+    """Read the fields of a form. Raises Malformed for another content type, an oversized body, or a timeout."""
+    media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    if media_type != "application/x-www-form-urlencoded":
         raise Malformed("This is not a form of this page.")
     body = bytearray()
     try:
-        async with asyncio.timeout(READ_WITHIN):
+        async with asyncio.timeout(FORM_TIMEOUT):
             async for chunk in request.stream():
                 body += chunk
-                if len(body) > MAX_FORM:
+                if len(body) > MAX_FORM_BYTES:
                     raise Malformed("This form is too long.")
         pairs = parse_qsl(body.decode("utf-8"), keep_blank_values=True, max_num_fields=MAX_FIELDS)
     except (TimeoutError, ValueError, ClientDisconnect) as error:
-        raise Malformed("This form did not arrive whole.") from error
+        raise Malformed("This form is incomplete.") from error
     fields = dict(pairs)
-    if len(fields) != len(pairs) or any(len(value) > MAX_FIELD for value in fields.values()):
-        raise Malformed("This form was changed on its way.")
+    if len(fields) != len(pairs) or any(len(value) > MAX_FIELD_LENGTH for value in fields.values()):
+        raise Malformed("This form was modified in transit.")
     return fields

@@ -1,8 +1,6 @@
 """`/api/v1/clients` and `/api/v1/bans`: clients by usage, and bans.
 
-Bans are the one thing that the API hands to HAProxy itself: they are counters there, which end by
-themselves, and no intent that a registry would keep.
-"""
+Bans go directly to HAProxy, not to the registry: they are counters there and expire by themselves."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ from nodegate.context import GatewayContext
 from nodegate.core.views.formats import iso
 from nodegate.core.views.models import OpenCounts
 from nodegate.core.views.policy import BanRow, BansDocument, BansLifted, ClientRow, ClientsDocument, refused
-from nodegate.core.views.requests import KEY, Account, RecentUse, recent_use
+from nodegate.core.views.requests import KEY_PREFIX, Account, RecentUse, recent_use
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_key
 from nodegate.monitoring.telemetry.access_log import newest
 from nodegate.web.api.bodies import Body, StrictRoute
@@ -28,20 +26,20 @@ from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent
 
 MAX_TOP = 10_000
-NOTHING = OpenCounts()
+NOTHING_OPEN = OpenCounts()
 
 _responses = documented(
     {
-        403: "no policy is in force, so that nobody can be banned",
+        403: "no policy is active, so clients cannot be banned",
         404: "this client is not banned",
-        422: "that is no address",
+        422: "not a valid address",
         503: "HAProxy cannot be reached",
     }
 )
 
 
 class NewBan(Body):
-    """Whom to ban, and for how long."""
+    """The client to ban, and the duration."""
 
     client: str = Field(max_length=64, description="an IP address; IPv6 clients are banned by their /64")
     seconds: Annotated[float, Field(strict=False)] = Field(600.0, ge=1, le=86_400 * 24)
@@ -54,29 +52,27 @@ router = APIRouter(prefix="/api/v1", tags=["firewall"], route_class=StrictRoute)
 @router.get("/clients", summary="The clients with the highest cost", responses=_responses(503))
 async def list_clients(
     context: Context,
-    top: Annotated[int, Query(ge=1, le=MAX_TOP, description="how many at most")] = 20,
+    top: Annotated[int, Query(ge=1, le=MAX_TOP, description="maximum number of clients")] = 20,
     by: Annotated[
         Literal["cost", "requests", "refusals", "open"],
-        Query(
-            description="sort by cost in a minute, requests in 10 s, refusals in a minute, or by what is open"
-        ),
+        Query(description="sort by cost per minute, requests in 10 s, refusals per minute, or open streams"),
     ] = "cost",
 ) -> ClientsDocument:
-    """The clients that HAProxy remembers or that have something open, the greediest first, and all bans."""
+    """Clients that HAProxy tracks or that have WebSockets, subscriptions or filters, heaviest first, and all bans."""
     tables = await context.firewall.tables()
     return clients_document(tables, await read_open(context), await read_recent(context), top=top, by=by)
 
 
 Open = Mapping[tuple[str, str], OpenCounts]
-"""What clients have open, by kind and client."""
+"""Open WebSockets, subscriptions and filters, by kind and client."""
 
 
 Recent = Mapping[Account, RecentUse]
-"""What clients did lately, by kind and client."""
+"""Recent usage, by kind and client."""
 
 
 async def read_recent(context: GatewayContext) -> Recent:
-    """What the access log tells of the last minute; nothing where there is no log."""
+    """Usage in the last minute, from the access log; empty if there is no log."""
     now = context.clock.now()
     try:
         return await asyncio.to_thread(lambda: recent_use(newest(context.directory), now))
@@ -85,7 +81,7 @@ async def read_recent(context: GatewayContext) -> Recent:
 
 
 async def read_open(context: GatewayContext) -> Open | None:
-    """WebSockets, subscriptions and filters of each client; None while their service hangs."""
+    """WebSockets, subscriptions and filters of each client; None while the relay is unavailable."""
     try:
         found = await context.subscriptions.by_client()
     except Unavailable:
@@ -100,19 +96,19 @@ async def read_open(context: GatewayContext) -> Open | None:
 def clients_document(
     tables: Tables, open_: Open | None, recent: Recent, *, top: int, by: str
 ) -> ClientsDocument:
-    """The `top` clients by cost, requests, refusals or what is open, the greediest first, and all bans."""
+    """The `top` clients, sorted descending by cost, requests, refusals or open streams, and all bans."""
     until = {ban.client: iso(ban.until) for ban in tables.bans}
     counts = open_ or {}
     clients = tables.clients
-    # What is no HTTP is refused before any policy: it has no kind.
-    troubled = (client for client, use in recent.items() if client[0] and (use.refused or use.failed))
-    others = {*counts, *troubled}
+    # Invalid HTTP is refused before any policy applies, so it has no kind.
+    with_errors = (client for client, use in recent.items() if client[0] and (use.refused or use.failed))
+    others = {*counts, *with_errors}
     if others:
         others -= {(client.kind, client.client) for client in clients}
-        clients += tuple(_uncounted(*client) for client in sorted(others))
+        clients += tuple(_untracked(*client) for client in sorted(others))
 
     def has_open(client: ClientCount) -> OpenCounts:
-        return counts.get((client.kind, client.client), NOTHING)
+        return counts.get((client.kind, client.client), NOTHING_OPEN)
 
     def by_refusals(client: ClientCount) -> tuple[int, int]:
         return refused(client.refusals_1m, recent.get((client.kind, client.client))), client.cost_1m
@@ -141,48 +137,48 @@ def clients_document(
     )
 
 
-def _uncounted(kind: str, client: str) -> ClientCount:
-    """A client that HAProxy does not count: it is trusted, or has only listened for long."""
+def _untracked(kind: str, client: str) -> ClientCount:
+    """A client that HAProxy does not track: it is trusted, or has long only received notifications."""
     return ClientCount(
-        kind=kind, client=client, key=client.removeprefix(KEY) if client.startswith(KEY) else None, requests=0, rate=0, concurrent=0, cost_10s=0, cost_1m=0, refusals_1m=0
+        kind=kind, client=client, key=client.removeprefix(KEY_PREFIX) if client.startswith(KEY_PREFIX) else None, requests=0, rate=0, concurrent=0, cost_10s=0, cost_1m=0, refusals_1m=0
     )  # fmt: skip
 
 
 @router.get("/bans", summary="All bans", responses=_responses(503))
 async def list_bans(context: Context) -> BansDocument:
-    """Who is banned now, and until when."""
+    """The banned clients, and when each ban expires."""
     return BansDocument(bans=_rows((await context.firewall.tables()).bans))
 
 
 @router.post("/bans", summary="Ban a client", status_code=201, responses=_responses(403, 422, 503))
 async def ban(context: Context, new: NewBan) -> BanRow:
     """Refuse all requests of a client for a while. Trusted networks are exempt from bans."""
-    found = await context.firewall.ban(_counted(new.client), new.seconds)
+    found = await context.firewall.ban(_table_key(new.client), new.seconds)
     log_intent(f"{found.client} is banned for {new.seconds:g} s", client=found.client, reason=new.reason)
     return ban_row(found)
 
 
 @router.delete("/bans/{client:path}", summary="Lift a ban", responses=_responses(404, 422, 503))
 async def unban(context: Context, client: str) -> BansLifted:
-    """Let a client in again at once."""
-    client = _counted(client)
+    """Unban a client immediately."""
+    client = _table_key(client)
     if not await context.firewall.unban(client):
-        raise NotFound(f"{client} is not banned; `nodegate clients` lists who is")
-    log_intent(f"{client} is not banned any more", client=client)
+        raise NotFound(f"{client} is not banned; `nodegate clients` lists the bans")
+    log_intent(f"{client} is no longer banned", client=client)
     return BansLifted(lifted=(client,))
 
 
 @router.delete("/bans", summary="Lift all bans", responses=_responses(503))
 async def unban_all(context: Context) -> BansLifted:
-    """Let everybody in again at once."""
+    """Unban all clients immediately."""
     bans = (await context.firewall.tables()).bans
     lifted = tuple([ban.client for ban in bans if await context.firewall.unban(ban.client)])
     log_intent(f"bans lifted: {len(lifted)}")
     return BansLifted(lifted=lifted)
 
 
-def _counted(client: str) -> str:
-    """What HAProxy counts the client as. Raises BadDocument for what is no client's address."""
+def _table_key(client: str) -> str:
+    """The client's key in HAProxy's tables. Raises BadDocument for an invalid address."""
     try:
         return client_key(client)
     except Malformed as error:

@@ -15,4 +15,4 @@ async def _context_of(request: Request) -> GatewayContext:
 
 
 Context = Annotated[GatewayContext, Depends(_context_of)]
-"""The parameter of a route that gets the context of its application."""
+"""A route parameter that injects the application's context."""

@@ -1,4 +1,4 @@
-"""Every failure as `{"error": {"code", "message", "faults"}}`, with the status of its class."""
+"""Error responses: maps each exception to a status and `{"error": {"code", "message", "faults"}}`."""
 
 from __future__ import annotations
 
@@ -32,39 +32,39 @@ CODES = {
     502: "malformed",
     503: "unavailable",
 }
-"""Status → the word in `code`; a status that is not here is `internal`."""
+"""The `code` for each status; any other status is `internal`."""
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
 
 
 class FaultView(BaseModel):
-    """One thing wrong in the document that was sent. `key` is the dotted path of the field."""
+    """One validation error in the request. `key` is the dotted path of the field."""
 
     key: str
     message: str
 
 
 class ErrorView(BaseModel):
-    """What went wrong: a word for programs, a sentence for people."""
+    """An error: a machine-readable code and a human-readable message."""
 
     code: str
     message: str
-    faults: tuple[FaultView, ...] = Field((), description="for documents that were sent: every fault")
+    faults: tuple[FaultView, ...] = Field((), description="all validation errors in the request")
 
 
 class ErrorDocument(BaseModel):
-    """The body of every answer that is not a success."""
+    """The body of every error response."""
 
     error: ErrorView
 
 
-def documented(words: Mapping[int, str]) -> Callable[..., dict[int | str, dict[str, Any]]]:
-    """Makes the function that gives the `responses` of a route by their statuses; `words` say what each one means."""
+def documented(descriptions: Mapping[int, str]) -> Callable[..., dict[int | str, dict[str, Any]]]:
+    """Return a function that builds a route's `responses` from statuses, using these descriptions."""
     return lambda *statuses: {
-        status: {"model": ErrorDocument, "description": words[status]} for status in statuses
+        status: {"model": ErrorDocument, "description": descriptions[status]} for status in statuses
     }
 
 
-def answer(
+def error_response(
     status: int,
     message: str,
     *,
@@ -77,33 +77,33 @@ def answer(
 
 def install(app: FastAPI) -> None:
     """Map every exception that a route can raise, the unexpected ones included."""
-    app.add_exception_handler(NodegateError, _expected)
-    app.add_exception_handler(RequestValidationError, _invalid)
-    app.add_exception_handler(HTTPException, _by_framework)
-    app.add_exception_handler(Exception, _unexpected)
+    app.add_exception_handler(NodegateError, _handle_nodegate_error)
+    app.add_exception_handler(RequestValidationError, _handle_validation_error)
+    app.add_exception_handler(HTTPException, _handle_http_exception)
+    app.add_exception_handler(Exception, _handle_unexpected)
 
 
-async def _expected(request: Request, error: Exception) -> Response:
+async def _handle_nodegate_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, NodegateError)
     if isinstance(error, BadDocument):
         faults = [
             FaultView(key=fault.key, message=f"line {fault.line}: {fault.message}" if fault.line else fault.message)
             for fault in error.faults
         ]  # fmt: skip
-        return _faulty(error.code, faults)
-    return answer(error.code, str(error), headers={"Retry-After": "1"} if error.code == 503 else None)
+        return _validation_response(error.code, faults)
+    return error_response(error.code, str(error), headers={"Retry-After": "1"} if error.code == 503 else None)
 
 
-def _faulty(status: int, faults: Sequence[FaultView]) -> Response:
+def _validation_response(status: int, faults: Sequence[FaultView]) -> Response:
     message = "; ".join(f"{view.key}: {view.message}" if view.key else view.message for view in faults)
-    return answer(status, message, faults=faults)
+    return error_response(status, message, faults=faults)
 
 
-async def _invalid(request: Request, error: Exception) -> Response:
+async def _handle_validation_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, RequestValidationError)
     faults = []
     for item in error.errors():
-        place, *path = item["loc"]
+        location, *path = item["loc"]
         if item["type"] == "json_invalid":
             faults.append(FaultView(key="", message=f"not valid JSON: {item['ctx']['error']}"))
             continue
@@ -113,20 +113,20 @@ async def _invalid(request: Request, error: Exception) -> Response:
         fields = [
             part for part in path if part not in {"str", "int", "float", "bool"} and "[" not in str(part)
         ]
-        key = dotted(fields) if place == "body" else f"{place} {'.'.join(map(str, path))}"
+        key = dotted(fields) if location == "body" else f"{location} {'.'.join(map(str, path))}"
         faults.append(FaultView(key=key, message=message[:1].lower() + message[1:]))
-    return _faulty(422, faults)
+    return _validation_response(422, faults)
 
 
-async def _by_framework(request: Request, error: Exception) -> Response:
+async def _handle_http_exception(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
-    words = {404: f"there is no {request.url.path} here; see /api/docs"}
+    messages = {404: f"there is no {request.url.path} here; see /api/docs"}
     headers = {"Allow": ", ".join(_allowed(request))} if error.status_code == 405 else error.headers
-    return answer(error.status_code, words.get(error.status_code, error.detail), headers=headers)
+    return error_response(error.status_code, messages.get(error.status_code, error.detail), headers=headers)
 
 
 def _allowed(request: Request) -> list[str]:
-    """The methods of all routes with the request's path; the framework names those of the first one only."""
+    """The methods of all routes that match the request's path; Starlette lists only those of the first."""
     routes = request.app.routes
     return [
         method for method in METHODS
@@ -134,10 +134,10 @@ def _allowed(request: Request) -> list[str]:
     ]  # fmt: skip
 
 
-async def _unexpected(request: Request, error: Exception) -> Response:
+async def _handle_unexpected(request: Request, error: Exception) -> Response:
     """Runs outside of all middleware, hence the headers; the server logs the trace."""
     log.error("%s %s failed because of an internal error: %r", request.method, request.url.path, error)
-    return answer(500, "an internal error; its log has the details", headers=SECURITY_HEADERS)
+    return error_response(500, "an internal error; see the log for details", headers=SECURITY_HEADERS)
 
 
 BROWSER_HEADERS = {
@@ -148,7 +148,7 @@ BROWSER_HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
-"""What every answer tells browsers, also those of the dashboard and the portal."""
+"""Security headers of every response, including those of the dashboard and the portal."""
 SECURITY_HEADERS = BROWSER_HEADERS | {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'",

@@ -17,7 +17,7 @@ from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent, require_node
 
-LONGEST_WAIT = 60.0
+MAX_WAIT_SECONDS = 60.0
 
 _responses = documented(
     {
@@ -28,18 +28,16 @@ _responses = documented(
 
 
 class NeighbourReport(Body):
-    """What a watch at a node saw of one neighbour."""
+    """A neighbour's state, as reported by a watcher on the node."""
 
     node: str = Field(max_length=128, description="id of the node whose neighbour it is")
     neighbour: str = Field(max_length=256, pattern=r"^[!-~]+$", description="its address, or its identity")
     dead: bool = Field(description="false when it is active again")
-    quiet: Annotated[float, Field(strict=False)] | None = Field(
-        None, ge=0, description="seconds of its silence"
-    )
+    quiet: Annotated[float, Field(strict=False)] | None = Field(None, ge=0, description="seconds inactive")
 
 
 class NewSilence(Body):
-    """Which alerts to keep quiet, and for how long."""
+    """The alerts to silence, and the duration."""
 
     rule: str = Field("*", max_length=128, description="pattern of the rule's name, such as node-*")
     subject: str = Field("*", max_length=256, description="pattern of the subject, such as node/eu-1")
@@ -48,7 +46,7 @@ class NewSilence(Body):
 
 
 class NewTest(Body):
-    """Through which channel; null: through all."""
+    """The channel to test; null tests all."""
 
     channel: str | None = None
 
@@ -56,14 +54,14 @@ class NewTest(Body):
 router = APIRouter(prefix="/api/v1", tags=["events"], route_class=StrictRoute)
 
 
-@router.get("/events", summary="What happened", responses=_responses(503))
+@router.get("/events", summary="The event log", responses=_responses(503))
 async def list_events(
     context: Context,
     after: Annotated[
         int | None, Query(ge=0, description="only events with a greater id, the oldest of them first")
     ] = None,
     wait: Annotated[
-        float, Query(ge=0, le=LONGEST_WAIT, description="seconds to wait for the first one")
+        float, Query(ge=0, le=MAX_WAIT_SECONDS, description="seconds to wait for the first one")
     ] = 0.0,
     since: Annotated[float | None, Query(ge=0, description="seconds since the epoch")] = None,
     kind: Annotated[list[Kind] | None, Query(description="only these kinds; repeatable")] = None,
@@ -71,8 +69,8 @@ async def list_events(
     subject: Annotated[str | None, Query(max_length=256, description="only about this subject")] = None,
     limit: Annotated[int, Query(ge=1, le=store.MAX_ROWS)] = 100,
 ) -> EventsDocument:
-    """Events, oldest first: the newest `limit` of those that pass the filters; with `after` the next ones.
-    To follow, ask again with the `last` of each answer as `after`, and `wait`."""
+    """Events, oldest first: the newest `limit` that match the filters, or with `after` the next ones.
+    To follow the log, poll with `wait`, passing each response's `last` as `after`."""
     query = store.Query(
         after=after or 0,
         first=after is not None,
@@ -89,27 +87,27 @@ async def list_events(
     responses=_responses(404, 503),
 )  # fmt: skip
 async def report_neighbour(context: Context, report: NeighbourReport) -> None:
-    """Keep it as an event of the node, for alerts. A watch at the node tells it; nodegate cannot see it itself."""
+    """Record it as an event of the node, for alerts. Only a watcher on the node can observe this."""
     node = require_node(context.snapshot().nodes, report.node)
     silence = f": nothing new for {span(report.quiet)}" if report.dead and report.quiet is not None else ""
-    words = f"is dead{silence}" if report.dead else "brings something again"
-    happened = event(
+    state = f"is dead{silence}" if report.dead else "is active again"
+    neighbour_event = event(
         context.clock.now(), Kind.NEIGHBOUR_DEAD if report.dead else Kind.NEIGHBOUR_BACK, f"node/{node.id}",
-        f"{report.neighbour}, a neighbour of {node.id}, {words}",
+        f"{report.neighbour}, a neighbour of {node.id}, {state}",
         pool=node.pool, neighbour=report.neighbour, quiet=report.quiet,
     )  # fmt: skip
-    context.alerting.emit(happened)
+    context.alerting.emit(neighbour_event)
 
 
 @router.get("/alerts", summary="Alerts, silences and channels", responses=_responses(503))
 async def list_alerts(context: Context) -> AlertsDocument:
-    """All alerts, the silences and the channels, and the rules in force."""
+    """All alerts, silences and channels, and the active rules."""
     return await context.alerting.document()
 
 
-@router.post("/alerts/test", summary="Try the channels", responses=_responses(404, 503))
+@router.post("/alerts/test", summary="Test the channels", responses=_responses(404, 503))
 async def test_channels(context: Context, new: NewTest) -> TestsDocument:
-    """Send a test alert at once, by one channel or by all, and say what became of it."""
+    """Send a test alert immediately, through one channel or all, and report the results."""
     return await context.alerting.test(new.channel)
 
 
@@ -131,4 +129,4 @@ async def add_silence(context: Context, new: NewSilence) -> SilenceRow:
 async def end_silence(context: Context, id: int) -> None:
     """Alerts are sent again."""
     await context.alerting.unsilence(id)
-    log_intent(f"silence {id} is ended")
+    log_intent(f"silence {id} was ended")

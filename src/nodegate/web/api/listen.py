@@ -17,29 +17,29 @@ from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import Conflict
 
 
-def bound(place: str, *, key: str, advice: str) -> socket.socket:
-    """A listening socket at `place` (HOST:PORT, * for all addresses). Raises Conflict, naming the setting `key` and
-    the address, when it cannot be had; `advice` says what to do when it is taken."""
-    host, port = split_host_port(place)
+def bind_listener(address: str, *, key: str, advice: str) -> socket.socket:
+    """Listen on `address` (HOST:PORT, * for all addresses). Raises Conflict, naming the setting `key` and the address,
+    if that fails; `advice` is the remedy if it is in use."""
+    host, port = split_host_port(address)
     try:
         found = socket.getaddrinfo(
             None if host == "*" else host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
     except OSError as error:
-        raise Conflict(f"{key}: {place}: {error.strerror}") from error
-    family, *_, address = found[0]
-    both = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
+        raise Conflict(f"{key}: {address}: {error.strerror}") from error
+    family, *_, sockaddr = found[0]
+    dual_stack = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
     try:
-        return socket.create_server(address, family=family, backlog=128, dualstack_ipv6=both)
+        return socket.create_server(sockaddr, family=family, backlog=128, dualstack_ipv6=dual_stack)
     except OSError as error:
-        raise Conflict(f"{key}: {place}: {os.strerror(error.errno or 0)}; {advice}") from error
+        raise Conflict(f"{key}: {address}: {os.strerror(error.errno or 0)}; {advice}") from error
 
 
 async def serve(app: ASGIApp, listener: socket.socket, **options: Any) -> None:
-    """Serve `app`, for ever; `options` are uvicorn's, beside those that all our servers share."""
+    """Serve `app` until cancelled; `options` are passed to uvicorn in addition to the common ones."""
     config = uvicorn.Config(
         app, log_level="warning", access_log=False, lifespan="off", server_header=False,
-        proxy_headers=False,  # whom to believe is for the application to say
+        proxy_headers=False,  # the application decides which proxies to trust
         timeout_graceful_shutdown=2, **options,
     )  # fmt: skip
     server = _Server(config)
@@ -58,10 +58,10 @@ class _Server(uvicorn.Server):
         return nullcontext()
 
 
-AT_ONCE = 200
-"""Requests at once; more are answered with 503, so that the daemon's own work goes on."""
-HEAD_WITHIN = 10.0
-"""Seconds in which a connection must send a request's headers: idle connections would use up `AT_ONCE`."""
+MAX_CONCURRENT_REQUESTS = 200
+"""Excess requests get 503, so that the daemon's own work continues."""
+HEADER_TIMEOUT = 10.0
+"""Seconds for a connection to send request headers: idle connections would use up `MAX_CONCURRENT_REQUESTS`."""
 
 
 class HeaderTimeoutProtocol(H11Protocol):
@@ -69,25 +69,25 @@ class HeaderTimeoutProtocol(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self._answered: object = None
-        self.loop.call_later(HEAD_WITHIN, self._close_if_idle)
+        self._last_cycle: object = None
+        self.loop.call_later(HEADER_TIMEOUT, self._close_if_idle)
 
     def _close_if_idle(self) -> None:
-        """Close the connection if no request has come since the last check, and no response is under way."""
+        """Close the connection if no request has arrived since the last check and no response is in flight."""
         if self.transport.is_closing():
             return
         latest: RequestResponseCycle | None = self.cycle
-        answered = latest is None or latest.response_complete
-        if answered and self.conn.their_state is h11.IDLE and latest is self._answered:
+        is_complete = latest is None or latest.response_complete
+        if is_complete and self.conn.their_state is h11.IDLE and latest is self._last_cycle:
             self.transport.close()
             return
-        self._answered = latest
-        self.loop.call_later(HEAD_WITHIN, self._close_if_idle)
+        self._last_cycle = latest
+        self.loop.call_later(HEADER_TIMEOUT, self._close_if_idle)
 
 
 PUBLIC_SERVER = {
     "http": HeaderTimeoutProtocol,
     "ws": "none",
-    "limit_concurrency": AT_ONCE,
+    "limit_concurrency": MAX_CONCURRENT_REQUESTS,
     "timeout_keep_alive": 10,
 }

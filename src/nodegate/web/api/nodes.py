@@ -1,5 +1,5 @@
-"""`/api/v1/nodes`: read from the snapshot, written to the registry as intents; a whole list is imported, or none of it.
-`/api/v1/registry`: decides on nodes that the registry has lost."""
+"""`/api/v1/nodes`: reads come from the snapshot, writes go to the registry as intents; imports are atomic.
+`/api/v1/registry`: restores nodes that the registry has lost, or confirms their removal."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from nodegate.context import GatewayContext
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.models import LossSettled, NodeDetail, NodesDocument
 from nodegate.core.views.nodes import ImportDocument, ImportRow, detail_of, node_detail, node_rows
-from nodegate.nodes.registry.records.importing import Step, import_steps
+from nodegate.nodes.registry.records.importing import ImportStep, import_steps
 from nodegate.nodes.registry.records.node import NodeDocument, document_of
 from nodegate.web.api import intents
 from nodegate.web.api.bodies import Body, NodeChanges, StrictRoute
@@ -32,20 +32,20 @@ Wait = Annotated[
     Query(
         ge=0,
         le=60,
-        description="seconds to wait at most until the daemon has seen the change, so that the next read shows it",
+        description="maximum seconds to wait for the daemon to see the change, so that the next read shows it",
     ),
 ]
 IfMatch = Annotated[
-    str | None, Header(description="the record's version, as in the ETag: write only if it is still that")
+    str | None, Header(description="the record's version, as in the ETag: write only if it still matches")
 ]
-UNTIL_SEEN = 2.0
+DEFAULT_WAIT_SECONDS = 2.0
 
 _responses = documented(
     {
         403: "nodegate.toml declares the node",
         404: "there is no such node",
         409: "the id is taken, or somebody else changed the record first",
-        422: "the document has faults; each is named by its field's path",
+        422: "the document has errors; each is named by its field's path",
         503: "the registry cannot be reached",
     }
 )
@@ -62,7 +62,7 @@ def list_nodes(
     kind: Annotated[str | None, Query(description="only this kind")] = None,
     status: Annotated[Status | None, Query(description="only this status")] = None,
 ) -> Response:
-    """Every node of the inventory that passes the filters, in order of id."""
+    """All nodes of the inventory that match the filters, sorted by id."""
     # Not a coroutine: the framework runs it in a thread, so that 10,000 rows do not hold up the probes.
     rows = node_rows(context.snapshot(), pool=pool, kind=kind, status=status)
     return Response(json.dumps({"nodes": rows}), media_type=_JSON)
@@ -70,11 +70,11 @@ def list_nodes(
 
 @router.get("/nodes/{id}", summary="One node", response_model=NodeDetail, responses=_responses(404))
 async def show_node(context: Context, id: str) -> Response:
-    """One node with its last probe and its places in HAProxy. The ETag is the record's version."""
+    """One node with its last probe and its servers in HAProxy. The ETag is the record's version."""
     detail = node_detail(context.snapshot(), id)
     if detail is None:
         raise NotFound(f"there is no node {id!r}")
-    return _answer(detail)
+    return _node_response(detail)
 
 
 @router.post(
@@ -84,12 +84,12 @@ async def show_node(context: Context, id: str) -> Response:
     response_model=NodeDetail,
     responses=_responses(409, 422, 503),
 )
-async def add_node(context: Context, document: NodeDocument, wait: Wait = UNTIL_SEEN) -> Response:
+async def add_node(context: Context, document: NodeDocument, wait: Wait = DEFAULT_WAIT_SECONDS) -> Response:
     """Declare a node. It serves as soon as it has proven to be healthy. Without `id` it gets one from
     the URL's host and port."""
     node = await intents.declare(context, document.model_dump(exclude_unset=True))
     detail = await _once_seen(context, node, wait)
-    return _answer(detail, 201, location=f"/api/v1/nodes/{quote(node.id, safe='')}")
+    return _node_response(detail, 201, location=f"/api/v1/nodes/{quote(node.id, safe='')}")
 
 
 @router.patch(
@@ -99,12 +99,16 @@ async def add_node(context: Context, document: NodeDocument, wait: Wait = UNTIL_
     responses=_responses(403, 404, 409, 422, 503),
 )
 async def change_node(
-    context: Context, id: str, changes: NodeChanges, wait: Wait = UNTIL_SEEN, if_match: IfMatch = None
+    context: Context,
+    id: str,
+    changes: NodeChanges,
+    wait: Wait = DEFAULT_WAIT_SECONDS,
+    if_match: IfMatch = None,
 ) -> Response:
-    """Change the fields that are sent. The next pass obeys, without a reload of HAProxy. Of a node that
-    nodegate.toml declares only the intent can be changed, to serve or drain."""
-    node = await intents.change(context, id, changes.given(), _version(if_match))
-    return _answer(await _once_seen(context, node, wait))
+    """Change the given fields. The next reconciliation applies them, without reloading HAProxy. For a node that
+    nodegate.toml declares, only the intent can be changed, to serve or drain."""
+    node = await intents.change(context, id, changes.given(), _parse_if_match(if_match))
+    return _node_response(await _once_seen(context, node, wait))
 
 
 @router.delete(
@@ -118,50 +122,51 @@ async def remove_node(
     context: Context,
     id: str,
     now: Annotated[bool, Query(description="forget at once, without draining")] = False,
-    wait: Wait = UNTIL_SEEN,
+    wait: Wait = DEFAULT_WAIT_SECONDS,
     if_match: IfMatch = None,
 ) -> Response:
-    """Drain the node, and forget it once its last request is over: 202 with the node. With `now` its
-    record goes at once: 204."""
+    """Drain the node, and delete it after its last request: 202 with the node. With `now`, delete it immediately: 204."""
     if now:
-        await intents.forget(context, id, _version(if_match))
-        await intents.seen(context, lambda inventory: all(n.id != id for n in inventory.nodes), within=wait)
+        await intents.forget(context, id, _parse_if_match(if_match))
+        await intents.wait_for_inventory(
+            context, lambda inventory: all(n.id != id for n in inventory.nodes), within=wait
+        )
         return Response(status_code=204)
-    node = await intents.change(context, id, {"intent": Intent.REMOVE.value}, _version(if_match))
-    return _answer(await _once_seen(context, node, wait), 202)
+    node = await intents.change(context, id, {"intent": Intent.REMOVE.value}, _parse_if_match(if_match))
+    return _node_response(await _once_seen(context, node, wait), 202)
 
 
 async def _once_seen(context: GatewayContext, node: Node, wait: float) -> NodeDetail:
     """The node as the daemon sees it, once the inventory is at least as new as the record."""
-    await intents.applied(context, node, within=wait)
+    await intents.wait_until_applied(context, node, within=wait)
     return detail_of(node, context.snapshot())
 
 
-def _answer(detail: NodeDetail, status: int = 200, *, location: str | None = None) -> Response:
+def _node_response(detail: NodeDetail, status: int = 200, *, location: str | None = None) -> Response:
     headers = {"ETag": f'"{detail.version}"'} | ({"Location": location} if location else {})
     return Response(detail.model_dump_json(), status, headers, _JSON)
 
 
-def _version(if_match: str | None) -> int | None:
+def _parse_if_match(if_match: str | None) -> int | None:
     if if_match is None or if_match.strip() == "*":
         return None
     found = re.fullmatch(r'\s*"?([0-9]{1,18})"?\s*', if_match)
     if found is None:
-        raise BadDocument.at("request", f'{if_match!r} is no version, such as "7"', key="If-Match")
+        raise BadDocument.at("request", f'{if_match!r} is not a version, such as "7"', key="If-Match")
     return int(found.group(1))
 
 
-@router.get("/costs", summary="Calls, quotas and money")
+@router.get("/costs", summary="Calls, quotas and costs")
 async def costs(context: Context) -> CostsDocument:
-    """The calls of each node that has a `provider`, by method, what is left of its quotas, and the money."""
+    """For each node that has a `provider`: calls by method, remaining quotas, and costs."""
     return costs_document(context.snapshot())
 
 
 class ImportBody(Body):
-    """A list of nodes, and what to do with those that are there."""
+    """A list of nodes, and how to handle those that already exist."""
 
     nodes: list[NodeDocument] = Field(
-        description="fields that a node leaves out have their default, or stay as they are"
+        description="omitted fields get their default, or keep their current value"
     )
     update: bool = Field(False, description="change nodes that exist already; false: leave them as they are")
     dry_run: bool = Field(False, description="show what would be done, and do nothing")
@@ -170,18 +175,18 @@ class ImportBody(Body):
 @router.post(
     "/nodes/import",
     summary="Add many nodes",
-    responses=documented({422: "nodes that cannot be taken; nothing was changed"})(422),
+    responses=documented({422: "invalid nodes; nothing was changed"})(422),
 )
 async def import_nodes(context: Context, body: ImportBody) -> ImportDocument:
-    """Add the nodes of a list, all or none. One that is known, by its id or else its URL, is not added again."""
+    """Add a list of nodes atomically. A node that already exists, by id or else by URL, is not added again."""
     inventory = await context.registry.read()
     steps = await asyncio.to_thread(import_steps, body.nodes, inventory, context.settings, update=body.update)
     if not body.dry_run:
-        await _carry_out(context, [step for step in steps if step.writes])
+        await _apply_import(context, [step for step in steps if step.writes])
     return ImportDocument(nodes=tuple(map(_row, steps)))
 
 
-async def _carry_out(context: GatewayContext, steps: Sequence[Step]) -> None:
+async def _apply_import(context: GatewayContext, steps: Sequence[ImportStep]) -> None:
     try:
         stored = await context.registry.put_all([step.node for step in steps])
     except (Conflict, Refused, Unavailable) as error:
@@ -194,7 +199,7 @@ async def _carry_out(context: GatewayContext, steps: Sequence[Step]) -> None:
         )
 
 
-def _row(step: Step) -> ImportRow:
+def _row(step: ImportStep) -> ImportRow:
     node = step.node
     return ImportRow(
         id=node.id, url=node.url, kind=node.kind, pool=node.pool, outcome=step.outcome, changes=step.changes
@@ -204,29 +209,29 @@ def _row(step: Step) -> ImportRow:
 @router.post(
     "/registry/restore", summary="Write back the nodes that the registry has lost", responses=_responses(503)
 )
-async def restore(context: Context, wait: Wait = UNTIL_SEEN) -> LossSettled:
-    """The records of the nodes in `registry.lost` of the status are written again, as they were. Services that
-    others registered are not nodegate's to write; they stay until they are registered again, or confirmed."""
-    return await settle(context, restore=True, wait=wait)
+async def restore(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> LossSettled:
+    """Write the nodes in the status's `registry.lost` back, unchanged. nodegate does not write services that others
+    registered; they stay lost until they are registered again, or confirmed."""
+    return await resolve_loss(context, restore=True, wait=wait)
 
 
 @router.post(
     "/registry/confirm", summary="Remove the nodes that the registry has lost", responses=_responses(503)
 )
-async def confirm(context: Context, wait: Wait = UNTIL_SEEN) -> LossSettled:
-    """What the registry has now is right: the nodes in `registry.lost` of the status are drained and forgotten."""
-    return await settle(context, restore=False, wait=wait)
+async def confirm(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> LossSettled:
+    """Accept the registry's current state: the nodes in the status's `registry.lost` are drained and deleted."""
+    return await resolve_loss(context, restore=False, wait=wait)
 
 
-async def settle(context: GatewayContext, *, restore: bool, wait: float) -> LossSettled:
-    """Write the lost nodes back, or let them go, and wait until the daemon has seen it. Raises Unavailable."""
+async def resolve_loss(context: GatewayContext, *, restore: bool, wait: float) -> LossSettled:
+    """Restore the lost nodes or confirm their removal, and wait until the daemon has seen it. Raises Unavailable."""
     nodes = await (context.registry.restore() if restore else context.registry.confirm())
     context.wake()
     if nodes:
-        words = f"{len(nodes)} nodes that the registry had lost were {'restored' if restore else 'let go'}"
-        intents.log_intent(words, nodes=list(nodes))
+        message = f"{len(nodes)} nodes that the registry had lost were {'restored' if restore else 'removed'}"
+        intents.log_intent(message, nodes=list(nodes))
     done = set(nodes)
-    await intents.seen(
+    await intents.wait_for_inventory(
         context, lambda now: now.loss is None or done.isdisjoint(now.loss.nodes), within=wait if nodes else 0
     )  # fmt: skip
     inventory = context.snapshot().inventory

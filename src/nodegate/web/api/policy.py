@@ -1,4 +1,4 @@
-"""`/api/v1/policies`: what is in force, what another document would change and for whom, and putting it in force."""
+"""`/api/v1/policies`: show, preview and apply policies."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from nodegate.common.documents import Document, parse
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.model import Heights
 from nodegate.context import GatewayContext
-from nodegate.core.policy.check import require_sound
+from nodegate.core.policy.active import ActivePolicy, PolicyApplied, of_kind
+from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.controls import new_exposures
 from nodegate.core.policy.difference import differences, is_open
 from nodegate.core.policy.document import LoadedPolicy, kind_of
-from nodegate.core.policy.inforce import InUse, PolicyApplied, of_kind
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.policy import (
     PoliciesDocument,
@@ -26,10 +26,10 @@ from nodegate.core.views.policy import (
     PolicyPreview,
     PolicyRow,
 )
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.enforcement.replay import Replay
-from nodegate.monitoring.telemetry.access_log import CHUNK, newest
-from nodegate.nodes.kinds import conventions_of, usual_question
+from nodegate.monitoring.telemetry.access_log import CHUNK_BYTES, newest
+from nodegate.nodes.kinds import conventions_of, typical_request
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.context import Context
@@ -38,7 +38,7 @@ from nodegate.web.api.intents import log_intent
 
 _responses = documented(
     {
-        403: "HAProxy did not take it; the former policy is in force again",
+        403: "HAProxy rejected it; the previous policy was restored",
         404: "no pool of that kind has a policy",
         409: "nodegate.toml names the file for this kind: change it there",
         422: "the document has errors; each is named by its key",
@@ -48,18 +48,18 @@ _responses = documented(
 
 
 class NewPolicy(Body):
-    """A policy document to put in force."""
+    """A policy document to apply."""
 
-    toml: str = Field(description="the whole text of the document")
+    toml: str = Field(description="the full text of the document")
     file: str = Field("document", max_length=200, description="its name, for messages")
 
 
 router = APIRouter(prefix="/api/v1/policies", tags=["firewall"], route_class=StrictRoute)
 
 
-@router.get("", summary="Policies in force")
+@router.get("", summary="Active policies")
 async def list_policies(context: Context) -> PoliciesDocument:
-    """One row for each kind of node that has a policy, and one for each document of single pools."""
+    """One row for each kind of node that has a policy, and one for each pool-specific document."""
     in_use = context.policies.in_use()
     of_kinds = [of_kind(in_use, kind) for kind in context.policies.kinds()]
     return PoliciesDocument(
@@ -69,10 +69,9 @@ async def list_policies(context: Context) -> PoliciesDocument:
     )
 
 
-@router.get("/{kind}", summary="One policy, whole", responses=_responses(404))
+@router.get("/{kind}", summary="One policy in full", responses=_responses(404))
 async def show_policy(context: Context, kind: str, pool: str | None = None) -> PolicyDetail:
-    """The policy in force: every value, and the operator's own document. With `pool` the one that this pool is
-    under."""
+    """The active policy: all effective values, and the operator's document. With `pool`, that pool's policy."""
     found = of_kind(context.policies.in_use(), kind, pool)
     return PolicyDetail(
         **_row(found).model_dump(),
@@ -83,26 +82,24 @@ async def show_policy(context: Context, kind: str, pool: str | None = None) -> P
 
 @router.put("/{kind}", summary="Apply a policy", responses=_responses(403, 404, 409, 422, 503))
 async def apply_policy(context: Context, kind: str, new: NewPolicy) -> PolicyApplied:
-    """Put a document in force, laid over the shipped one: checked first, whole or not at all. Numbers
-    change without a reload."""
+    """Validate a document and apply it atomically, on top of the shipped policy. Numbers change without a reload."""
     return await put_policy(context, kind, parse(new.toml, file=new.file))
 
 
 @router.post("/{kind}/preview", summary="Preview a policy", responses=_responses(404, 422))
 async def preview_policy(context: Context, kind: str, new: NewPolicy) -> PolicyPreview:
-    """What the document would change, and who of the newest requests would have been treated differently. Nothing is
-    applied."""
+    """Show what the document would change, and which recent requests it would treat differently, without applying it."""
     return await preview(context, kind, new.toml, new.file)
 
 
-@router.delete("/{kind}", summary="Back to the shipped policy", responses=_responses(403, 404, 409, 503))
+@router.delete("/{kind}", summary="Revert to the shipped policy", responses=_responses(403, 404, 409, 503))
 async def withdraw_policy(context: Context, kind: str) -> PolicyApplied:
     """Drop the operator's document of that kind."""
     return await put_policy(context, kind, None)
 
 
 async def put_policy(context: GatewayContext, kind: str, document: Document | None) -> PolicyApplied:
-    """Put a document in force, None: the shipped policy. Raises as `Policies.put`."""
+    """Apply a document, or with None the shipped policy. Raises like `Policies.put`."""
     policies = context.policies
     if document is not None:
         _require_kind(document, kind)
@@ -115,7 +112,7 @@ async def put_policy(context: GatewayContext, kind: str, document: Document | No
     return applied
 
 
-def _row(found: InUse) -> PolicyRow:
+def _row(found: ActivePolicy) -> PolicyRow:
     policy, own = found.loaded.policy, found.operator
     opened = sum(is_open(policy, name) for name in policy.methods)
     return PolicyRow(
@@ -134,17 +131,16 @@ def _require_kind(document: Document, kind: str) -> None:
         raise BadDocument([document.fault(("kind",), f"this document is not for {kind!r}")])
 
 
-REPLAYED = 2 * CHUNK
-"""Bytes of the newest part of the access log that are judged again: some 4,000 requests, in a quarter of a second."""
-STRANGER = "192.0.2.7"
+REPLAY_BYTES = 2 * CHUNK_BYTES
+"""Bytes at the end of the access log that a preview replays: some 4,000 requests, in a quarter of a second."""
+UNKNOWN_CLIENT = "192.0.2.7"
 """An address that no policy has a reason to name."""
 
 
 async def preview(context: GatewayContext, kind: str, text: str, file: str = "document") -> PolicyPreview:
-    """Judge the newest requests by the policy in force and by this document over the shipped one.
+    """Replay recent requests under the active policy and under this document.
 
-    Raises BadDocument with every error in it, NotFound when no pool of the kind has a policy.
-    """
+    Raises BadDocument with all its errors, NotFound if no pool of the kind has a policy."""
     document = parse(text, file=file)
     _require_kind(document, kind)
     before = context.policies.loaded(kind).policy
@@ -152,9 +148,9 @@ async def preview(context: GatewayContext, kind: str, text: str, file: str = "do
 
 
 def _preview(directory: Path, before: Policy, loaded: LoadedPolicy) -> PolicyPreview:
-    after, warnings = loaded.policy, require_sound(loaded)
+    after, warnings = loaded.policy, require_valid(loaded)
     try:
-        lines = [line for line in newest(directory, size=REPLAYED) if line.kind == after.kind][::-1]
+        lines = [line for line in newest(directory, size=REPLAY_BYTES) if line.kind == after.kind][::-1]
     except Unavailable:
         lines = []
     run = Replay(before, after)
@@ -172,34 +168,34 @@ def _preview(directory: Path, before: Policy, loaded: LoadedPolicy) -> PolicyPre
             for client, row in found["clients"].items()
             if row["now_refused"] or row["now_allowed"]
         ],
-        "locks_out": _is_shut(after) > _is_shut(before) or found["now_refused"] > passed / 2,
+        "locks_out": _locks_out(after) > _locks_out(before) or found["now_refused"] > passed / 2,
     }
     return PolicyPreview.model_validate(found | changes)
 
 
-def _is_shut(policy: Policy) -> bool:
-    """Whether a stranger cannot ask even what every node of the kind answers."""
-    document = try_out(policy, client=STRANGER, **ordinary_request(policy.kind))
+def _locks_out(policy: Policy) -> bool:
+    """Return True if the policy refuses even the kind's typical request from an unknown client."""
+    document = dry_run_request(policy, client=UNKNOWN_CLIENT, **ordinary_request(policy.kind))
     return bool(document["verdict"] == "refuse")
 
 
 def ordinary_request(kind: str) -> dict[str, Any]:
-    """A request that every node of the kind answers, by the names of the form's fields."""
-    question = usual_question(kind)
+    """A request that every node of the kind supports, keyed by the form's field names."""
+    request = typical_request(kind)
     headers = conventions_of(kind).headers
     return {
-        "method": question.method,
-        "path": question.path or "/",
-        "body": question.body.decode(),
+        "method": request.method,
+        "path": request.path or "/",
+        "body": request.body.decode(),
         "headers": "\n".join(f"{name}: {value}" for name, value in headers.items()),
     }
 
 
-def try_out(
+def dry_run_request(
     policy: Policy, *, method: str, path: str, body: str, headers: str, client: str, head: int | None = None
 ) -> dict[str, Any]:
-    """The guard's verdict as a document. `headers` has one `NAME: VALUE` per line, `client` is an address or empty, `head` is the
-    chain's. Raises BadDocument for invalid input."""
+    """The guard's decision as a document. `headers` has one `NAME: VALUE` per line, `client` is an address or empty,
+    `head` is the chain's height. Raises BadDocument for invalid input."""
     pairs = []
     for line in filter(str.strip, headers.splitlines()):
         name, colon, value = line.partition(":")
@@ -211,7 +207,7 @@ def try_out(
         body=body.encode("utf-8", "surrogatepass"), peer=_address(client),
         heights=Heights(head=head),
     )  # fmt: skip
-    return guard(policy, request).document()
+    return validate_request(policy, request).document()
 
 
 def _address(text: str) -> str | None:

@@ -1,4 +1,4 @@
-"""The OpenAPI schema as one plain page: no script, nothing from elsewhere, readable without a network."""
+"""The API reference: renders the OpenAPI schema as one HTML page, without scripts or external resources."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ h2 { margin-top: 2.5rem } .method { text-transform: uppercase; font-weight: bold
 
 
 def page(schema: Mapping[str, Any]) -> str:
-    """The whole page for an OpenAPI 3.1 schema."""
+    """Render an OpenAPI 3.1 schema."""
     return "\n".join(_page(schema))
 
 
@@ -61,11 +61,16 @@ def _model(name: str, model: Mapping[str, Any]) -> Iterator[str]:
     yield f'<h3 id="{escape(name, quote=True)}">{escape(name)}</h3><p>{_prose(model.get("description", ""))}</p>'
     if "enum" in model:
         yield (
-            "<p>One of " + ", ".join(f"<code>{escape(str(word))}</code>" for word in model["enum"]) + ".</p>"
+            "<p>One of "
+            + ", ".join(f"<code>{escape(str(value))}</code>" for value in model["enum"])
+            + ".</p>"
         )
     yield _table(
-        (f"<code>{escape(field)}</code>", f"{_type(shape)}. {_prose(shape.get('description', ''))}")
-        for field, shape in model.get("properties", {}).items()
+        (
+            f"<code>{escape(field)}</code>",
+            f"{_type(field_schema)}. {_prose(field_schema.get('description', ''))}",
+        )
+        for field, field_schema in model.get("properties", {}).items()
     )
 
 
@@ -76,16 +81,16 @@ def _content(item: Mapping[str, Any]) -> str:
     )
 
 
-def _type(shape: Mapping[str, Any]) -> str:
+def _type(field_schema: Mapping[str, Any]) -> str:
     """A JSON schema in a few words, with links to named documents."""
-    if "$ref" in shape:
-        name = escape(shape["$ref"].rsplit("/", 1)[-1], quote=True)
+    if "$ref" in field_schema:
+        name = escape(field_schema["$ref"].rsplit("/", 1)[-1], quote=True)
         return f'<a href="#{name}">{name}</a>'
-    if "anyOf" in shape:
-        return " or ".join(_type(branch) for branch in shape["anyOf"])
-    if shape.get("type") == "array":
-        return f"list of {_type(shape.get('items', {}))}"
-    return escape(str(shape.get("type", "anything")))
+    if "anyOf" in field_schema:
+        return " or ".join(_type(branch) for branch in field_schema["anyOf"])
+    if field_schema.get("type") == "array":
+        return f"list of {_type(field_schema.get('items', {}))}"
+    return escape(str(field_schema.get("type", "anything")))
 
 
 def _prose(text: str) -> str:

@@ -25,21 +25,21 @@ _responses = documented(
     {
         403: "there is no portal",
         404: "there is no such registration or ban",
-        409: "the registration is not in a state in which this can be done",
-        422: "that is no state, or neither an e-mail address, @domain, IP address nor network",
+        409: "the registration's state does not allow this",
+        422: "not a valid state, or not an e-mail address, @domain, IP address or network",
         503: "the portal's store or the registry cannot be reached",
     }
 )
 
 
 class Rejection(Body):
-    """Why a node is not taken."""
+    """The reason for rejecting a node."""
 
     reason: str = Field("", max_length=500, description="for the owner, who gets it by mail")
 
 
 class NewRegistrationBan(Body):
-    """Who may not register any more."""
+    """The subject to ban from registering."""
 
     subject: str = Field(max_length=260, description="e-mail address, @domain, IP address or network")
     reason: str = Field("", max_length=500, description="for the owners, who get it by mail")
@@ -61,11 +61,11 @@ Portal = Annotated[Registrations, Depends(portal_of)]
 async def list_registrations(
     portal: Portal, state: Annotated[str | None, Query(max_length=20, description="only this state")] = None
 ) -> RegistrationsDocument:
-    """Who wants to add which node and how far that is, and how the mails go."""
+    """Each registration with its owner, node and state, and the status of mail delivery."""
     return await portal.listed(state)
 
 
-@router.post("/{id}/approve", summary="Let a waiting node join", responses=_responses(403, 404, 409, 503))
+@router.post("/{id}/approve", summary="Approve a waiting node", responses=_responses(403, 404, 409, 503))
 async def approve(portal: Portal, id: str) -> RegistrationRow:
     """The node is declared; its owner gets a mail."""
     row = await portal.approve(id)
@@ -81,15 +81,15 @@ async def reject(portal: Portal, id: str, rejection: Rejection) -> RegistrationR
     return row
 
 
-@router.get("/bans", summary="Who may not register", responses=_responses(403, 503))
+@router.get("/bans", summary="Registration bans", responses=_responses(403, 503))
 async def list_bans(portal: Portal) -> RegistrationBansDocument:
     """All bans, the oldest first."""
     return await portal.bans()
 
 
-@router.post("/bans", summary="Ban somebody", status_code=201, responses=_responses(403, 422, 503))
+@router.post("/bans", summary="Ban from registering", status_code=201, responses=_responses(403, 422, 503))
 async def ban(portal: Portal, new: NewRegistrationBan) -> RegistrationsEnded:
-    """What they have registered ends; owners get a mail, later forms no answer."""
+    """End the subject's registrations. Their owners get a mail; later submissions are ignored."""
     ended = await portal.ban(new.subject, new.reason)
     log_intent(f"{ended.ban.subject} may not register any more", subject=ended.ban.subject)
     return ended
@@ -97,7 +97,7 @@ async def ban(portal: Portal, new: NewRegistrationBan) -> RegistrationsEnded:
 
 @router.delete("/bans/{subject:path}", summary="Lift a ban", responses=_responses(403, 404, 422, 503))
 async def unban(portal: Portal, subject: str) -> RegistrationBanRow:
-    """They may register again; what ended does not come back by itself."""
+    """The subject may register again; ended registrations are not restored."""
     row = await portal.unban(subject)
     log_intent(f"{row.subject} may register again", subject=row.subject)
     return row

@@ -1,4 +1,4 @@
-"""Plan, status, health, metrics, the last hour, routes of services, and what the gateway answers without a node."""
+"""Routes for the plan, status, health, metrics, history, service routes and the response cache."""
 
 from __future__ import annotations
 
@@ -25,28 +25,28 @@ from nodegate.core.views.nodes import plan_document, status_of
 from nodegate.core.views.policy import CacheDocument, CachePurged, CacheRow
 from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import HistoryDocument, PointRow, SeriesRow
-from nodegate.haproxy.runtime.cache import StoredAnswer
+from nodegate.haproxy.runtime.cache import CacheEntry
 from nodegate.haproxy.runtime.tables import MethodCount
 from nodegate.monitoring.history import Point
-from nodegate.monitoring.telemetry.state import Figures, Names
+from nodegate.monitoring.telemetry.state import Figures, LabelValues
 from nodegate.nodes.fabio.commands import RouteRow, commands, rows
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import ErrorDocument, documented
 from nodegate.web.api.intents import log_intent, require_node
 
-HUNG_AFTER = 60.0
-"""Seconds without a pass after which the daemon says that it is not healthy. A pass is due each second and
-a reload of HAProxy takes a few; a service manager may safely restart nodegate, HAProxy serves on."""
+LIVENESS_TIMEOUT = 60.0
+"""Seconds without a reconciliation after which the daemon reports itself unhealthy. One is due each second, and a reload
+of HAProxy takes a few. A service manager may safely restart nodegate: HAProxy keeps serving."""
 
 EXPOSITION = "text/plain; version=0.0.4; charset=utf-8"
 
-_CACHE = documented(
-    {403: "no policy is in force, so that nothing is cached", 503: "HAProxy cannot be reached"}
-)(403, 503)
+_CACHE = documented({403: "no policy is active, so nothing is cached", 503: "HAProxy cannot be reached"})(
+    403, 503
+)
 
 
 class Health(BaseModel):
-    """The answer to a service manager."""
+    """The result of a health check."""
 
     ok: bool
     text: str
@@ -61,22 +61,22 @@ open_router = APIRouter(tags=["health"])
 """Routes that need no token."""
 
 
-@router.get("/api/v1/plan", tags=["gateway"], summary="What the latest pass changes and withholds")
+@router.get("/api/v1/plan", tags=["gateway"], summary="Planned and withheld changes")
 async def plan(context: Context) -> PlanDocument:
-    """The changes from what HAProxy runs to what is wanted, in order and with reasons; the changes that
-    safety withholds, by rule; and what HAProxy refused."""
+    """The changes from HAProxy's running state to the desired one, in order and with reasons; the changes that
+    safety checks withhold, by rule; and those that HAProxy refused."""
     return plan_document(context.snapshot())
 
 
 @router.get("/api/v1/status", tags=["gateway"], summary="The state of the daemon")
 async def status(context: Context) -> StatusDocument:
-    """Registry, HAProxy and pools, each in words and numbers. Ages are counted up to this moment."""
+    """Registry, HAProxy and pools, each with a summary and figures. Ages are as of this request."""
     return context.status()
 
 
 @router.get("/metrics", tags=["metrics"], summary="nodegate's metrics", response_class=Response)
 async def metrics(context: Context, accept: Annotated[str, Header()] = "") -> Response:
-    """Prometheus text, or OpenMetrics when the scraper asks for it."""
+    """Prometheus text format, or OpenMetrics if the scraper requests it."""
     context.telemetry.state.figures = await figures_of(context)
     text, content_type = context.telemetry.exposition(accept)
     return Response(text, media_type=content_type)
@@ -100,20 +100,20 @@ _HEALTH: dict[str, Any] = {"response_model": Health, "responses": {503: {"model"
 @open_router.head("/healthz", include_in_schema=False)
 @open_router.get("/healthz", summary="Is the daemon alive?", **_HEALTH)
 async def healthz(context: Context) -> Response:
-    """200 while passes are made, 503 when none was made for a minute. Needs no token."""
+    """200 while reconciliation runs, 503 if it has stalled for a minute. Needs no token."""
     age = context.clock.now() - context.snapshot().at
-    alive = age <= HUNG_AFTER
-    return _health(alive, "alive" if alive else f"no pass for {age:.0f} s")
+    alive = age <= LIVENESS_TIMEOUT
+    return _health(alive, "alive" if alive else f"no reconciliation for {age:.0f} s")
 
 
 @open_router.head("/readyz", include_in_schema=False)
 @open_router.get("/readyz", summary="Does the gateway serve?", **_HEALTH)
 async def readyz(context: Context) -> Response:
-    """200 once the first pass is applied and while HAProxy answers, else 503; the text also says what else is wrong.
+    """200 once the first reconciliation is applied and while HAProxy responds, else 503. The text lists other problems.
     Needs no token, so it names no nodes and no files."""
     snapshot = context.snapshot()
     ready = snapshot.ready and snapshot.haproxy_error is None
-    unready = "not ready" if snapshot.ready else "the first pass is not applied yet"
+    unready = "not ready" if snapshot.ready else "waiting for the first reconciliation"
     return _health(ready, "; ".join(("ready" if ready else unready, *context.condition().summary)))
 
 
@@ -123,15 +123,15 @@ def _health(ok: bool, text: str) -> Response:
 
 @router.get("/api/v1/gateways", tags=["gateway"], summary="The gateways of the cluster")
 async def gateways(context: Context) -> GatewaysDocument:
-    """Each gateway that is remembered, with Consul's word on whether it lives, its versions of the policies, and
-    what it could not take over. Without a cluster there is none, and `me` is null."""
+    """Each known gateway, with its liveness according to Consul, its policy versions, and what it failed to adopt.
+    Without a cluster the list is empty and `me` is null."""
     return context.gateways()
 
 
 @router.get("/api/v1/scaling", tags=["gateway"], summary="Pools that nodegate scales")
 async def scaling(context: Context) -> ScalingDocument:
-    """Each pool that has a `scaling` table: what it has and wants, its own nodes, what was done last, what is
-    due, and the very command that would be called. Calls nothing."""
+    """Each pool that has a `scaling` table: current and desired size, its managed nodes, the last and the next action,
+    and the exact command that would run. Runs nothing."""
     return context.scaling()
 
 
@@ -140,13 +140,13 @@ ALL_RULES = frozenset(RULES) | GATEWAY_RULES
 
 
 async def figures_of(context: GatewayContext) -> Figures:
-    """What metrics tell now. While HAProxy's counters cannot be read they are absent, and `nodegate_haproxy_up` tells why."""
+    """Current metric values. HAProxy's counters are absent while unreadable; `nodegate_haproxy_up` shows that."""
     policies = context.policies
     kinds = policies.kinds()
     methods = {kind: {UNLISTED} for kind in kinds}
     for each in policies.in_use():
         methods[each.kind].update(each.loaded.policy.methods)
-    names = Names(
+    names = LabelValues(
         methods={kind: frozenset(names) for kind, names in methods.items()},
         rules=ALL_RULES,
         versions={kind: policies.version(kind) for kind in kinds},
@@ -164,33 +164,33 @@ async def figures_of(context: GatewayContext) -> Figures:
     )  # fmt: skip
 
 
-@router.get("/api/v1/cache", tags=["firewall"], summary="Cached answers by method", responses=_CACHE)
+@router.get("/api/v1/cache", tags=["firewall"], summary="Cached responses by method", responses=_CACHE)
 async def show_cache(context: Context) -> CacheDocument:
-    """What is stored now, and how often it was of use."""
+    """Current cache entries and hits."""
     kinds = {pool: policy.kind for policy in context.policies.in_use() for pool in policy.pools}
     return cache_document(await context.answers.stored(), (await context.firewall.tables()).methods, kinds)
 
 
-@router.delete("/api/v1/cache", tags=["firewall"], summary="Delete cached answers", responses=_CACHE)
+@router.delete("/api/v1/cache", tags=["firewall"], summary="Purge cached responses", responses=_CACHE)
 async def purge_cache(
     context: Context,
-    method: Annotated[str | None, Query(max_length=64, description="only answers to this method")] = None,
+    method: Annotated[str | None, Query(max_length=64, description="only responses to this method")] = None,
     address: Annotated[
         str | None,
-        Query(min_length=1, max_length=200, description="only answers to calls with this text"),
+        Query(min_length=1, max_length=200, description="only responses to calls with this string"),
     ] = None,
 ) -> CachePurged:
-    """Without a query all answers are deleted."""
+    """Without a filter, the whole cache is purged."""
     count = await context.answers.purge(method, address)
-    words = " ".join(part for part in (method, address) if part) or "everything"
-    log_intent(f"{count} cached answers are deleted: {words}")
+    scope = " ".join(part for part in (method, address) if part) or "everything"
+    log_intent(f"{count} cached responses were purged: {scope}")
     return CachePurged(purged=count)
 
 
 def cache_document(
-    stored: Iterable[StoredAnswer], counts: Iterable[MethodCount], kinds: Mapping[str, str]
+    stored: Iterable[CacheEntry], counts: Iterable[MethodCount], kinds: Mapping[str, str]
 ) -> CacheDocument:
-    """The answers by method. `kinds` are by pool."""
+    """Cache statistics by method. `kinds` maps pools to kinds."""
     sizes: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
     for each in stored:
         sizes[kinds.get(each.pool, ""), each.method].append(each.size)
@@ -198,13 +198,13 @@ def cache_document(
     rows = []
     for key in {*sizes, *counted}:
         requests, hits = (counted[key].requests, counted[key].cached) if key in counted else (0, 0)
-        answers, size = len(sizes[key]), sum(sizes[key])
+        entries, size = len(sizes[key]), sum(sizes[key])
         rows.append(
-            CacheRow(kind=key[0], method=key[1], requests=requests, hits=hits, answers=answers, bytes=size)
+            CacheRow(kind=key[0], method=key[1], requests=requests, hits=hits, answers=entries, bytes=size)
         )
     rows.sort(key=lambda row: (-row.hits, row.kind, row.method))
-    answers, size = sum(row.answers for row in rows), sum(row.bytes for row in rows)
-    return CacheDocument(answers=answers, bytes=size, methods=tuple(rows))
+    entries, size = sum(row.answers for row in rows), sum(row.bytes for row in rows)
+    return CacheDocument(answers=entries, bytes=size, methods=tuple(rows))
 
 
 @router.get(
@@ -225,10 +225,10 @@ async def history(
     since: Annotated[
         float | None, Query(ge=0, description="seconds since the epoch; left out: an hour ago")
     ] = None,
-    points: Annotated[int, Query(ge=1, le=MAX_POINTS, description="of one series at most")] = 60,
+    points: Annotated[int, Query(ge=1, le=MAX_POINTS, description="maximum points per series")] = 60,
 ) -> HistoryDocument:
-    """Means of requests, errors, refusals, latency and nodes by status. More than `points` are merged into
-    means of as many neighbours each. Longer history is Prometheus's."""
+    """Means of requests, errors, refusals, latency and nodes by status, downsampled to `points` by averaging.
+    Use Prometheus for a longer history."""
     past = context.history
     begin = Instant(max(0.0, context.clock.now() - HOUR) if since is None else since)
     names = past.names()
@@ -255,9 +255,8 @@ def _series(name: str, node: str | None, points: Iterable[Point]) -> SeriesRow:
     response_model=list[RouteRow] | None,
 )
 def list_routes(context: Context, request: Request) -> Response:
-    """One object for each target of each route, in the order of Fabio's own list; null where there are none. With
-    `?raw` the same as text, one route command a line. Targets that do not serve now are left out, unless `?all` asks
-    for them too."""
+    """One object per target of each route, in Fabio's order; null if there are none. `?raw` returns text instead, one
+    route command per line. Targets that are not serving are omitted, unless `?all` is given."""
     snapshot = context.snapshot()
     inventory = snapshot.inventory
     routes = (inventory.routes if inventory is not None else None) or ()

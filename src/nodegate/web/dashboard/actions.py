@@ -17,7 +17,7 @@ from nodegate.haproxy.runtime.tables import client_key
 from nodegate.nodes.registry.records.node import document_of
 from nodegate.web.api import events, intents, registrations
 from nodegate.web.api.events import NewSilence
-from nodegate.web.api.nodes import settle
+from nodegate.web.api.nodes import resolve_loss
 from nodegate.web.api.policy import put_policy
 from nodegate.web.api.registrations import Rejection
 from nodegate.web.dashboard.hub import WAITING, Hub
@@ -26,16 +26,16 @@ log = logging.getLogger("nodegate.dashboard")
 P = ParamSpec("P")
 T = TypeVar("T")
 
-SEEN_WITHIN = 2.0
+APPLY_TIMEOUT = 2.0
 """Seconds to wait until the daemon has applied a change, so that the page shows it at once."""
 
-BY = "by an operator in the dashboard"
-"""Who changed a node, as the log says it. Operators share a password: nobody knows their names."""
+ACTOR = "by an operator in the dashboard"
+"""The actor in the log. Operators share a password, so their names are unknown."""
 
 _INTENT_MESSAGES = {
-    Intent.SERVE: "{} is to serve",
-    Intent.DRAIN: "{} drains: no new requests, those under way finish",
-    Intent.REMOVE: "{} drains and is then forgotten",
+    Intent.SERVE: "{} is set to serve",
+    Intent.DRAIN: "{} is draining: no new requests, those in flight finish",
+    Intent.REMOVE: "{} is draining and will then be removed",
 }
 
 
@@ -50,7 +50,7 @@ class ActionResult:
 async def perform(
     hub: Hub, session: str, action: Callable[Concatenate[GatewayContext, P], Awaitable[T]], *args: P.args, **named: P.kwargs
 ) -> T:  # fmt: skip
-    """Let a session act. Raises Refused when it has ended or belongs to a viewer, and as the action."""
+    """Run an action for a session. Raises Refused if the session has ended or is a viewer's, and the action's errors."""
     require_operator(hub, session)
     return await action(hub.context, *args, **named)
 
@@ -61,30 +61,29 @@ def require_operator(hub: Hub, session: str) -> None:
     if known is None:
         raise Refused("your session has ended; log in again")
     if not known.role.may(Right.CHANGE):
-        raise Refused("you are logged in to look only")
+        raise Refused("your session is read-only")
     hub.sessions.change(session, used=hub.now())
 
 
 async def change_node(context: GatewayContext, node_id: str, changes: Mapping[str, object]) -> ActionResult:
-    """Change intent, weight or tier of a node. Raises as `intents.change`. The undo raises Conflict when somebody changed the
-    node in between."""
+    """Change intent, weight or tier. Raises as `intents.change`; the undo raises Conflict after another change."""
     before = intents.require_node((await context.registry.read()).nodes, node_id)
-    after = await intents.change(context, node_id, changes, None, by=BY)
-    await intents.applied(context, after, within=SEEN_WITHIN)
+    after = await intents.change(context, node_id, changes, None, by=ACTOR)
+    await intents.wait_until_applied(context, after, within=APPLY_TIMEOUT)
     if after == before:
         return ActionResult(text=f"{node_id} is already set that way")
 
     async def undo(context: GatewayContext) -> ActionResult:
-        former = {name: getattr(before, name) for name in changes}
+        previous = {name: getattr(before, name) for name in changes}
         try:
-            stored = await intents.change(context, node_id, former, after.version, by=BY)
+            stored = await intents.change(context, node_id, previous, after.version, by=ACTOR)
         except NotFound:
             # The node has been removed in the meantime: add it again as it was.
-            stored = await intents.declare(context, document_of(before), by=BY)
+            stored = await intents.declare(context, document_of(before), by=ACTOR)
         except Conflict as error:
-            raise Conflict(f"{node_id} stays as it is now: somebody else has changed it since") from error
-        await intents.applied(context, stored, within=SEEN_WITHIN)
-        return ActionResult(text=f"{node_id} is as it was before")
+            raise Conflict(f"{node_id} was not reverted: somebody else has changed it since") from error
+        await intents.wait_until_applied(context, stored, within=APPLY_TIMEOUT)
+        return ActionResult(text=f"{node_id} was reverted")
 
     return ActionResult(text=_description(node_id, changes), undo=undo)
 
@@ -96,11 +95,11 @@ async def ban(context: GatewayContext, client: str, seconds: float) -> ActionRes
     intents.log_intent(f"{found.client} is banned for {seconds:g} s", log=log, client=found.client)
 
     async def undo(context: GatewayContext) -> ActionResult:
-        former = earlier.get(found.client)
-        left = 0.0 if former is None else former.until - context.clock.now()
-        if former is None or left < 1:
+        previous = earlier.get(found.client)
+        left = 0.0 if previous is None else previous.until - context.clock.now()
+        if previous is None or left < 1:
             return await unban(context, found.client)
-        await context.firewall.ban(found.client, left, node=former.node)
+        await context.firewall.ban(found.client, left, node=previous.node)
         intents.log_intent(f"{found.client} is banned as before", log=log, client=found.client)
         return ActionResult(text=f"{found.client} is banned as before, for another {span(left)}")
 
@@ -112,8 +111,8 @@ async def ban(context: GatewayContext, client: str, seconds: float) -> ActionRes
 async def unban(context: GatewayContext, client: str) -> ActionResult:
     """Lift a ban. Raises NotFound, Unavailable."""
     if not await context.firewall.unban(client):
-        raise NotFound(f"{client} is not banned any more")
-    intents.log_intent(f"{client} is not banned any more", log=log, client=client)
+        raise NotFound(f"{client} is no longer banned")
+    intents.log_intent(f"{client} is no longer banned", log=log, client=client)
     return ActionResult(text=f"the ban of {client} is lifted")
 
 
@@ -121,7 +120,7 @@ async def silence(context: GatewayContext, new: NewSilence) -> ActionResult:
     """Silence alerts. Raises Unavailable."""
     row = await events.add_silence(context, new)
     return ActionResult(
-        text=f"{row.rule} of {row.subject} is silent for {span(new.seconds)}",
+        text=f"{row.rule} of {row.subject} is silenced for {span(new.seconds)}",
         undo=lambda context: unsilence(context, row.id),
     )
 
@@ -133,7 +132,7 @@ async def unsilence(context: GatewayContext, silence_id: int) -> ActionResult:
 
 
 async def approve(context: GatewayContext, registration: str) -> ActionResult:
-    """Let a registered node join. Raises Refused without a portal, NotFound, Conflict, Unavailable."""
+    """Approve a registered node. Raises Refused without a portal, NotFound, Conflict, Unavailable."""
     row = await registrations.approve(await registrations.portal_of(context), registration)
     return ActionResult(text=f"the node {row.url} is approved")
 
@@ -141,35 +140,34 @@ async def approve(context: GatewayContext, registration: str) -> ActionResult:
 async def reject(
     context: GatewayContext, registration: str, reason: str, *, waits: bool = False
 ) -> ActionResult:
-    """End a registration; its owner gets a mail. Raises as `approve`. With `waits` it must still wait for a decision, else
-    Conflict: a node that somebody has approved in the meantime would be taken out again."""
+    """End a registration; its owner gets a mail. Raises like `approve`. With `waits`, raises Conflict unless it is still
+    pending, so that a node that was approved in the meantime is not removed."""
     portal = await registrations.portal_of(context)
     if waits and all(row.id != registration for row in (await portal.listed(WAITING)).registrations):
-        raise Conflict("this registration does not wait any more: somebody has decided about it")
+        raise Conflict("this registration is no longer pending: somebody has already decided")
     row = await registrations.reject(portal, registration, Rejection(reason=reason))
     return ActionResult(text=f"the registration of {row.url} has ended")
 
 
 async def settle_loss(context: GatewayContext, *, restore: bool) -> ActionResult:
-    """Write back the nodes that the registry has lost, or let them go. Raises Unavailable."""
-    nodes = (await settle(context, restore=restore, wait=SEEN_WITHIN)).nodes
-    return ActionResult(text=f"{plural(len(nodes), 'node')} {'written back' if restore else 'let go'}")
+    """Restore the nodes that the registry has lost, or confirm their removal. Raises Unavailable."""
+    nodes = (await resolve_loss(context, restore=restore, wait=APPLY_TIMEOUT)).nodes
+    return ActionResult(text=f"{plural(len(nodes), 'node')} {'restored' if restore else 'removed'}")
 
 
 async def apply_policy(context: GatewayContext, kind: str, text: str) -> ActionResult:
-    """Put a policy document in force. Raises as `put_policy`. The undo raises Conflict when somebody else has changed the
-    policy in between."""
+    """Apply a policy document. Raises like `put_policy`. The undo raises Conflict if the policy has changed since."""
     before = context.policies.operator(kind)
     applied = await put_policy(context, kind, parse(text, file="document"))
 
     async def undo(context: GatewayContext) -> ActionResult:
         if context.policies.version(kind) != applied.version:
-            raise Conflict(f"the policy of {kind} stays as it is now: somebody else has changed it since")
+            raise Conflict(f"the policy of {kind} was not reverted: somebody else has changed it since")
         await put_policy(context, kind, before)
-        return ActionResult(text=f"the policy of {kind} is as it was before")
+        return ActionResult(text=f"the policy of {kind} was reverted")
 
     return ActionResult(
-        text=f"the policy of {kind} is in force: {plural(len(applied.differences), 'change')}", undo=undo
+        text=f"the policy of {kind} is active: {plural(len(applied.differences), 'change')}", undo=undo
     )
 
 

@@ -1,11 +1,10 @@
 """Authentication in front of the dashboard's pages: login, sessions, origin checks and security headers.
 
-All requests to `/ui` pass here. Only the login page is public; pages, files and WebSockets need a session. Forms and
+All requests to `/ui` go through here. Only the login page is public; pages, files and WebSockets need a session. Forms and
 WebSockets must come from the dashboard's own pages, and only the login and logout forms may be posted.
 
-The pages are an application of their own, beside the admin API: a cookie opens no route of the API, a token no page. With
-one check for both, each mistake in it would open the API.
-"""
+The pages are a separate application from the admin API: a cookie opens no API route, a token no page. With a shared
+check, any bug in it would expose the API."""
 
 from __future__ import annotations
 
@@ -27,9 +26,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.context import RoleOf
 from nodegate.core.access import Role
-from nodegate.web.api.bodies import form_of
+from nodegate.web.api.bodies import read_form
 from nodegate.web.api.errors import BROWSER_HEADERS
-from nodegate.web.api.guard import as_forwarded, with_headers
+from nodegate.web.api.middleware import as_forwarded, with_headers
 from nodegate.web.dashboard.passwords import Passwords, Throttle
 from nodegate.web.dashboard.sessions import Session, Sessions
 
@@ -44,8 +43,8 @@ SESSION = "nodegate.session"
 """Key of the session's id in the ASGI scope of a page."""
 NONCE = "nodegate.nonce"
 PARALLEL_CHECKS = 2
-"""Passwords that are checked at once; each takes 64 MiB and a tenth of a second."""
-AUTOMATIC = ("2", "3", "40", '42["ack"', '42["handshake"', '42["log"', '42["javascript_response"')
+"""Concurrent password checks; each takes 64 MiB and a tenth of a second."""
+AUTOMATIC_MESSAGES = ("2", "3", "40", '42["ack"', '42["handshake"', '42["log"', '42["javascript_response"')
 """Prefixes of messages that a browser sends without the user: pings, the handshake, acknowledgements. Only other messages
 count as activity: an open page without clicks, such as a wall display, times out."""
 
@@ -61,16 +60,16 @@ _PLAIN = Environment(
 
 @dataclass(eq=False)
 class DashboardAuth:
-    """The ASGI application for `/ui`: handles login and logout, and passes requests with a session on to the pages. `load`
-    begins to load these at its first call. `longest` is the life of a cookie in seconds, `proxies` are the networks of those
-    whose word about the client counts."""
+    """The ASGI application for `/ui`: handles login and logout, and forwards requests with a session to the pages. `load`
+    starts loading the pages on its first call. `max_age` is the cookie's lifetime in seconds, `proxies` are the
+    networks of trusted proxies."""
 
     load: Callable[[], asyncio.Future[ASGIApp]]
     sessions: Sessions
     passwords: Passwords
     role_of: RoleOf
     now: Callable[[], float]
-    longest: float
+    max_age: float
     proxies: Sequence[str]
     _throttle: Throttle = field(default_factory=Throttle)
     _hashing: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PARALLEL_CHECKS))
@@ -83,14 +82,14 @@ class DashboardAuth:
         nonce = secrets.token_urlsafe(16)
         scope[NONCE] = nonce
         request = Request(scope, receive)
-        answer = await self._own_response(request, nonce)
-        if answer is None:
+        response = await self._own_response(request, nonce)
+        if response is None:
             policy = page_policy(nonce, request.headers.get("host", ""))
             send = with_headers(send, UNCACHED, COMMON | {"Content-Security-Policy": policy})
             await self._page(scope, receive, send)
         else:
             headers = COMMON | {"Content-Security-Policy": plain_policy(nonce)}
-            await answer(scope, receive, with_headers(send, UNCACHED, headers))
+            await response(scope, receive, with_headers(send, UNCACHED, headers))
 
     async def _own_response(self, request: Request, nonce: str) -> Response | None:
         """The response if the request ends here, None if a page handles it."""
@@ -129,17 +128,17 @@ class DashboardAuth:
         if not _is_page_request(request):
             return _text_response("log in first", 401)
         query = f"?{request.url.query}" if request.url.query else ""
-        following = quote(request.scope["path"] + query, safe="/")
-        ended = "&expired" if _cookie(request) in request.cookies else ""
-        return RedirectResponse(f"{LOGIN}?next={following}{ended}", 303)
+        next_path = quote(request.scope["path"] + query, safe="/")
+        ended = "&expired" if _cookie_name(request) in request.cookies else ""
+        return RedirectResponse(f"{LOGIN}?next={next_path}{ended}", 303)
 
     def _form(
-        self, request: Request, nonce: str, message: str = "", status: int = 200, following: str | None = None
+        self, request: Request, nonce: str, message: str = "", status: int = 200, next_path: str | None = None
     ) -> Response:
-        following = local_path(request.query_params.get("next", "") if following is None else following)
+        next_path = local_path(request.query_params.get("next", "") if next_path is None else next_path)
         if "expired" in request.query_params and not message:
             message = "Your session has ended. Please log in again."
-        text = plain_page("login", nonce=nonce, following=following, message=message, hint=self._hint())
+        text = plain_page("login", nonce=nonce, following=next_path, message=message, hint=self._hint())
         return HTMLResponse(text, status)
 
     def _hint(self) -> str:
@@ -157,27 +156,29 @@ class DashboardAuth:
         )
 
     def _role_by_password(self, typed: str) -> Role | None:
-        """The role with the password that was typed, or pasted with blanks around it. Raises as `Passwords.role_of`."""
-        meant = dict.fromkeys((typed, typed.strip()))
-        return next(filter(None, map(self.passwords.role_of, meant)), None)
+        """The role for a password, with or without surrounding whitespace. Raises like `Passwords.role_of`."""
+        variants = dict.fromkeys((typed, typed.strip()))
+        return next(filter(None, map(self.passwords.role_of, variants)), None)
 
     async def _log_in(self, request: Request, nonce: str) -> Response:
         try:
-            form = await form_of(request)
+            form = await read_form(request)
         except Malformed:
-            return _text_response("the form is too large, or did not arrive whole", 413)
+            return _text_response("the form is too large, or incomplete", 413)
         client = request.client.host if request.client is not None else ""
-        following = form.get("next", "")
+        next_path = form.get("next", "")
         password = form.get("password", "")
         # The token has 256 random bits and needs no rate limit, so it works while others are guessing passwords.
         token = password.strip()
         if self.role_of(token) is Role.OPERATOR:
-            return self._start_session(request, Role.OPERATOR, token, following)
+            return self._start_session(request, Role.OPERATOR, token, next_path)
         now = self.now()
         if wait := self._throttle.wait(client, now):
-            answer = self._form(request, nonce, f"Too many tries. Please wait {wait:.0f} s.", 429, following)
-            answer.headers["Retry-After"] = str(int(wait) + 1)
-            return answer
+            response = self._form(
+                request, nonce, f"Too many tries. Please wait {wait:.0f} s.", 429, next_path
+            )
+            response.headers["Retry-After"] = str(int(wait) + 1)
+            return response
         self._throttle.failed(client, now)
         try:
             async with self._hashing:
@@ -185,43 +186,43 @@ class DashboardAuth:
             proof = self.passwords.hashes().get(role, "") if role is not None else ""
         except Unavailable as error:
             log.error("%s", error)
-            return self._form(request, nonce, "The passwords cannot be read; see the log.", 503, following)
+            return self._form(request, nonce, "The passwords cannot be read; see the log.", 503, next_path)
         if role is None:
             log.warning("a login to the dashboard failed, from %s", client)
             return self._form(
-                request, nonce, "That is neither a password nor the admin token.", 401, following
+                request, nonce, "That is neither a password nor the admin token.", 401, next_path
             )
         self._throttle.succeeded(client)
-        return self._start_session(request, role, proof, following)
+        return self._start_session(request, role, proof, next_path)
 
-    def _start_session(self, request: Request, role: Role, proof: str, following: str) -> Response:
-        if (former := self._session(request)) is not None:
-            self.sessions.end(former.id)
-        answer = RedirectResponse(local_path(following), 303)
-        answer.set_cookie(
-            _cookie(request), self.sessions.begin(role, proof, self.now()), path=PREFIX, httponly=True,
-            samesite="strict", secure=request.url.scheme == "https", max_age=int(self.longest),
+    def _start_session(self, request: Request, role: Role, proof: str, next_path: str) -> Response:
+        if (previous := self._session(request)) is not None:
+            self.sessions.end(previous.id)
+        response = RedirectResponse(local_path(next_path), 303)
+        response.set_cookie(
+            _cookie_name(request), self.sessions.begin(role, proof, self.now()), path=PREFIX, httponly=True,
+            samesite="strict", secure=request.url.scheme == "https", max_age=int(self.max_age),
         )  # fmt: skip
         client = request.client.host if request.client is not None else "unknown"
         log.info("%s logged in to the dashboard, from %s", role.value, client)
-        return answer
+        return response
 
     async def _log_out(self, request: Request, nonce: str) -> Response:
         if (session := self._session(request)) is not None:
             self.sessions.end(session.id)
-        answer = RedirectResponse(LOGIN, 303)
-        answer.delete_cookie(_cookie(request), path=PREFIX, httponly=True, samesite="strict")
-        return answer
+        response = RedirectResponse(LOGIN, 303)
+        response.delete_cookie(_cookie_name(request), path=PREFIX, httponly=True, samesite="strict")
+        return response
 
     def _session(self, connection: HTTPConnection) -> Session | None:
-        return self.sessions.get(connection.cookies.get(_cookie(connection), ""), self.now())
+        return self.sessions.get(connection.cookies.get(_cookie_name(connection), ""), self.now())
 
     async def _websocket(self, scope: Scope, receive: Receive, send: Send) -> None:
         """A page's WebSocket. It ends with its session, and clicks keep the session alive."""
         connection = HTTPConnection(scope)
         session = self._session(connection)
         ours = scope["path"].startswith(SOCKET) and same_origin(connection.headers)
-        if ours and session is None and _cookie(connection) in connection.cookies:
+        if ours and session is None and _cookie_name(connection) in connection.cookies:
             await refuse_stale_session(receive, send)
             return
         if session is None or not ours:
@@ -233,7 +234,7 @@ class DashboardAuth:
             message = await receive()
             if message["type"] != "websocket.receive":
                 return message
-            if (message.get("text") or "").startswith(AUTOMATIC):
+            if (message.get("text") or "").startswith(AUTOMATIC_MESSAGES):
                 return message  # even after the session's end: the page is about to go to the login
             if self.sessions.get(name, self.now()) is None:
                 return {"type": "websocket.disconnect", "code": 1008}
@@ -251,13 +252,12 @@ def local_path(text: str) -> str:
 
 
 def plain_page(name: str, **values: str) -> str:
-    """A page without scripts: the login, one that reloads itself at once, or that the dashboard is missing."""
+    """Render a page without scripts: `login`, `reload` or `missing`."""
     return _PLAIN.get_template(f"{name}.html").render(**values)
 
 
-def _cookie(connection: HTTPConnection) -> str:
-    """The cookie's name has the port: browsers share cookies between all ports of a host, and two gateways on one host must
-    not overwrite each other's sessions."""
+def _cookie_name(connection: HTTPConnection) -> str:
+    """Includes the port: browsers share cookies across ports, and two gateways on a host need separate sessions."""
     server = connection.scope.get("server")
     return f"nodegate_{server[1] if server else 0}"
 
@@ -271,21 +271,20 @@ def _text_response(text: str, status: int) -> Response:
     return Response(text + "\n", status, media_type="text/plain; charset=utf-8")
 
 
-WITHIN = 10.0
-"""Seconds that the page has to answer."""
+HANDSHAKE_TIMEOUT = 10.0
+"""Seconds for the page to complete the handshake."""
 _OPEN = "0" + json.dumps({"sid": "over", "upgrades": [], "pingInterval": 25_000, "pingTimeout": 20_000})
 _CONNECTS = "40"
 _FAILED = "44" + json.dumps({"message": "Implicit handshake failed"})
 
 
 async def refuse_stale_session(receive: Receive, send: Send) -> None:
-    """Make an open page reload whose session has ended, as after a restart of nodegate.
+    """Make an open page reload after its session has ended, as after a restart of nodegate.
 
-    If its WebSocket were only refused, the page would try again for ever and show old data. So it gets the answer that
-    NiceGUI itself gives to an unknown page, in the frames of Engine.IO 4 and Socket.IO 5.
-    """
+    If its WebSocket were just refused, the page would retry forever and show stale data. So it gets NiceGUI's own
+    response to an unknown page, in Engine.IO 4 and Socket.IO 5 frames."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(WITHIN):
+        async with asyncio.timeout(HANDSHAKE_TIMEOUT):
             await receive()  # websocket.connect
             await send({"type": "websocket.accept"})
             await send({"type": "websocket.send", "text": _OPEN})
@@ -300,12 +299,10 @@ async def refuse_stale_session(receive: Receive, send: Send) -> None:
 def page_policy(nonce: str, host: str) -> str:
     """The Content-Security-Policy of a page.
 
-    Scripts: only files of our own and the page's own, by nonce. 'unsafe-eval' is what NiceGUI needs to compile
-    Vue templates; styles inline are Quasar's way to place menus. Both are safe only while
-    no foreign text becomes part of a template: pages pass it as data. `ws:` of our own host stands for browsers
-    whose 'self' does not cover it.
-    """
-    own = host if _plain(host) else ""
+    Scripts: only our own files, and inline ones by nonce. NiceGUI needs 'unsafe-eval' to compile Vue templates, and
+    Quasar needs inline styles to position menus. Both are safe only while no untrusted string becomes part of a
+    template: pages pass it as data. `ws:` for our own host is for browsers whose 'self' does not cover it."""
+    own = host if _is_safe_host(host) else ""
     return "; ".join(
         (
             "default-src 'none'",
@@ -339,5 +336,5 @@ def same_origin(headers: Headers) -> bool:
     return parts.scheme in {"http", "https"} and parts.netloc.lower() == headers.get("host", "").lower()
 
 
-def _plain(host: str) -> bool:
+def _is_safe_host(host: str) -> bool:
     return bool(host) and all(char.isascii() and (char.isalnum() or char in ".-:[]_") for char in host)

@@ -19,10 +19,10 @@ from nodegate.web.dashboard.hub import LiveData
 
 POINTS = 180
 """Points of one line: 20 seconds each, which is about one for three pixels of a screen."""
-CHART_EVERY = 5
+UPDATES_PER_REDRAW = 5
 """Updates between two redraws of a chart: 10 seconds, half a point."""
 COLOURS = ("#2f7fb3", "#c0504d", "#c98a1b", "#3c9460", "#7d6bb0", "#5f7486", "#b0568d", "#4a9a9a")
-"""Readable on light and on dark ground."""
+"""Readable on light and dark backgrounds."""
 GREY = "#7b8896"
 FIXED_COLOURS = {
     "up": "#3c9460",
@@ -36,7 +36,7 @@ FIXED_COLOURS = {
 """Lines with a fixed colour."""
 
 Lines = Callable[[Instant], Mapping[str, Sequence[Point]]]
-"""Gives the points since then by the texts of the legend."""
+"""Returns the points since a time, by legend label."""
 
 
 class Plot(Element, component=Path("assets") / "plot.js"):
@@ -47,8 +47,8 @@ class Plot(Element, component=Path("assets") / "plot.js"):
 
 
 def chart(frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: bool = False) -> None:
-    """Lines over one hour; `unit` times a value is what `title` says. That of a node has a legend only for several lines, and
-    need not begin at zero."""
+    """Draw a chart of the last hour; values are multiplied by `unit`. A node's chart has a legend only for several
+    lines, and need not start at zero."""
     plot, zone = Plot(title), frame.zone
 
     def show(data: LiveData) -> None:
@@ -57,14 +57,14 @@ def chart(frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: b
         if of_node:
             options["yAxis"] |= {"min": None, "scale": True}
             options["legend"]["show"] = len(found) > 1
-        options["xAxis"] |= {"min": zone.drawn(since), "max": zone.drawn(data.at)}
+        options["xAxis"] |= {"min": zone.chart_millis(since), "max": zone.chart_millis(data.at)}
         for (label, points), colour in zip(found.items(), cycle(COLOURS), strict=False):
-            drawn = [[zone.drawn(point.at), round(point.value * unit, 3)] for point in points]
+            drawn = [[zone.chart_millis(point.at), round(point.value * unit, 3)] for point in points]
             options["series"].append(_line(label, drawn, FIXED_COLOURS.get(label, colour)))
         plot.props["options"] = options
         plot.update()
 
-    frame.on_update(show, every=3 * CHART_EVERY if of_node else CHART_EVERY)
+    frame.on_update(show, every=3 * UPDATES_PER_REDRAW if of_node else UPDATES_PER_REDRAW)
 
 
 def sparkline(frame: Frame, name: str, label: str) -> None:
@@ -81,7 +81,7 @@ def sparkline(frame: Frame, name: str, label: str) -> None:
         points = frame.context.history.series(name, since=since, points=80)
         path.props["d"] = spark(points, since, data.at) or "M0 19"
 
-    frame.on_update(show, every=CHART_EVERY)
+    frame.on_update(show, every=UPDATES_PER_REDRAW)
 
 
 def _line(label: str, data: list[list[float]], colour: str) -> dict[str, Any]:
@@ -92,16 +92,16 @@ def _line(label: str, data: list[list[float]], colour: str) -> dict[str, Any]:
 
 
 def _options() -> dict[str, Any]:
-    words = {"color": GREY, "fontFamily": "system-ui, sans-serif", "fontSize": 12}
+    text_style = {"color": GREY, "fontFamily": "system-ui, sans-serif", "fontSize": 12}
     line = {"lineStyle": {"color": "rgba(128,140,155,.25)"}}
     return {
         "animation": False,
-        "useUTC": True,  # see Zone.drawn
-        "textStyle": words,
+        "useUTC": True,  # see Zone.chart_millis
+        "textStyle": text_style,
         "grid": {"left": 8, "right": 18, "top": 30, "bottom": 4, "containLabel": True},
-        "legend": {"left": 0, "top": 0, "icon": "roundRect", "itemWidth": 14, "itemHeight": 3, "textStyle": words},
+        "legend": {"left": 0, "top": 0, "icon": "roundRect", "itemWidth": 14, "itemHeight": 3, "textStyle": text_style},
         "tooltip": {"trigger": "axis", "confine": True, "renderMode": "richText"},
-        "xAxis": {"type": "time", "axisLabel": words | {"hideOverlap": True}, "axisLine": line, "axisTick": {"show": False}},
-        "yAxis": {"type": "value", "min": 0, "axisLabel": words, "splitLine": line},
+        "xAxis": {"type": "time", "axisLabel": text_style | {"hideOverlap": True}, "axisLine": line, "axisTick": {"show": False}},
+        "yAxis": {"type": "value", "min": 0, "axisLabel": text_style, "splitLine": line},
         "series": [],
     }  # fmt: skip

@@ -18,21 +18,27 @@ from nodegate.web.api.events import NewSilence
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.elements import button, enable, heading, note, tag
 from nodegate.web.dashboard.frame import Frame
-from nodegate.web.dashboard.hub import EVERY, WAITING
+from nodegate.web.dashboard.hub import UPDATE_INTERVAL, WAITING
 
 INTENTS = {
     Intent.SERVE.value: "Serve: requests as long as it is healthy",
     Intent.DRAIN.value: "Drain: no new requests",
-    Intent.REMOVE.value: "Remove: drain, then forget",
+    Intent.REMOVE.value: "Remove: drain, then delete",
 }
 
 
 WEIGHTS, TIERS = range(257), range(1, 10)
-MINUTES = range(1, 60 * 24 * 24 + 1)
-"""How long a ban may last: HAProxy remembers nobody for longer."""
-SPANS = {1800: "30 minutes", 7200: "2 hours", 28_800: "8 hours", 86_400: "1 day", 604_800: "1 week"}
-"""Seconds of a silence."""
-BANNED = (
+BAN_MINUTES = range(1, 60 * 24 * 24 + 1)
+"""Allowed ban durations: HAProxy's tables keep no entry longer."""
+SILENCE_DURATIONS = {
+    1800: "30 minutes",
+    7200: "2 hours",
+    28_800: "8 hours",
+    86_400: "1 day",
+    604_800: "1 week",
+}
+"""Silence durations, in seconds."""
+BAN_EFFECT = (
     "All its requests are refused at once. Trusted networks are exempt; an IPv6 client is banned by its /64."
 )
 
@@ -43,16 +49,15 @@ _DECLARED_IN = {
 
 
 async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
-    """Ask how to change a node, and do it."""
-    if not _may_ask(frame):
+    if not _may_open_dialog(frame):
         return
     declared = row["source"] is not Source.REGISTRY
     where = _DECLARED_IN.get(row["source"], "")
     intents = {key: text for key, text in INTENTS.items() if not (declared and key == Intent.REMOVE.value)}
     with _dialog(frame, f"Change {row['id']}") as dialog:
-        with ui.element("div").props('role="group" aria-label="What the node is to do"'):
+        with ui.element("div").props('role="group" aria-label="Intent of the node"'):
             intent = ui.radio(intents, value=row["intent"].value)
-        # Without limits of their own: fields that have some change what was typed, and say nothing.
+        # No min and max: fields with limits silently change what was typed.
         weight = ui.number("Weight, 0 to 256", value=row["weight"], step=1)
         weight.props("outlined dense").set_enabled(not declared or row["source"] is Source.DISCOVERED)
         tier = ui.number("Tier, 1 to 9", value=row["tier"], step=1)
@@ -61,37 +66,36 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
             its = "its tier" if row["source"] is Source.DISCOVERED else "its weight, its tier"
             note(f"{where} declares this node: {its} and whether it exists are changed there.")
         effect = ui.label("").classes("effect").props('role="status"')
-        apply = _ends(dialog, "Apply")
+        apply = _dialog_buttons(dialog, "Apply")
 
         def show_effect() -> None:
             changes = _changes(row, intent.value, weight.value, tier.value)
-            fault = _out_of_range("weight", weight.value, WEIGHTS) or _out_of_range("tier", tier.value, TIERS)
-            effect.set_text(fault or _effect(frame, row, changes))
-            enable(apply, bool(changes) and not fault)
+            error = _out_of_range("weight", weight.value, WEIGHTS) or _out_of_range("tier", tier.value, TIERS)
+            effect.set_text(error or _effect(frame, row, changes))
+            enable(apply, bool(changes) and not error)
 
         intent.on_value_change(show_effect)
         weight.on_value_change(show_effect)
         tier.on_value_change(show_effect)
         show_effect()
-        ui.timer(EVERY, show_effect)  # others may change other nodes while the dialog is open
+        ui.timer(UPDATE_INTERVAL, show_effect)  # others may change other nodes while the dialog is open
     if await dialog:
         await frame.run(actions.change_node, row["id"], _changes(row, intent.value, weight.value, tier.value))
 
 
 async def ask_ban(frame: Frame) -> None:
-    """Ask whom to ban and for how long, and do it."""
-    if not _may_ask(frame):
+    if not _may_open_dialog(frame):
         return
     with _dialog(frame, "Ban a client") as dialog:
         client = ui.input("IP address").props("outlined dense autofocus")
         minutes = ui.number("Minutes", value=10, step=1).props("outlined dense")
-        effect = tag("p", BANNED).props('role="status"').classes("effect")
-        apply = _ends(dialog, "Ban")
+        effect = tag("p", BAN_EFFECT).props('role="status"').classes("effect")
+        apply = _dialog_buttons(dialog, "Ban")
 
         def show_effect() -> None:
-            fault = _out_of_range("number of minutes", minutes.value, MINUTES)
-            effect.set_text(fault or BANNED)
-            enable(apply, not fault)
+            error = _out_of_range("number of minutes", minutes.value, BAN_MINUTES)
+            effect.set_text(error or BAN_EFFECT)
+            enable(apply, not error)
 
         minutes.on_value_change(show_effect)
     if await dialog:
@@ -99,24 +103,24 @@ async def ask_ban(frame: Frame) -> None:
 
 
 async def ask_silence(frame: Frame, alert: AlertRow) -> None:
-    """Ask what to silence, at first only this alert, and for how long, and do it."""
-    if not _may_ask(frame):
+    """Show the dialog for a silence (by default of this alert only), and add it."""
+    if not _may_open_dialog(frame):
         return
     subject = alert.subject.partition("/")[2] or alert.subject
     scopes = {
         f"Only {alert.rule} of {subject}": (alert.rule, alert.subject),
         f"Everything about {subject}": ("*", alert.subject),
-        f"{alert.rule}, whomever it is about": (alert.rule, "*"),
+        f"{alert.rule}, for any subject": (alert.rule, "*"),
     }
     with _dialog(frame, "Silence an alert") as dialog:
         with ui.element("div").props('role="group" aria-label="What to silence"'):
             scope = ui.radio(list(scopes), value=next(iter(scopes)))
-        seconds = ui.select(SPANS, value=7200, label="For").props("outlined dense options-dense")
+        seconds = ui.select(SILENCE_DURATIONS, value=7200, label="For").props("outlined dense options-dense")
         reason = ui.input("Reason, for the other operators").props("outlined dense maxlength=200")
-        tag("p", "It stays listed. If it still fires at the end of that time, it is sent then.").classes(
+        tag("p", "It stays listed, and is sent if it is still firing when the silence ends.").classes(
             "effect"
         )
-        _ends(dialog, "Silence")
+        _dialog_buttons(dialog, "Silence")
     if not await dialog:
         return
     rule, about = scopes[str(scope.value)]
@@ -126,26 +130,28 @@ async def ask_silence(frame: Frame, alert: AlertRow) -> None:
     await frame.run(actions.silence, new)
 
 
-async def ask_sure(frame: Frame, title: str, text: str, yes: str) -> bool:
-    """Ask once more; True when the answer is yes."""
-    if not _may_ask(frame):
+async def ask_confirmation(frame: Frame, title: str, text: str, yes: str) -> bool:
+    """Ask for confirmation; return True if confirmed."""
+    if not _may_open_dialog(frame):
         return False
     with _dialog(frame, title) as dialog:
         tag("p", text).classes("effect")
-        _ends(dialog, yes, careful=True)
+        _dialog_buttons(dialog, yes, careful=True)
     return bool(await dialog)
 
 
 async def ask_reject(frame: Frame, registration: RegistrationRow) -> None:
-    """Ask what to do with a registration: approve it (where it waits for that) or end it with a reason, and do it."""
+    """Show the dialog for approving a pending registration or ending one with a reason, and apply the decision."""
     approve = registration.state == WAITING
-    if not _may_ask(frame):
+    if not _may_open_dialog(frame):
         return
     with _dialog(frame, "Decide about a registration" if approve else "End a registration") as dialog:
         tag("p", f"{registration.url} of {registration.email}")
         reason = ui.input("Reason, which the owner gets by mail").props("outlined dense maxlength=200")
-        text = "Approved, the node joins with a small weight that grows with proven time. " if approve else ""
-        tag("p", f"{text}Rejected, it is taken out and its owner gets a mail.").classes("effect")
+        text = (
+            "If approved, the node joins with a small weight that grows with its uptime. " if approve else ""
+        )
+        tag("p", f"{text}If rejected, it is removed and its owner gets a mail.").classes("effect")
         with ui.element("div").classes("ends"):
             button("Cancel", lambda: dialog.submit(None))
             button("Reject", lambda: dialog.submit("reject"))
@@ -158,16 +164,16 @@ async def ask_reject(frame: Frame, registration: RegistrationRow) -> None:
         await frame.run(actions.reject, registration.id, str(reason.value or ""), waits=approve)
 
 
-def _may_ask(frame: Frame) -> bool:
-    """Whether a dialog may open: a page has one, and the second press of a double click opens no other."""
+def _may_open_dialog(frame: Frame) -> bool:
+    """Return True if no dialog is open, so that a double click does not open two."""
     actions.require_operator(frame.hub, frame.session)
     return frame.dialog is None or not frame.dialog.value
 
 
 @contextmanager
 def _dialog(frame: Frame, title: str) -> Iterator[ui.dialog]:
-    """A dialog that is deleted after it was hidden: hiding returns the focus to the former element. A press beside it does
-    nothing: it may be the second one of a double click that has opened it."""
+    """A dialog that is deleted after it is hidden: hiding restores the focus. A click on the backdrop is ignored,
+    because it may be the second half of the double click that opened the dialog."""
     with frame.client, ui.dialog().props("no-backdrop-dismiss no-shake") as dialog:
         frame.dialog = dialog.on("hide", dialog.delete)
         with ui.element("div").classes("dialog"):
@@ -175,15 +181,15 @@ def _dialog(frame: Frame, title: str) -> Iterator[ui.dialog]:
             yield dialog
 
 
-def _ends(dialog: ui.dialog, text: str, *, careful: bool = False) -> ui.label:
-    """The buttons of a dialog that is answered by yes or no, which is the main one with `careful`; returns the one for yes."""
+def _dialog_buttons(dialog: ui.dialog, text: str, *, careful: bool = False) -> ui.label:
+    """Add Cancel and confirm buttons, and return the latter. With `careful`, Cancel is the primary one."""
     with ui.element("div").classes("ends"):
         button("Cancel", lambda: dialog.submit(False), main=careful)
         return button(text, lambda: dialog.submit(True), main=not careful)
 
 
 def _changes(row: Mapping[str, Any], intent: Any, weight: Any, tier: Any) -> dict[str, object]:
-    """What differs from the row; fields for numbers give fractions, or None."""
+    """The fields that differ from the row; number inputs yield floats or None."""
     wanted = {"weight": weight, "tier": tier}
     numbers: dict[str, object] = {
         name: int(value) for name, value in wanted.items() if value not in {None, row[name]}
@@ -192,7 +198,7 @@ def _changes(row: Mapping[str, Any], intent: Any, weight: Any, tier: Any) -> dic
 
 
 def _out_of_range(name: str, value: object, allowed: range) -> str:
-    """What is wrong with a typed number, "" when nothing is."""
+    """The error message for a number outside of `allowed`, else ""."""
     if value in allowed:  # a fraction is in no range
         return ""
     return f"The {name} must be a whole number from {allowed[0]:,} to {allowed[-1]:,}."
@@ -213,8 +219,8 @@ def _effect(frame: Frame, row: Mapping[str, Any], changes: Mapping[str, object])
     sentences = []
     intent = changes.get("intent")
     if intent in (Intent.DRAIN.value, Intent.REMOVE.value):
-        under_way = current.sessions or 0
-        sentences.append(f"It gets no new requests; {plural(under_way, 'request')} under way may finish.")
+        in_flight = current.sessions or 0
+        sentences.append(f"It gets no new requests; {plural(in_flight, 'request')} in flight may finish.")
         if intent == Intent.REMOVE.value:
             sentences.append("Then its record is deleted.")
         sentences.append(
@@ -228,8 +234,8 @@ def _effect(frame: Frame, row: Mapping[str, Any], changes: Mapping[str, object])
         sentences.append(f"Its share of requests goes from weight {row['weight']} to {changes['weight']}.")
     if "tier" in changes:
         sentences.append(
-            f"It moves from tier {row['tier']} to {changes['tier']}: worse tiers serve when better ones cannot."
+            f"It moves from tier {row['tier']} to {changes['tier']}: backup tiers serve when lower ones cannot."
         )
     if snapshot.haproxy_error is not None:
-        sentences.append("HAProxy does not answer now; the change takes effect when it does.")
+        sentences.append("HAProxy is not responding; the change takes effect when it does.")
     return " ".join(sentences)

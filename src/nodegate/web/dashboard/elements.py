@@ -1,4 +1,4 @@
-"""The small parts that pages are made of: tags, buttons, cards, lists of facts."""
+"""Basic page elements: tags, buttons, cards, definition lists."""
 
 from __future__ import annotations
 
@@ -18,11 +18,10 @@ def node_page(node_id: str) -> str:
 
 
 def search_page(text: str) -> str:
-    """The path of the page that tells of a request, a client, a node or a method."""
     return f"{ROOT}/search?{urlencode({'q': text})}"
 
 
-PLACES = {
+SIGNAL_PAGES = {
     "withheld": "/plan",
     "policy-faults": "/policy",
     "registered": "/registrations",
@@ -30,14 +29,13 @@ PLACES = {
     "relay-restarted": "/events",
     "connections": "/clients?by=open",
 }
-"""Pages where one sees more of an alert's signal than on the page of its subject."""
+"""Pages that show more about an alert's signal than its subject's page does."""
 
 
 def subject_page(subject: str, signal: str = "") -> str:
-    """The path of the page about the subject of an event, such as `node/ID`, or about its `signal`; "" where there is
-    none."""
-    if signal in PLACES:
-        return ROOT + PLACES[signal]
+    """The path of the page for an event's subject, such as `node/ID`, or for its `signal`; "" if there is none."""
+    if signal in SIGNAL_PAGES:
+        return ROOT + SIGNAL_PAGES[signal]
     about, _, name = subject.partition("/")
     if about == "pool":
         return f"{ROOT}/nodes?{urlencode({'nodes': name})}"
@@ -56,7 +54,6 @@ def tag(name: str, text: str = "") -> ui.label:
 
 
 def note(text: str = "") -> ui.label:
-    """A remark, less prominent than the rest."""
     return tag("p", text).classes("soft")
 
 
@@ -70,7 +67,6 @@ def button(text: str, press: Callable[[], object], *, main: bool = False, label:
 
 
 def link(text: str, href: str) -> ui.label:
-    """A link to another page."""
     element = tag("a", text)
     element.props["href"] = href
     return element
@@ -82,13 +78,12 @@ def status_label(text: str = "", name: str = "") -> ui.label:
 
 
 def show_status(element: ui.label, text: str, name: str = "") -> ui.label:
-    """Change what `status_label` has made."""
     element.set_text(text)
     return element.classes(replace=f"status s-{name or text.partition(',')[0]}")
 
 
-def fault_line() -> ui.label:
-    """A line for what is wrong with the page; screen readers tell it at once."""
+def error_line() -> ui.label:
+    """A line for the page's errors; screen readers announce it immediately."""
     return ui.label("").classes("faults").props('role="alert"')
 
 
@@ -102,7 +97,6 @@ def enable(element: Element, on: bool) -> None:
 
 @contextmanager
 def card(title: str, *classes: str) -> Iterator[Element]:
-    """A titled part of a page."""
     with ui.element("section").classes("card " + " ".join(classes)) as box:
         heading(box, title)
         yield box

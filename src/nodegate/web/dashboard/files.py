@@ -15,17 +15,17 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nodegate.web.dashboard.auth import FILES, NONCE, SESSION
 
-ASSETS = "public, max-age=31536000, immutable"
+ASSET_CACHE_CONTROL = "public, max-age=31536000, immutable"
 """Cache-Control of files whose path has their version in it."""
-SMALLEST = 500
-"""Bytes from which on compression is worthwhile."""
-LARGEST = 4_000_000
-"""Bytes of one file that are kept; the largest one that a page loads has 1.1 MB."""
-FAST = 4
+MIN_COMPRESS_BYTES = 500
+"""Smaller files are not worth compressing."""
+MAX_FILE_BYTES = 4_000_000
+"""Size limit of a cached file; the largest one that a page loads has 1.1 MB."""
+PAGE_GZIP_LEVEL = 4
 """Compression level for pages, which are compressed at each request; files are compressed once at the highest level."""
 MAX_FILES = 256
-"""Files in the cache at most; a page loads about forty."""
-PACKED = ("text/", "application/json", "application/javascript", "image/svg")
+"""Maximum files in the cache; a page loads about forty."""
+COMPRESSIBLE_TYPES = ("text/", "application/json", "application/javascript", "image/svg")
 
 
 class Files:
@@ -42,20 +42,27 @@ class Files:
             return
         key = scope["path"], _accepts_gzip(scope)
         response = self._cache.get(key) or await self._fetch(*key)
-        if response.status_code == 200 and len(self._cache) < MAX_FILES and len(response.body) <= LARGEST:
+        if (
+            response.status_code == 200
+            and len(self._cache) < MAX_FILES
+            and len(response.body) <= MAX_FILE_BYTES
+        ):
             self._cache[key] = response
         await response(scope, receive, send)
 
     async def _fetch(self, path: str, gzipped: bool) -> Response:
-        """The complete response of `app`, whatever the browser asked for. That it disconnects does not end it: otherwise half a
-        file would be cached for everybody."""
+        """Fetch from `app` independently of the browser, whose disconnect would otherwise cache a truncated file."""
         async with _client(self._app) as client:
             found = await client.get(quote(path), headers={"Accept-Encoding": "identity"})
         headers, content = {**found.headers}, found.content
         headers.pop("content-length", None)
         if found.status_code == 200:
-            headers |= {"cache-control": ASSETS, "vary": "Accept-Encoding"}
-            if gzipped and len(content) >= SMALLEST and headers.get("content-type", "").startswith(PACKED):
+            headers |= {"cache-control": ASSET_CACHE_CONTROL, "vary": "Accept-Encoding"}
+            if (
+                gzipped
+                and len(content) >= MIN_COMPRESS_BYTES
+                and headers.get("content-type", "").startswith(COMPRESSIBLE_TYPES)
+            ):
                 content = await asyncio.to_thread(gzip.compress, content, 9, mtime=0)
                 headers["content-encoding"] = "gzip"
         return Response(content, found.status_code, headers)
@@ -94,7 +101,7 @@ class ScriptNonces:
                     content = bytes(body).replace(b"<script", b'<script nonce="' + nonce.encode() + b'"')
                     fresh = MutableHeaders(scope=start)
                     if _accepts_gzip(scope):
-                        content = gzip.compress(content, FAST, mtime=0)
+                        content = gzip.compress(content, PAGE_GZIP_LEVEL, mtime=0)
                         fresh["Content-Encoding"] = "gzip"
                     fresh["Vary"] = "Accept-Encoding"
                     fresh["Content-Length"] = str(len(content))

@@ -10,7 +10,7 @@ from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from nodegate.common.model import Instant, Intent, Status
-from nodegate.core.access_line import instant
+from nodegate.core.access_line import parse_instant
 from nodegate.core.views.formats import span
 from nodegate.monitoring.history import Point
 
@@ -19,13 +19,13 @@ WIDTH, HEIGHT = 80.0, 20.0
 
 
 HOUR = 3600.0
-SHORTEST = 300.0
-"""Seconds that a chart covers at least, so that the first minute after a start does not fill it."""
+MIN_WINDOW_SECONDS = 300.0
+"""Minimum time span of a chart, so that the first minute after a start does not fill it."""
 
 
 def window(started_at: Instant, now: Instant) -> Instant:
     """Where charts begin: an hour ago, or when nodegate was started."""
-    return Instant(max(now - HOUR, min(started_at, now - SHORTEST)))
+    return Instant(max(now - HOUR, min(started_at, now - MIN_WINDOW_SECONDS)))
 
 
 def rate(value: float | None) -> str:
@@ -46,8 +46,7 @@ def number(value: int | None) -> str:
 
 
 def state(status: Status, intent: Intent, serving: bool | None = None) -> str:
-    """How a node is and what is wanted of it: `up`, `draining`, `draining, down`; `down, kept in service` where safety lets
-    it serve all the same."""
+    """A node's status and intent: `up`, `draining`, `draining, down`, or `down, kept in service` (by a safety check)."""
     if intent is Intent.SERVE:
         return f"{status.value}, kept in service" if serving and status is Status.DOWN else status.value
     word = "draining" if intent is Intent.DRAIN else "leaving"
@@ -55,8 +54,7 @@ def state(status: Status, intent: Intent, serving: bool | None = None) -> str:
 
 
 def height_age(row: Mapping[str, Any], now: Instant) -> str:
-    """How old the height of a node is that tells no new one, such as `2 min ago`; "" for all others. `row` has the fields of
-    NodeRow."""
+    """The age of a stale height, such as `2 min ago`, else "". `row` has the fields of NodeRow."""
     if (
         row["height"] is None
         or row["latency_ms"] is not None
@@ -64,8 +62,8 @@ def height_age(row: Mapping[str, Any], now: Instant) -> str:
         or row["since"] is None
     ):
         return ""
-    old = (now - instant(row["since"])) // 10 * 10
-    return f"{span(old)} ago" if old > 0 else "some seconds ago"
+    old = (now - parse_instant(row["since"])) // 10 * 10
+    return f"{span(old)} ago" if old > 0 else "a few seconds ago"
 
 
 def spark(points: Sequence[Point], since: Instant, until: Instant) -> str:
@@ -90,45 +88,41 @@ _DAY = 1440
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Zone:
-    """Writes times: instants, or ISO 8601 texts of documents. What is no time is a dash."""
+    """Formats instants and ISO 8601 strings in one time zone. An invalid time becomes a dash."""
 
     name: str
     info: tzinfo
 
     def clock(self, at: Instant | str | None) -> str:
-        """The time of day."""
-        return self._written(at, "%H:%M:%S")
+        return self._format(at, "%H:%M:%S")
 
     def date(self, at: Instant | str | None) -> str:
-        """Date and time."""
-        return self._written(at, "%Y-%m-%d %H:%M:%S")
+        return self._format(at, "%Y-%m-%d %H:%M:%S")
 
     def text(self, text: str) -> str:
-        """A sentence, with the times in it written for this zone."""
         return _ISO.sub(lambda found: self.date(found.group()), text)
 
     def abbreviation(self, at: Instant) -> str:
-        """What the zone is called at that time, such as UTC or CEST."""
+        """The zone's abbreviation at that time, such as UTC or CEST."""
         name = datetime.fromtimestamp(at, self.info).tzname() or self.name
         return name if name[:1].isalpha() else f"UTC{name}"
 
-    def drawn(self, at: Instant) -> int:
+    def chart_millis(self, at: Instant) -> int:
         """Milliseconds for charts, which are drawn as if all times were in UTC."""
         offset = datetime.fromtimestamp(at, self.info).utcoffset() or timedelta()
         return round((at + offset.total_seconds()) * 1000)
 
     def field(self, at: Instant | None) -> str:
-        """The minute as a browser's field for date and time has it."""
-        return "" if at is None else self._written(at, "%Y-%m-%dT%H:%M")
+        return "" if at is None else self._format(at, "%Y-%m-%dT%H:%M")
 
     def minute(self, text: object) -> Instant | None:
-        """What stands in such a field, None for what is no time."""
+        """Parse the value of a `datetime-local` input; None if it is invalid."""
         try:
             return Instant(datetime.fromisoformat(str(text)).replace(tzinfo=self.info).timestamp())
         except (ValueError, OverflowError, OSError):
             return None
 
-    def _written(self, at: Instant | str | None, form: str) -> str:
+    def _format(self, at: Instant | str | None, form: str) -> str:
         try:
             moment = (
                 datetime.fromisoformat(at) if isinstance(at, str) else datetime.fromtimestamp(at or 0, UTC)
@@ -142,7 +136,7 @@ UTC_ZONE = Zone(name="UTC", info=UTC)
 
 
 def device_zone(name: object, minutes: object) -> Zone:
-    """The zone that a browser names; `minutes` are its offset from UTC now, for a machine that does not know the name."""
+    """The browser's zone; `minutes`, its current UTC offset, is the fallback if the name is unknown here."""
     try:
         return Zone(name=str(name), info=ZoneInfo(str(name)))
     except (ZoneInfoNotFoundError, ValueError, OSError):

@@ -25,7 +25,7 @@ from nodegate.web.dashboard.sessions import Session
 P = ParamSpec("P")
 T = TypeVar("T")
 
-UNDO_FOR = 60.0
+UNDO_TIMEOUT = 60.0
 """Seconds for which a change can be undone with one click."""
 
 
@@ -57,7 +57,7 @@ class Message:
             self._timer = None
         if text and not bad:
             with self._box:
-                self._timer = ui.timer(UNDO_FOR, lambda: self.show(""), once=True)
+                self._timer = ui.timer(UNDO_TIMEOUT, lambda: self.show(""), once=True)
 
     async def _undo_clicked(self) -> None:
         undo = self._undo
@@ -67,7 +67,7 @@ class Message:
 
 
 EXPIRED = "/login?expired"
-"""Target when a session has ended; NiceGUI adds its own prefix."""
+"""Redirect target for an expired session; NiceGUI adds its own prefix."""
 PAGES = (  # each is built by the module of `pages` that its path names
     ("/", "Overview"),
     ("/alerts", "Alerts"),
@@ -83,7 +83,7 @@ _DARK = {"auto": None, "light": False, "dark": True}
 
 
 class Frame:
-    """One open page of one session. All times on it are written by `zone`."""
+    """One open page of one session. `zone` formats all its times."""
 
     def __init__(self, hub: Hub, client: Client, session: Session) -> None:
         self.hub, self.context = hub, hub.context
@@ -115,7 +115,7 @@ class Frame:
     def on_list(
         self, box: Element, read: Callable[[LiveData], Sequence[T]], draw: Callable[[T], object]
     ) -> None:
-        """Draw the items that `read` finds as those of the list `box`, the first time and whenever they are others."""
+        """Render the items from `read` into the list `box`, initially and whenever they change."""
         shown: list[Sequence[T]] = []
 
         def listen(data: LiveData) -> None:
@@ -156,7 +156,6 @@ class Frame:
         return True
 
     def build(self, title: str, here: str) -> None:
-        """Build the parts around the page's content."""
         with self.client.layout:
             top = ui.element("header").classes("top")
             menu = ui.element("nav").classes("menu").props('aria-label="Pages"')
@@ -183,16 +182,16 @@ class Frame:
                 'name="q" type="search" maxlength="300" autocomplete="off" spellcheck="false"'
             )
             field.props["aria-label"] = field.props["placeholder"] = "Request, client, node, method"
-            # "^" makes it an attribute: Vue sets the property anew at each update, over what somebody types.
+            # "^" makes it an attribute: Vue would reset the property at each update, overwriting the user's input.
             field.props["^value"] = ui.context.client.request.query_params.get("q", "")
         ui.element("span").classes("grow")
-        tag("span", "operator" if self.may_write else "look only").classes("soft role")
+        tag("span", "operator" if self.may_write else "read-only").classes("soft role")
         times = tag("button").props(f'type="button" title="{self.zone.name}; press for another time zone"')
         times.classes("quiet").on(
             "click", lambda event: _zone_chosen(event, self._next_zone), js_handler=_OWN_ZONE
         )
         theme = tag("button", f"Theme: {THEMES[self.theme]}").classes("quiet")
-        theme.props('type="button" title="Light, dark, or as the device"')
+        theme.props('type="button" title="Light, dark, or the device setting"')
         theme.on("click", lambda: theme.set_text(f"Theme: {THEMES[self._next_theme()]}"))
         with ui.element("form").props(f'method="post" action="{ROOT}/logout"'):
             tag("button", "Log out").props('type="submit"').classes("quiet")
@@ -241,7 +240,6 @@ Build = Callable[[Frame], Awaitable[None]]
 
 
 async def open_page(hub: Hub, client: Client, request: Request, title: str, here: str, build: Build) -> None:
-    """Build one page with its first data, and subscribe it to updates."""
     name = request.scope[SESSION]
     session = hub.sessions.get(name, hub.now())
     if session is None:
@@ -268,7 +266,7 @@ _OWN_ZONE = "() => emit(Intl.DateTimeFormat().resolvedOptions().timeZone, -new D
 
 
 class StateLabel(Element, component=Path("assets") / "state.js"):
-    """The gateway's state. The browser counts the age of the data itself, so that it also tells of a lost connection."""
+    """The gateway's state. The browser tracks the data's age itself, so that it also shows a lost connection."""
 
     def show(self, data: LiveData) -> None:
         text, kind = _STATES[data.status.state]

@@ -1,5 +1,5 @@
 """Tables that are sorted, filtered and paged on the server, so that a page of a large fleet loads only the visible rows.
-Only changes are sent. Filter, order and choices are kept in the page's address, for "back", "reload" and links to others."""
+Only changes are sent. Filter, order and choices are kept in the page's URL, for "back", "reload" and shared links."""
 
 from __future__ import annotations
 
@@ -21,20 +21,19 @@ from nodegate.web.dashboard.formats import UTC_ZONE, Zone, number
 from nodegate.web.dashboard.frame import Frame
 
 MINUTE = 60.0
-PAGE = 25
+PAGE_SIZE = 25
 """Rows of one page of a table."""
 
 Cell = Literal["text", "number", "count", "time", "link", "status", "reasons", "button", "code"]
 Read = str | Callable[[Any], Any]
-"""A field of a row, which is a document or a mapping, or what makes a value of the row."""
+"""A field name of a row (a document or a mapping), or a function of the row."""
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """`name` stands in the addresses of sorted tables. `text` is what the column shows, None: the field of its name. `key` is what
-    it is sorted by, None if it cannot be sorted. `under` is a text under the value; with `ages` that says how old the value is.
-    `href` is where the value leads, `line` a sparkline beside it with its name. `extra` columns are hidden first on a narrow
-    screen."""
+    """`name` appears in the URL of a sorted table. `text` is the displayed value (None: the field `name`). `key` is the
+    sort key (None: not sortable). `under` is a caption below the value; with `ages` it is the value's age. `href` is
+    the link target, `line` a sparkline with its label. `extra` columns are hidden first on a narrow screen."""
 
     name: str
     label: str
@@ -49,18 +48,16 @@ class Column:
     extra: bool = False
 
     def props(self, order: str | None) -> dict[str, Any]:
-        """The column as `Table` expects it."""
         cell = {"count": "number", "time": "text"}.get(self.cell, self.cell)
         return {
             "name": self.name, "label": self.label, "cell": "link" if self.href else cell,
             "sorts": self.key is not None, "order": order, "extra": self.extra,
         }  # fmt: skip
 
-    def written(self, row: Any, zone: Zone) -> dict[str, Any]:
-        """The fields of the row that `Table` reads for this column."""
+    def cells(self, row: Any, zone: Zone) -> dict[str, Any]:
         value = read(row, self.text or self.name)
-        if self.cell in _FORMS:
-            value = _FORMS[self.cell](zone, value)
+        if self.cell in _FORMATTERS:
+            value = _FORMATTERS[self.cell](zone, value)
         fields = {self.name: value}
         if self.href is not None:
             fields["href"] = self.href(row)
@@ -72,14 +69,14 @@ class Column:
         return fields
 
 
-_FORMS: dict[str, Callable[[Zone, Any], str]] = {
+_FORMATTERS: dict[str, Callable[[Zone, Any], str]] = {
     "count": lambda zone, value: number(value),
     "time": Zone.date,
     "reasons": lambda zone, value: zone.text(value or ""),
 }
 
 
-class Act(NamedTuple):
+class RowAction(NamedTuple):
     """The button of a row; `label` is for screen readers."""
 
     text: str
@@ -88,20 +85,16 @@ class Act(NamedTuple):
 
 
 class Table(Element, component=Path("assets") / "grid.js"):
-    """The browser's part of the table."""
-
     def __init__(self, label: str) -> None:
         super().__init__()
         self.props.update(label=label, columns=[], rows=[], kept={})
 
 
 class Grid:
-    """One table. `label` is its name for screen readers, `noun` what one row is, `key` what tells its rows apart,
-    None: their places.
+    """One table. `label` is its name for screen readers, `noun` names one row, `key` identifies rows (None: by index).
 
-    `search_text` gives the text that the filter searches; None for a table without a filter. `act` makes the button of a row, None
-    for a row without one; viewers get none.
-    """
+    `search_text` returns the string that the filter searches (None: no filter). `act` returns a row's button or None;
+    viewers get no buttons."""
 
     def __init__(
         self,
@@ -113,7 +106,7 @@ class Grid:
         key: Read | None = None,
         sort: tuple[str, bool] | None = None,
         search_text: Callable[[Any], str] | None = None,
-        act: Callable[[Any], Act | None] | None = None,
+        act: Callable[[Any], RowAction | None] | None = None,
         empty: str = "Nothing here.",
     ) -> None:
         self._zone, self._key = frame.zone, key
@@ -121,19 +114,19 @@ class Grid:
         self._columns = {column.name: column for column in columns}
         self._noun = noun
         self._name = label.lower().replace(" ", "-")
-        self._usual = sort
-        self._asked = ui.context.client.request.query_params
-        self._sort = self._asked_order() or sort
+        self._default_sort = sort
+        self._query = ui.context.client.request.query_params
+        self._sort = self._requested_order() or sort
         self._search_text = search_text
         self._rows: list[Any] = []
-        self._filter = self._asked.get(self._name, "").strip().casefold()
+        self._filter = self._query.get(self._name, "").strip().casefold()
         self._page = 0
         self._empty = empty
         self.row_filter: Callable[[Any], bool] | None = None
         self.tools = ui.element("div").classes("tools")
         with self.tools:
             if search_text is not None:
-                typed = self._asked.get(self._name, "")
+                typed = self._query.get(self._name, "")
                 search = ui.input(label=f"Filter {noun}s", value=typed, on_change=self._filtered)
                 search.props("outlined dense clearable debounce=250").classes("search")
         with ui.element("div").classes("tablebox"):
@@ -151,35 +144,38 @@ class Grid:
     def choice(
         self, name: str, options: Mapping[str, str], label: str, on_change: Callable[[], object] | None = None
     ) -> Callable[[], str]:
-        """A list to choose from above the table, the first one at first; returns what tells the choice."""
+        """Add a dropdown above the table, defaulting to the first option; returns a getter for the choice."""
         first, *_ = options
-        asked = self._asked.get(name, first)
+        requested = self._query.get(name, first)
 
         def changed() -> None:
-            self._keep(name, "" if select.value == first else str(select.value))
+            self._set_url_param(name, "" if select.value == first else str(select.value))
             self._page = 0
             (on_change or self.refresh)()
 
         with self.tools:
             select = ui.select(
-                dict(options), value=asked if asked in options else first, label=label, on_change=changed
+                dict(options),
+                value=requested if requested in options else first,
+                label=label,
+                on_change=changed,
             )
             select.props("outlined dense options-dense").classes("choice")
         return lambda: str(select.value)
 
     def period(self, on_change: Callable[[], object]) -> Callable[[], tuple[Instant | None, Instant | None]]:
-        """Two fields above the table for the minutes from which and up to which it is to tell; returns what tells them, None
-        for an empty one. The address has them in UTC, for viewers in other zones."""
+        """Add From and To inputs above the table; returns a getter for the range, with None for an empty input. The URL
+        has them in UTC, for viewers in other zones."""
         zone = self._zone
 
         def field(name: str, label: str) -> ui.input:
             def changed(event: events.ValueChangeEventArguments[str | None]) -> object:
                 at = zone.minute(event.value)
-                self._keep(name, "" if at is None else UTC_ZONE.field(at))
+                self._set_url_param(name, "" if at is None else UTC_ZONE.field(at))
                 self._page = 0
                 return on_change()
 
-            given = zone.field(UTC_ZONE.minute(self._asked.get(name, "")))
+            given = zone.field(UTC_ZONE.minute(self._query.get(name, "")))
             box = ui.input(label=label, value=given, on_change=changed).classes("time")
             return box.props("type=datetime-local outlined dense stack-label debounce=500")
 
@@ -200,22 +196,24 @@ class Grid:
     def refresh(self) -> None:
         """Sort, filter and page the rows again, and send what changed."""
         chosen = [row for row in self._rows if self._matches(row)]
-        pages = max(1, -(-len(chosen) // PAGE))
+        pages = max(1, -(-len(chosen) // PAGE_SIZE))
         self._page = min(self._page, pages - 1)
-        end = (self._page + 1) * PAGE
-        shown = [self._written(*each) for each in enumerate(self._first(chosen, end)[end - PAGE : end])]
+        end = (self._page + 1) * PAGE_SIZE
+        shown = [
+            self._format_row(*each) for each in enumerate(self._first(chosen, end)[end - PAGE_SIZE : end])
+        ]
         if shown != self._table.props["rows"]:
             self._table.props["rows"] = shown
             self._table.update()
         self._show_count(len(chosen), pages)
 
-    def _id(self, place: int, row: Any) -> Any:
-        return place if self._key is None else read(row, self._key)
+    def _id(self, index: int, row: Any) -> Any:
+        return index if self._key is None else read(row, self._key)
 
-    def _written(self, place: int, row: Any) -> dict[str, Any]:
-        fields: dict[str, Any] = {"id": self._id(place, row)}
+    def _format_row(self, index: int, row: Any) -> dict[str, Any]:
+        fields: dict[str, Any] = {"id": self._id(index, row)}
         for column in self._columns.values():
-            fields |= column.written(row, self._zone)
+            fields |= column.cells(row, self._zone)
         act = self._act(row) if self._act is not None else None
         return fields if act is None else fields | {"act": act.text, "act_label": act.label}
 
@@ -223,10 +221,10 @@ class Grid:
         """The first rows in the chosen order. Of 10,000 nodes only those that are shown are sorted, at each update."""
         if self._sort is None:
             return rows
-        name, down = self._sort
+        name, descending = self._sort
         key = self._columns[name].key
         assert key is not None
-        first = nlargest if down else nsmallest
+        first = nlargest if descending else nsmallest
         return first(count, rows, key=lambda row: _sort_key(read(row, key)))
 
     def _show_count(self, count: int, pages: int) -> None:
@@ -249,8 +247,8 @@ class Grid:
         )
 
     def _update_columns(self) -> None:
-        name, down = self._sort or ("", False)
-        order = "descending" if down else "ascending"
+        name, descending = self._sort or ("", False)
+        order = "descending" if descending else "ascending"
         buttons = () if self._act is None else (Column("act", "Change", "button"),)
         self._table.props["columns"] = [
             column.props(order if column.name == name else None)
@@ -260,34 +258,37 @@ class Grid:
 
     def _filtered(self, event: events.ValueChangeEventArguments[str | None]) -> None:
         self._filter, self._page = str(event.value or "").strip().casefold(), 0
-        self._keep(self._name, str(event.value or "").strip())
+        self._set_url_param(self._name, str(event.value or "").strip())
         self.refresh()
 
     def _sorted(self, event: events.GenericEventArguments) -> None:
         column = self._columns.get(str(event.args))
         if column is None or column.key is None:
             return
-        down = self._sort == (column.name, False)
-        self._sort, self._page = (column.name, down), 0
-        self._keep(f"{self._name}-sort", "" if self._sort == self._usual else f"{'-' * down}{column.name}")
+        descending = self._sort == (column.name, False)
+        self._sort, self._page = (column.name, descending), 0
+        self._set_url_param(
+            f"{self._name}-sort",
+            "" if self._sort == self._default_sort else f"{'-' * descending}{column.name}",
+        )
         self._update_columns()
         self.refresh()
 
-    def _asked_order(self) -> tuple[str, bool] | None:
-        """The order that the address asks for: a column's name, with `-` before it the greatest first."""
-        asked = self._asked.get(f"{self._name}-sort", "")
-        column = self._columns.get(asked.removeprefix("-"))
-        return None if column is None or column.key is None else (column.name, asked.startswith("-"))
+    def _requested_order(self) -> tuple[str, bool] | None:
+        """The sort order in the URL: a column's name, prefixed with `-` for descending."""
+        requested = self._query.get(f"{self._name}-sort", "")
+        column = self._columns.get(requested.removeprefix("-"))
+        return None if column is None or column.key is None else (column.name, requested.startswith("-"))
 
-    def _keep(self, name: str, value: str) -> None:
+    def _set_url_param(self, name: str, value: str) -> None:
         self._table.props["kept"] = {**self._table.props["kept"], name: value}
         self._table.update()
 
     async def _pressed(self, event: events.GenericEventArguments) -> None:
-        """Do what the row's button says, unless it says something else by now."""
-        for place, row in enumerate(self._rows):
+        """Run the row's action, unless its button has changed in the meantime."""
+        for index, row in enumerate(self._rows):
             act = self._act(row) if self._act is not None else None
-            if act is not None and [self._id(place, row), act.text] == event.args:
+            if act is not None and [self._id(index, row), act.text] == event.args:
                 await act.press()
                 return
 
@@ -297,7 +298,7 @@ class Grid:
 
 
 def read(row: Any, how: Read) -> Any:
-    """A field of the row, or what is made of it."""
+    """Read a field of the row, or apply a function to it."""
     if callable(how):
         return how(row)
     return row[how] if isinstance(row, Mapping) else getattr(row, how)
@@ -305,15 +306,15 @@ def read(row: Any, how: Read) -> Any:
 
 @lru_cache(maxsize=50_000)
 def _sort_key(value: Any) -> tuple[bool, Any]:
-    """A sort key that puts unknown values below all others, and `node-10` behind `node-9`."""
+    """A sort key that puts unknown values below all others, and `node-10` after `node-9`."""
     if isinstance(value, tuple):
         return True, tuple(map(_sort_key, value))
     if isinstance(value, str):
-        return True, _in_parts(value)
+        return True, _natural_key(value)
     return (value is not None, 0 if value is None else value)
 
 
-def _in_parts(text: str) -> tuple[str | int, ...]:
-    """The text with its numbers as such; they stand at every second place."""
+def _natural_key(text: str) -> tuple[str | int, ...]:
+    """Split a string for natural sorting; the numbers are at odd indexes."""
     parts = re.split("([0-9]+)", text.casefold())
-    return tuple(int(part[:99]) if place % 2 else part for place, part in enumerate(parts))
+    return tuple(int(part[:99]) if index % 2 else part for index, part in enumerate(parts))

@@ -1,4 +1,4 @@
-"""Reads the daemon's state once for all open pages. While nobody looks at one, nothing is read."""
+"""Reads the daemon's state once for all open pages, and not at all while none is open."""
 
 from __future__ import annotations
 
@@ -23,12 +23,11 @@ from nodegate.web.dashboard.sessions import Sessions
 log = logging.getLogger("nodegate.dashboard")
 T = TypeVar("T")
 
-EVERY = 2.0
+UPDATE_INTERVAL = 2.0
 """Seconds between two updates of the pages."""
-GOOD_FOR = 2 * EVERY
-"""Seconds for which data is new enough for a page that is opened, whose first update follows: with 10,000 nodes it takes a
-quarter of a second to read."""
-TABLES_EVERY = 3
+DATA_TTL = 2 * UPDATE_INTERVAL
+"""Seconds for which data is reused for a newly opened page: with 10,000 nodes a read takes a quarter of a second."""
+UPDATES_PER_TABLE_READ = 3
 """Updates between two reads of HAProxy's tables, which may have 100,000 clients, and of alerts and registrations."""
 WAITING = "waiting"
 """The state of registrations that need an operator."""
@@ -36,10 +35,10 @@ WAITING = "waiting"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LiveData:
-    """The daemon's state at one moment. `tables` is None while HAProxy cannot be reached, `tables_error` says why.
-    `open` is what clients have open, None while that is not known, `recent` what they did lately. `rows` are all nodes by id, with the fields of
-    NodeRow. `alerts` are None where they cannot be read; `registrations` are None where there is no portal, or they
-    cannot be read, as `registrations_error` says."""
+    """The daemon's state at one moment. `tables` is None while HAProxy is unreachable, with the reason in `tables_error`.
+    `open` has the clients' open streams (None: unknown), `recent` their recent usage. `rows` are all nodes by id, with
+    the fields of NodeRow. `alerts` is None if unreadable; `registrations` is None without a portal, or if unreadable,
+    with the reason in `registrations_error`."""
 
     at: Instant
     snapshot: Snapshot
@@ -63,7 +62,7 @@ class LiveData:
 
     @property
     def firing(self) -> tuple[AlertRow, ...]:
-        """The alerts that people are told of now: neither silenced nor with the same cause as another one."""
+        """The firing alerts that are neither silenced nor muted by another alert with the same cause."""
         rows = () if self.alerts is None else self.alerts.alerts
         return tuple(
             row for row in rows if row.state == "firing" and not row.muted and not row.silenced_until
@@ -98,7 +97,6 @@ class Hub:
         self._has_pages.set()
 
     def unsubscribe(self, name: str) -> None:
-        """End a page's subscription."""
         self._pages.pop(name, None)
         if not self._pages:
             self._has_pages.clear()
@@ -108,12 +106,12 @@ class Hub:
         """The data for a page that is being built; the last data if it is recent."""
         data = self._data
         # Its age is below zero where the clock was set back.
-        if data is not None and 0 <= self.context.clock.now() - data.at < GOOD_FOR:
+        if data is not None and 0 <= self.context.clock.now() - data.at < DATA_TTL:
             return data
         return await self.refresh()
 
     async def refresh(self, *, whole: bool = False) -> LiveData:
-        """Read the state again; `whole`: also what is read more seldom, because an action may have changed it."""
+        """Read the state again. `whole` includes the rarely read parts, which an action may have changed."""
         context, before = self.context, self._data
         snapshot = context.snapshot()
         self._number += 1
@@ -126,34 +124,35 @@ class Hub:
         if before is None or before.snapshot is not snapshot:
             rows = {row["id"]: row for row in node_rows(snapshot)}
             fresh |= {"snapshot": snapshot, "rows": rows}
-        seldom: dict[str, Any] = {}
-        if before is None or whole or self._number % TABLES_EVERY == 0:
-            seldom["tables"], seldom["tables_error"] = await _read(context.firewall.tables())
-            seldom["open"], seldom["recent"] = await read_open(context), await read_recent(context)
-            seldom["alerts"], why = await _read(context.alerting.document())
-            if why:
-                log.warning("the dashboard cannot show alerts: %s", why)
+        infrequent: dict[str, Any] = {}
+        if before is None or whole or self._number % UPDATES_PER_TABLE_READ == 0:
+            infrequent["tables"], infrequent["tables_error"] = await _read(context.firewall.tables())
+            infrequent["open"], infrequent["recent"] = await read_open(context), await read_recent(context)
+            infrequent["alerts"], error = await _read(context.alerting.document())
+            if error:
+                log.warning("the dashboard cannot show alerts: %s", error)
             if context.registrations is not None:
                 found = await _read(context.registrations.listed())
-                seldom["registrations"], seldom["registrations_error"] = found
-        # Refreshes overlap, and each part comes from the one that began last: that one may follow an action.
+                infrequent["registrations"], infrequent["registrations_error"] = found
+        # Refreshes overlap. Each part comes from the one that started last, because it may follow an action.
         latest, number = self._data, fresh["number"]
         if latest is None:
             latest = before
         elif latest.number > number:
             fresh = {}
         if latest is not None and self._tables_number > number:
-            seldom = {}
-        elif seldom:
+            infrequent = {}
+        elif infrequent:
             self._tables_number = number
-        self._data = LiveData(**fresh, **seldom) if latest is None else replace(latest, **fresh, **seldom)
+        self._data = (
+            LiveData(**fresh, **infrequent) if latest is None else replace(latest, **fresh, **infrequent)
+        )
         return self._data
 
     async def run(self) -> None:
-        """Update all pages, for ever."""
         while True:
             await self._has_pages.wait()
-            await asyncio.sleep(EVERY)
+            await asyncio.sleep(UPDATE_INTERVAL)
             try:
                 await self.update_pages()
             except NodegateError as error:

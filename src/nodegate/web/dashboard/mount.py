@@ -24,10 +24,10 @@ from nodegate.web.dashboard.sessions import Sessions
 
 log = logging.getLogger("nodegate.dashboard")
 
-MANY_NODES = 2000
-"""Nodes from which on probing leaves so little time that the first viewer would wait for ten seconds and more."""
-EARLY_WITHIN = 5.0
-"""Seconds for which `load_early` waits at most."""
+EARLY_LOAD_MIN_NODES = 2000
+"""With this many nodes, probing leaves so little CPU that the first viewer would wait ten seconds or more."""
+EARLY_LOAD_TIMEOUT = 5.0
+"""Maximum seconds that `load_early` waits."""
 
 
 class Dashboard:
@@ -37,13 +37,13 @@ class Dashboard:
         settings = context.settings.dashboard
         self._passwords = Passwords(context.directory)
         sessions = Sessions(
-            idle=settings.session_idle, longest=settings.session_max, is_current=self._is_current
+            idle=settings.session_idle, max_age=settings.session_max, is_current=self._is_current
         )
         self._role_of = context.role_of
         self._hub = Hub(context, sessions, time.monotonic)
         self._auth = DashboardAuth(
             self.load, sessions=sessions, passwords=self._passwords, role_of=context.role_of, now=time.monotonic,
-            longest=settings.session_max, proxies=settings.trusted_proxies,
+            max_age=settings.session_max, proxies=settings.trusted_proxies,
         )  # fmt: skip
         self._stack = AsyncExitStack()
         self._loading: asyncio.Task[ASGIApp] | None = None
@@ -54,15 +54,15 @@ class Dashboard:
         return {"": RedirectResponse(HOME, 303), PREFIX.strip("/"): self._auth if installed() else _missing()}
 
     def load(self) -> asyncio.Future[ASGIApp]:
-        """The pages' application. The first call begins to load NiceGUI, and the next one after that has failed."""
+        """The pages' application. The first call starts loading NiceGUI, as does the next call after a failure."""
         if self._loading is None or (self._loading.done() and self._loading.exception() is not None):
             self._loading = asyncio.create_task(self._load(), name="load the dashboard")
         return asyncio.shield(self._loading)
 
     async def load_early(self, nodes: int) -> None:
-        """Load the pages before the daemon gets to work, if it has so many nodes that it has no time for it later."""
-        if nodes >= MANY_NODES and installed():
-            await asyncio.wait([self.load()], timeout=EARLY_WITHIN)
+        """Load the pages before the daemon starts probing, if the fleet is so large that it would be slow later."""
+        if nodes >= EARLY_LOAD_MIN_NODES and installed():
+            await asyncio.wait([self.load()], timeout=EARLY_LOAD_TIMEOUT)
 
     async def close(self) -> None:
         if self._loading is not None:
@@ -86,12 +86,11 @@ class Dashboard:
 
 
 def installed() -> bool:
-    """Whether the extra `dashboard` is there."""
     return importlib.util.find_spec("nicegui") is not None
 
 
 def _missing() -> Response:
-    """The page, the same for everybody, that says how to install the dashboard."""
+    """The page, the same for everybody, that explains how to install the dashboard."""
     nonce = secrets.token_urlsafe(16)
     headers = {**COMMON, "Content-Security-Policy": plain_policy(nonce)}
     return HTMLResponse(plain_page("missing", nonce=nonce), 501, headers)

@@ -15,10 +15,10 @@ from nodegate.common.systemfile.private import owner_for, write_private
 from nodegate.core.access import Role
 
 FILE = "passwords"
-SHORTEST = 10
-"""Characters a password has at least: the login's rate limit allows some ten thousand guesses a day."""
-LONGEST = 1024
-"""Characters a password has at most, so that nobody can make the hash function process megabytes."""
+MIN_PASSWORD_LENGTH = 10
+"""The login's rate limit allows some ten thousand guesses a day."""
+MAX_PASSWORD_LENGTH = 1024
+"""Prevents clients from making the hash function process megabytes."""
 
 _HASHER = PasswordHasher()
 
@@ -40,23 +40,22 @@ class Passwords:
             raise Unavailable(f"{self.path} cannot be read: {error.strerror}") from error
         except (ValueError, AttributeError) as error:
             raise Unavailable(
-                f"{self.path} cannot be understood: {error}; remove it and set the passwords anew"
+                f"{self.path} cannot be understood: {error}; remove it and set the passwords again"
             ) from error
 
     def role_of(self, password: str) -> Role | None:
-        """The role with that password, None if there is none. Takes a tenth of a second of CPU and 64 MiB on purpose:
-        call it in a thread. Raises as `hashes`."""
-        if len(password) > LONGEST:
+        """The password's role, or None. Deliberately takes 0.1 s of CPU and 64 MiB: use a thread. Raises as `hashes`."""
+        if len(password) > MAX_PASSWORD_LENGTH:
             return None
         return next((role for role, known in self.hashes().items() if _matches(known, password)), None)
 
     def check(self, role: Role, password: str) -> None:
         """Raises BadDocument for a password that the role cannot have: too short, too long, or the other role's."""
-        if not SHORTEST <= len(password) <= LONGEST:
-            message = f"a password has {SHORTEST} to {LONGEST} characters, this one has {len(password)}"
+        if not MIN_PASSWORD_LENGTH <= len(password) <= MAX_PASSWORD_LENGTH:
+            message = f"a password has {MIN_PASSWORD_LENGTH} to {MAX_PASSWORD_LENGTH} characters, this one has {len(password)}"
             raise BadDocument.at("password", message)
         if any(other is not role and _matches(known, password) for other, known in self.hashes().items()):
-            message = "the other role has this password already: nodegate could not tell who logs in"
+            message = "the other role has this password already: logins would be ambiguous"
             raise BadDocument.at("password", message)
 
     def put(self, role: Role, password: str) -> None:
@@ -85,9 +84,9 @@ def _matches(known: str, password: str) -> bool:
 
 
 WINDOW = 60.0
-PER_CLIENT = 5
+MAX_FAILURES_PER_CLIENT = 5
 """Failures allowed for one address within `WINDOW`: enough for typing errors."""
-IN_ALL = 30
+MAX_FAILURES_TOTAL = 30
 """Failures allowed for all addresses together within `WINDOW`, against guessing from many addresses. More need not be
 remembered."""
 
@@ -96,12 +95,15 @@ class Throttle:
     """Counts failures in a sliding window."""
 
     def __init__(self) -> None:
-        self._failures: deque[tuple[str, float]] = deque(maxlen=IN_ALL)
+        self._failures: deque[tuple[str, float]] = deque(maxlen=MAX_FAILURES_TOTAL)
 
     def wait(self, client: str, now: float) -> float:
         """Seconds that `client` has to wait before it may try, 0 for none."""
         mine = [at for known, at in self._failures if known == client]
-        return max(_wait([at for _, at in self._failures], IN_ALL, now), _wait(mine, PER_CLIENT, now))
+        return max(
+            _wait([at for _, at in self._failures], MAX_FAILURES_TOTAL, now),
+            _wait(mine, MAX_FAILURES_PER_CLIENT, now),
+        )
 
     def failed(self, client: str, now: float) -> None:
         """Count a failure. Call it before the password is checked, so that parallel attempts count too."""
@@ -115,6 +117,6 @@ class Throttle:
             self._failures.remove(latest)
 
 
-def _wait(times: Sequence[float], most: int, now: float) -> float:
-    """Seconds until the oldest of the latest `most` failures leaves the window."""
-    return max(0.0, times[-most] + WINDOW - now) if len(times) >= most else 0.0
+def _wait(times: Sequence[float], limit: int, now: float) -> float:
+    """Seconds until the oldest of the latest `limit` failures leaves the window."""
+    return max(0.0, times[-limit] + WINDOW - now) if len(times) >= limit else 0.0

@@ -10,15 +10,16 @@ from typing import Any
 from nodegate.core.access import Role
 from nodegate.web.dashboard.formats import UTC_ZONE, Zone
 
-OWN = secrets.token_hex(16)
-"""The proof of nodegate's own session, in which the first pages are built before anybody asks for them."""
+INTERNAL_PROOF = secrets.token_hex(16)
+"""The proof of nodegate's internal session, which preloads the first pages."""
 MAX_SESSIONS = 1000
-"""Sessions at most; a new one replaces the one that was idle longest. Each needed a correct password."""
+"""At this limit a new session evicts the longest idle one. Each needed a correct password."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Session:
-    """One login. `proof` is the hash of the password that was used, or the token: when that changes, the session ends. `theme` is light, dark, or auto for the device's own setting; `zone` is that of all times."""
+    """One login. `proof` is the hash of the password used, or the token: when that changes, the session ends. `theme` is
+    light, dark, or auto for the device's setting; `zone` is the time zone for display."""
 
     id: str
     role: Role
@@ -30,15 +31,14 @@ class Session:
 
 
 class Sessions:
-    """All sessions of this process, by id, which nobody can guess: it is the value of their cookies.
+    """All sessions of this process, by unguessable id, which is the cookie's value.
 
-    `is_current` says whether a session's proof is still valid. `idle` and `longest` are the seconds after which a session
-    ends: without a click, and in any case.
-    """
+    `is_current` checks that a session's proof is still valid. `idle` is the idle timeout and `max_age` the absolute
+    lifetime, in seconds."""
 
-    def __init__(self, *, idle: float, longest: float, is_current: Callable[[Role, str], bool]) -> None:
+    def __init__(self, *, idle: float, max_age: float, is_current: Callable[[Role, str], bool]) -> None:
         self._idle = idle
-        self._longest = longest
+        self._max_age = max_age
         self._is_current = is_current
         self._by_id: dict[str, Session] = {}
 
@@ -60,7 +60,7 @@ class Sessions:
         return session
 
     def change(self, session_id: str, **fields: Any) -> None:
-        """Note in fields of the session when it was `used`, which begins the idle time again, or what the viewer has chosen."""
+        """Update the session's preferences, or `used`, which restarts the idle timeout."""
         if (session := self._by_id.get(session_id)) is not None:
             self._by_id[session_id] = replace(session, **fields)
 
@@ -70,6 +70,6 @@ class Sessions:
     def _is_valid(self, session: Session, now: float) -> bool:
         return (
             now - session.used <= self._idle
-            and now - session.began <= self._longest
-            and (session.proof == OWN or self._is_current(session.role, session.proof))
+            and now - session.began <= self._max_age
+            and (session.proof == INTERNAL_PROOF or self._is_current(session.role, session.proof))
         )

@@ -20,17 +20,17 @@ from nodegate.web.dashboard.files import Files, ScriptNonces, preload
 from nodegate.web.dashboard.frame import PAGES, Build, open_page
 from nodegate.web.dashboard.hub import Hub
 from nodegate.web.dashboard.pages import node
-from nodegate.web.dashboard.sessions import OWN
+from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 
 log = logging.getLogger("nodegate.dashboard")
 
-FIRST = ("/", "/nodes")
+PRELOADED_PAGES = ("/", "/nodes")
 """Pages that are built in advance; together they use all elements and files."""
-PREPARED_WITHIN = 1.0
-"""Seconds for which the first viewer waits for that: a gateway that is busy with 10,000 nodes needs most of a minute."""
-BUILT_WITHIN = 60.0
-"""Seconds that a page has to be built. After NiceGUI's own three, a gateway on a busy machine would answer with an error."""
-RECONNECT = 25.0
+PRELOAD_TIMEOUT = 1.0
+"""Seconds that the first viewer waits for preloading: a gateway busy with 10,000 nodes needs most of a minute."""
+BUILD_TIMEOUT = 60.0
+"""Seconds to build a page. With NiceGUI's default of three, a gateway on a busy machine would return an error."""
+RECONNECT_TIMEOUT = 25.0
 """Seconds for which a page without a connection is kept, as when a phone changes its network."""
 
 
@@ -47,7 +47,7 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
     host = FastAPI(openapi_url=None, docs_url=None, redoc_url=None)
     ui.run_with(
         host, mount_path=prefix, title="nodegate", dark=None, language="en-US", tailwind=False,
-        binding_refresh_interval=None, reconnect_timeout=RECONNECT, message_history_length=50,
+        binding_refresh_interval=None, reconnect_timeout=RECONNECT_TIMEOUT, message_history_length=50,
         gzip_middleware_factory=None, show_welcome_message=False,
         favicon=Path(__file__).parent / "assets" / "favicon.svg",
     )  # fmt: skip
@@ -56,7 +56,7 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
         preparing = asyncio.create_task(_preload(hub, files, prefix), name="prepare the dashboard")
         tasks = (preparing, asyncio.create_task(hub.run(), name="dashboard"))
         try:
-            await asyncio.wait([preparing], timeout=PREPARED_WITHIN)
+            await asyncio.wait([preparing], timeout=PRELOAD_TIMEOUT)
             yield files
         finally:
             for task in tasks:
@@ -67,9 +67,9 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
 async def _preload(hub: Hub, files: ASGIApp, prefix: str) -> None:
     """Build the first pages in advance, with a temporary session."""
     sessions, now = hub.sessions, hub.now()
-    viewer = sessions.begin(Role.VIEWER, OWN, now)
+    viewer = sessions.begin(Role.VIEWER, INTERNAL_PROOF, now)
     try:
-        await preload(files, [f"{prefix}{path}" for path in FIRST], viewer)
+        await preload(files, [f"{prefix}{path}" for path in PRELOADED_PAGES], viewer)
     except Exception:  # the pages work without it, only more slowly
         log.exception("the dashboard's pages could not be prepared because of an internal error")
     finally:
@@ -80,7 +80,7 @@ async def _preload(hub: Hub, files: ASGIApp, prefix: str) -> None:
 
 
 def _add(hub: Hub, path: str, title: str, build: Build) -> None:
-    @ui.page(path, title=f"{title} · nodegate", response_timeout=BUILT_WITHIN)
+    @ui.page(path, title=f"{title} · nodegate", response_timeout=BUILD_TIMEOUT)
     async def show(client: Client, request: Request) -> None:
         name = title or request.path_params["node_id"]
         await open_page(hub, client, request, name, path.partition("/{")[0], build)

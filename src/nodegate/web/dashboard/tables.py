@@ -1,6 +1,6 @@
-"""Tables that several pages have. Requests that went wrong, each with the way to its explanation and to what would let it through; one
-node's by method, from the newest part of the access log: HAProxy counts by node and by method, but not by both; and nodes behind
-providers, with calls, what is left of quotas, and money: where there are none, nothing is shown."""
+"""Tables shared by several pages: failed requests, a node's traffic by method, and providers' calls, quotas and costs.
+
+Traffic by method comes from the end of the access log, because HAProxy counts by node and by method, but not by both."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.model import Instant
 from nodegate.core.access_line import AccessLine
 from nodegate.core.policy.controls import control_of
-from nodegate.core.policy.limits import CLOSED, remedy
+from nodegate.core.policy.limits import CLOSED_METHOD_RULES, remedy
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.requests import RequestRow
 from nodegate.monitoring.telemetry.access_log import newest
@@ -27,8 +27,8 @@ from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
 
-SHOWN = 1000
-"""Requests that a table has at most."""
+MAX_REQUESTS = 1000
+"""Maximum number of requests in a table."""
 COLUMNS = (
     Column(
         "time", "When", "time", key="time", href=lambda row: search_page(row["id"]) if row["id"] else None,
@@ -39,24 +39,23 @@ COLUMNS = (
         under=lambda row: row["rule"] or (f"status {row['status']}" if row["status"] else ""),
     ),
     Column("client", "Client", "code", key="client"),
-    Column("asked", "Asked for", "code", key="asked"),
-    Column("reason", "What the client was told", "reasons"),
+    Column("asked", "Requested", "code", key="asked"),
+    Column("reason", "Message to the client", "reasons"),
     Column("node", "Node", key="node", extra=True),
 )  # fmt: skip
 
 
-def let_through(frame: Frame, kind: str, rule: str | None, method: str | None, client: str) -> None:
-    """A link to the page that offers to let such requests through; none for those who may not, and where no single value
-    would do."""
+def allow_link(frame: Frame, kind: str, rule: str | None, method: str | None, client: str) -> None:
+    """Link to the policy change that would allow such requests; omitted for viewers, or if no single value would do."""
     policies = frame.context.policies
     if not frame.may_write or rule is None or kind not in policies.kinds():
         return
     policy = policies.loaded(kind).policy
     if remedy(policy, rule, method=method, client=client) is not None:
-        if rule in CLOSED and method and (effect := control_of(policy, method)):
+        if rule in CLOSED_METHOD_RULES and method and (effect := control_of(policy, method)):
             ui.label(f"Warning: {method} controls the node: it {effect}.").classes("faults")
-        asked = urlencode({"kind": kind, "rule": rule, "method": method or "", "client": client})
-        link("Let it through", f"{ROOT}/policy?{asked}#change").classes("main")
+        query = urlencode({"kind": kind, "rule": rule, "method": method or "", "client": client})
+        link("Allow it", f"{ROOT}/policy?{query}#change").classes("main")
 
 
 def errors_card(frame: Frame, title: str, empty: str, of: str | None) -> None:
@@ -73,20 +72,20 @@ def errors_card(frame: Frame, title: str, empty: str, of: str | None) -> None:
             period = {"since": since or Instant(0.0), "until": until or Instant(inf)}
             try:
                 directory = frame.context.directory
-                found = await latest_requests(directory, of, limit=SHOWN, unwell=True, **period)
+                found = await latest_requests(directory, of, limit=MAX_REQUESTS, unwell=True, **period)
             except NodegateError as error:
                 note.set_text(str(error))
                 return
             note.set_text("")
-            table.show(alike(found.requests))
+            table.show(group_errors(found.requests))
 
         chosen = table.period(read)
-        button("Read again", read)
+        button("Refresh", read)
         ui.timer(0, read, once=True)  # once the page is there: the log may have a gigabyte
 
 
-def alike(requests: Iterable[RequestRow]) -> list[dict[str, Any]]:
-    """Equal errors of one client as one row: the newest, with their `count`; `requests` are the newest first."""
+def group_errors(requests: Iterable[RequestRow]) -> list[dict[str, Any]]:
+    """Group a client's identical errors into one row: the newest, with their `count`. `requests` are newest first."""
     groups: dict[tuple[str | None, ...], list[RequestRow]] = {}
     for row in requests:
         key = (row.key or row.client, row.asked, row.verdict, row.rule, row.reason, row.node, str(row.status))
@@ -98,8 +97,7 @@ def alike(requests: Iterable[RequestRow]) -> list[dict[str, Any]]:
 
 
 def read_methods(directory: Path, node_id: str) -> tuple[list[dict[str, Any]], str]:
-    """One row for each method that the node was asked for lately, and a note about the time that they cover; if the log cannot be
-    read, the note says why."""
+    """One row per method that the node served recently, and a note with the period covered or why there is no log."""
     try:
         lines = list(newest(directory))
     except Unavailable:
@@ -122,8 +120,8 @@ def read_methods(directory: Path, node_id: str) -> tuple[list[dict[str, Any]], s
     )
 
 
-def _count(name: str, label: str, place: int) -> Column:
-    return Column(name, label, "number", text=lambda calls: calls.texts[place] or "-")
+def _count(name: str, label: str, index: int) -> Column:
+    return Column(name, label, "number", text=lambda calls: calls.texts[index] or "-")
 
 
 _COUNTS = (
@@ -142,13 +140,11 @@ _METHODS = (Column("id", "Method", text="method", key="method"), *_COUNTS)
 
 
 def providers_card(frame: Frame) -> None:
-    """All nodes behind providers."""
+    """All nodes behind providers; hidden if there are none."""
     _card(frame, "Providers", "node", _NODES, lambda document: document.nodes)
 
 
 def calls_card(frame: Frame, node_id: str) -> None:
-    """The calls of one node by method."""
-
     def its(document: CostsDocument) -> Sequence[object]:
         return next((node.methods for node in document.nodes if node.id == node_id), ())
 

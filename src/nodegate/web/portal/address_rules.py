@@ -1,9 +1,7 @@
-"""Parses the node address that an owner typed, and decides which IP addresses may be probed. Pure.
+"""Parses the node address that an owner typed, and decides which IP addresses may be probed (SSRF protection). Pure.
 
-The tables are those of IANA's special-purpose address registries (IPv4 and IPv6, as of 2025), and the places
-where clouds keep their metadata services. They are written out instead of trusting `is_global`, whose answer
-for several of them differs between patch releases of Python 3.11.
-"""
+The table has IANA's special-purpose address registries (IPv4 and IPv6, as of 2025) and the addresses of cloud metadata
+services. It is spelled out because `is_global` differs for several of them between patch releases of Python 3.11."""
 
 from __future__ import annotations
 
@@ -18,12 +16,11 @@ from nodegate.nodes.kinds import conventions_of
 
 Address = IPv4Address | IPv6Address
 
-MAX_PLACE = 300
+MAX_ADDRESS_CHARS = 300
 LOW_PORTS = frozenset({80, 443})
-"""The only ports below 1024 that are probed: a public form must not be a way to connect to the mail servers and shells
-of others."""
+"""The only ports below 1024 that are probed: a public form must not connect to third parties' mail or SSH servers."""
 
-_TABLE = {
+_SPECIAL_NETWORKS = {
     "this host": ("0.0.0.0/8", "::/128"),
     "the loopback": ("127.0.0.0/8", "::1/128"),
     "a private network": ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7", "fec0::/10"),
@@ -39,61 +36,57 @@ _TABLE = {
     ),
     "an IPv4 address in disguise": ("::ffff:0:0/96", "::/96", "64:ff9b::/96", "64:ff9b:1::/48", "2002::/16"),
 }  # fmt: skip
-_NETWORKS = [(word, ip_network(text)) for word, texts in _TABLE.items() for text in texts]
+_NETWORKS = [(word, ip_network(text)) for word, texts in _SPECIAL_NETWORKS.items() for text in texts]
 _GLOBAL_V6 = IPv6Network("2000::/3")
 
 
 def url_of(text: str, *, kind: str, path: str = "") -> str:
-    """The node's URL from what its owner typed: `HOST`, `HOST:PORT` or a URL. Without a port it gets the default port of
-    its kind, without a path the `path` of its pool.
-
-    Raises ValueError with a message for the owner.
-    """
+    """Build the node's URL from `HOST`, `HOST:PORT` or a URL. The defaults are the kind's port and the pool's `path`.
+    Raises ValueError with a message for the owner."""
     typed = text.strip()
     if not typed:
-        raise ValueError("write the address of your node, such as node.example.org:14265")
-    if len(typed) > MAX_PLACE:
-        raise ValueError(f"a node's address has at most {MAX_PLACE} characters")
+        raise ValueError("enter the address of your node, such as node.example.org:14265")
+    if len(typed) > MAX_ADDRESS_CHARS:
+        raise ValueError(f"a node's address has at most {MAX_ADDRESS_CHARS} characters")
     if "://" not in typed:
         typed = f"http://{_with_port(typed, kind)}"
     scheme, _, rest = typed.partition("://")
-    place, slash, tail = rest.partition("/")
-    if not place.isascii():
-        host, colon, port_text = place.partition(":")
-        place = f"{ascii_host(host)}{colon}{port_text}"
-    url = checked_url(f"{scheme.lower()}://{place}{slash}{tail}")
+    netloc, slash, tail = rest.partition("/")
+    if not netloc.isascii():
+        host, colon, port_text = netloc.partition(":")
+        netloc = f"{ascii_host(host)}{colon}{port_text}"
+    url = checked_url(f"{scheme.lower()}://{netloc}{slash}{tail}")
     own = urlsplit(url).path
     if own not in {"", path}:
         wanted = f"{path} or none" if path else "none"
         raise ValueError(f"the path {own} is not what this fleet uses; the path must be {wanted}")
     _, port = url_host_port(url)
     if port < 1024 and port not in LOW_PORTS:
-        raise ValueError(f"port {port} is not taken: let your node listen on 80, 443, or 1024 and above")
+        raise ValueError(f"port {port} is not allowed: your node must listen on 80, 443, or 1024 and above")
     return url if own else f"{url}{path}"
 
 
 def forbidden(address: str, allowed: Sequence[str] = ()) -> str | None:
-    """Why a node at this IP address is refused, None if it is allowed. `allowed` are networks that are always accepted.
-    Raises ValueError when it is no IP address."""
+    """Why this IP address is refused; None if it is acceptable or in `allowed`. Raises ValueError if it is invalid."""
     ip = ip_address(address)
     if getattr(ip, "scope_id", None) is not None:
         return f"{address} is valid on one network link only"
     if within(address, allowed):
         return None
-    for word, network in _NETWORKS:
+    for description, network in _NETWORKS:
         if ip.version == network.version and ip in network:
-            return f"{address} is {word}, and cannot be reached over the internet"
+            return f"{address} is {description}, and cannot be reached over the internet"
     if isinstance(ip, IPv6Address) and ip not in _GLOBAL_V6:
-        return f"{address} is not an address of the internet"
-    return None if ip.is_global else f"{address} is not an address of the internet"
+        return f"{address} is not a public address"
+    return None if ip.is_global else f"{address} is not a public address"
 
 
 def _with_port(typed: str, kind: str) -> str:
-    """`HOST`, `HOST:PORT`, a bare IPv6 address, each with or without a path, with the kind's port."""
-    place, slash, rest = typed.partition("/")
-    if place.count(":") > 1 and not place.startswith("["):
-        place = f"[{place}]"
+    """Add the kind's default port to a host or bare IPv6 address that has none; a path may follow."""
+    netloc, slash, rest = typed.partition("/")
+    if netloc.count(":") > 1 and not netloc.startswith("["):
+        netloc = f"[{netloc}]"
     port = conventions_of(kind).port
-    if port is not None and not re.search(r":[0-9]*$", place.rpartition("]")[2]):
-        place = f"{place}:{port}"
-    return f"{place}{slash}{rest}"
+    if port is not None and not re.search(r":[0-9]*$", netloc.rpartition("]")[2]):
+        netloc = f"{netloc}:{port}"
+    return f"{netloc}{slash}{rest}"

@@ -1,4 +1,4 @@
-"""The portal's pages as one ASGI application. Works without scripts; every change is a POST of a form."""
+"""The portal's ASGI application. It works without JavaScript; every change is a form POST."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from starlette.types import ASGIApp
 
 from nodegate.common.errors import NodegateError, NotFound, Refused
 from nodegate.nodes.kinds import conventions_of
-from nodegate.web.api.bodies import form_of
+from nodegate.web.api.bodies import read_form
 from nodegate.web.portal.badges import show_badge
 from nodegate.web.portal.check import CheckResult
 from nodegate.web.portal.owners import Owners, owned_node
@@ -30,9 +30,9 @@ _LINKS = {
 }  # fmt: skip
 _DONE = {"pause": "paused", "resume": "resumed", "leave": "left"}
 _NOTES = {
-    "paused": "Paused. Requests under way may finish; there will be no new ones.",
-    "resumed": "Resumed. Your node serves again as soon as it has answered well.",
-    "left": "Done. Your node is on its way out. Thank you for having served.",
+    "paused": "Paused. Requests in flight may finish; there will be no new ones.",
+    "resumed": "Resumed. Your node serves again as soon as it passes its health checks.",
+    "left": "Done. Your node is being removed. Thank you for taking part.",
     "confirmed": "Confirmed. Thank you!",
 }
 _STATIC = {"/style.css": "text/css", "/icon.svg": "image/svg+xml"}
@@ -42,8 +42,6 @@ SESSION_COOKIE = "nodegate_owner"
 
 
 class Portal:
-    """The request handlers of all pages."""
-
     def __init__(self, parts: PortalParts, registrar: Registrar, owners: Owners) -> None:
         self._parts, self._context, self._registrar, self._owners = parts, parts.context, registrar, owners
         self._settings, self._pages = parts.context.settings.portal, parts.pages
@@ -67,7 +65,7 @@ class Portal:
         pages = self._pages
         failures = {HTTPException: pages.not_found, NodegateError: pages.failed, 500: pages.server_error}
         app = Starlette(routes=routes, exception_handlers=failures)  # type: ignore[arg-type]
-        # Starlette would answer `/link/` with a redirect to whatever the Host header says, and without the prefix.
+        # Starlette would redirect `/link/` to the untrusted Host header, and without the path prefix.
         app.router.redirect_slashes = False
         return behind_proxies(app, pages, self._settings.trusted_proxies)
 
@@ -77,19 +75,19 @@ class Portal:
         return self._form(request)
 
     async def register(self, request: Request) -> Response:
-        fields = await form_of(request)
+        fields = await read_form(request)
         try:
-            self._pages.check(request, fields)
+            self._pages.check_csrf(request, fields)
         except Refused as error:
             return self._form(request, 403, values=fields, note=str(error))
         if fields.get("website"):
-            # Nobody sees this field; programs that fill in everything get the usual answer.
+            # Honeypot: the field is hidden, and bots that fill it in get the normal response.
             return self._pages.sent(fields.get("email", ""))
         try:
             email, check_result = await self._registrar.register(fields, _client_of(request))
         except FormErrors as error:
             return self._form(request, 422, values=fields, faults=error.faults)
-        if check_result.good:
+        if check_result.passed:
             return self._pages.sent(email, check_result)
         return self._form(request, 422, values=fields, check_result=check_result)
 
@@ -105,18 +103,18 @@ class Portal:
     # Links
 
     async def show_token(self, request: Request) -> Response:
-        """Show a button that uses the link: mail scanners, which only open links, do not use it up."""
+        """Show a button that redeems the link, so that mail scanners, which only open links, do not use it up."""
         purpose, text = _token_of(request)
         _, registration = await self._registrar.read_link(purpose, text)
-        heading, words, button = _LINKS[purpose]
+        heading, message, button = _LINKS[purpose]
         return self._pages.form(
-            request, "button", heading=heading, text=words, button=button,
+            request, "button", heading=heading, text=message, button=button,
             place=registration.url if purpose is Purpose.CONFIRM else "",
             action=f"{self._pages.base}/{purpose.value}/{text}",
         )  # fmt: skip
 
     async def use_token(self, request: Request) -> Response:
-        """Use the link, after the button was pressed."""
+        """Redeem the link, after the button was pressed."""
         purpose, text = _token_of(request)
         await self._pages.fields(request)
         if purpose is Purpose.CONFIRM:
@@ -130,14 +128,13 @@ class Portal:
         return response
 
     async def renew(self, request: Request) -> Response:
-        """Send a new link in place of an expired one."""
         purpose, text = _token_of(request)
         await self._pages.fields(request)
         try:
             await self._registrar.renew(purpose, text, _client_of(request))
         except FormErrors as error:
             return self._pages.form(request, "link", 422, faults=error.faults)
-        # It goes to an address that the page must not show to whoever found the link.
+        # Do not reveal the address to someone who merely found the link.
         return self._pages.sent("the e-mail address that the old one went to")
 
     async def show_link(self, request: Request) -> Response:
@@ -189,7 +186,7 @@ def _client_of(request: Request) -> str:
 
 
 def _token_of(request: Request) -> tuple[Purpose, str]:
-    """Purpose and text of a link. Raises NotFound for paths that are no links."""
+    """The purpose and token of a link. Raises NotFound for other paths."""
     purpose = {item.value: item for item in _LINKS}.get(request.path_params["purpose"])
     if purpose is None:
         raise NotFound("There is no such page.")

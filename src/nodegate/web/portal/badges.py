@@ -1,4 +1,4 @@
-"""Badges: the status of a node whose status is public, as a small picture for its owner's site (`/badge/{node}.svg`)."""
+"""Status badges (`/badge/{node}.svg`) for owners' sites, for nodes whose status is public."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ from nodegate.core.views.nodes import status_of
 from nodegate.web.portal import queries
 from nodegate.web.portal.parts import PortalParts
 
-MAX_AGE = 60
-"""Seconds for which browsers and proxies may show a badge again without asking."""
+MAX_AGE_SECONDS = 60
+"""Seconds for which browsers and proxies may cache a badge."""
 
 
 async def show_badge(parts: PortalParts, request: Request) -> Response:
-    """The badge; for a node that is not known, or whose status is not public, a grey one, with status 404, which browsers show
-    all the same."""
+    """Serve the badge. An unknown or non-public node gets a grey one with status 404, which browsers still show."""
     name: str = request.path_params["node"]
     snapshot = parts.context.snapshot()
     node = await _public_node(parts, name, snapshot)
@@ -27,7 +26,7 @@ async def show_badge(parts: PortalParts, request: Request) -> Response:
     body = badge(parts.context.settings.portal.title if node is None else name, status).encode()
     tag = f'"{hashlib.sha256(body).hexdigest()[:16]}"'
     headers = {
-        "Cache-Control": f"public, max-age={MAX_AGE}",
+        "Cache-Control": f"public, max-age={MAX_AGE_SECONDS}",
         "ETag": tag,
         "Cross-Origin-Resource-Policy": "cross-origin",
         "Content-Security-Policy": "default-src 'none'",
@@ -59,15 +58,15 @@ _COLOURS = {
     "paused": "#57606a",
     "unknown": "#57606a",
 }
-_CHARACTER = 7
-"""Pixels that one character of 11 px takes, with some room: fonts differ, and nothing here can measure."""
-MAX_LABEL = 40
+_CHAR_WIDTH_PX = 7
+"""Generous width of one 11 px character: fonts differ, and text cannot be measured here."""
+MAX_LABEL_CHARS = 40
 
 
 def badge(label: str, status: str) -> str:
     """An SVG with label and status; an unknown status is grey. It has no script, style or link."""
-    name = label if len(label) <= MAX_LABEL else f"{label[: MAX_LABEL - 1]}…"
-    left, right = _CHARACTER * len(name) + 14, _CHARACTER * len(status) + 14
+    name = label if len(label) <= MAX_LABEL_CHARS else f"{label[: MAX_LABEL_CHARS - 1]}…"
+    left, right = _CHAR_WIDTH_PX * len(name) + 14, _CHAR_WIDTH_PX * len(status) + 14
     colour = _COLOURS.get(status, _COLOURS["unknown"])
     title = escape(f"{name}: {status}", {'"': "&quot;"})
     text = 'font-family="Verdana,DejaVu Sans,sans-serif" font-size="11" fill="#fff" text-anchor="middle"'

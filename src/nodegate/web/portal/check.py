@@ -20,26 +20,24 @@ from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.probe.target import Target, upstreams_of
 from nodegate.web.portal.address_rules import forbidden
-from nodegate.web.portal.advice import Advice, advice_on, facts
+from nodegate.web.portal.advice import Advice, advice_on, format_reading
 
 Resolve = Callable[[str], Awaitable[tuple[str, ...]]]
-Before = Callable[[Sequence[str]], Awaitable[None]]
-"""Gets the addresses that are about to be probed."""
+BeforeProbe = Callable[[Sequence[str]], Awaitable[None]]
+"""Called with the addresses that are about to be probed."""
 
-MOST_ADDRESSES = 3
-"""Addresses of one name that are tried at most, since a DNS answer may have hundreds."""
-TIMEOUT = 5.0
-"""Seconds for one address, as `nodegate check` has it."""
-AT_ONCE = 8
-"""Checks under way at once. More wait for `PATIENCE` seconds, then the page asks to try again."""
-PATIENCE = 10.0
-LOOKUP = 5.0
+MAX_ADDRESSES = 3
+"""Limits the addresses tried per name, since a DNS response may have hundreds."""
+PROBE_TIMEOUT = 5.0
+"""Seconds per address, as in `nodegate check`."""
+MAX_CONCURRENT_CHECKS = 8
+"""Further checks wait up to `QUEUE_TIMEOUT` seconds; then the page asks the user to try again."""
+QUEUE_TIMEOUT = 10.0
+LOOKUP_TIMEOUT = 5.0
 
 
-_NOT_PUBLIC = (
-    "Give the address at which the internet reaches your node: that of your router, if it forwards the port."
-)
-_OTHER = "Give the address of your own node."
+_NOT_PUBLIC = "Enter your node's public address: that of your router, if it forwards the port."
+_NOT_YOUR_NODE = "Enter the address of your own node."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +49,7 @@ class CheckResult:
     facts: str = ""
 
     @property
-    def good(self) -> bool:
+    def passed(self) -> bool:
         return self.address is not None and not any(item.blocking for item in self.advice)
 
 
@@ -64,14 +62,16 @@ class NodeChecker:
 
     def __post_init__(self) -> None:
         self._upstreams = upstreams_of(self.context.settings)
-        self._slots = asyncio.Semaphore(AT_ONCE)
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
 
-    async def check(self, url: str, kind: str, pool: str, *, before: Before | None = None) -> CheckResult:
-        """Check the node at a checked URL. The name is resolved once, all its addresses must be allowed, and only these
-        are probed; `before` is called with them first, and may raise. Raises Unavailable when too many checks are under
-        way, or this machine cannot probe."""
+    async def check(
+        self, url: str, kind: str, pool: str, *, before: BeforeProbe | None = None
+    ) -> CheckResult:
+        """Check the node at a validated URL. The name is resolved once, all its addresses must be allowed, and only
+        those are probed; `before` is called with them first, and may raise. Raises Unavailable if too many checks are
+        in flight, or this machine cannot probe."""
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(QUEUE_TIMEOUT):
                 await self._slots.acquire()
         except TimeoutError as error:
             raise Unavailable("many nodes are being checked just now; try again in a minute") from error
@@ -79,20 +79,22 @@ class NodeChecker:
             addresses = await self.addresses(url)
             if isinstance(addresses, Advice):
                 return CheckResult(advice=(addresses,))
-            check_result, asked = CheckResult(advice=()), addresses[:MOST_ADDRESSES]
+            check_result, probed = CheckResult(advice=()), addresses[:MAX_ADDRESSES]
             if before is not None:
-                await before(asked)
-            for address in asked:
-                check_result = await self._ask(url, kind, pool, address)
-                if check_result.good:
+                await before(probed)
+            for address in probed:
+                check_result = await self._probe(url, kind, pool, address)
+                if check_result.passed:
                     break
             return check_result
         finally:
             self._slots.release()
 
-    async def find(self, places: Mapping[str, tuple[str, str]], *, before: Before) -> tuple[str, CheckResult]:
-        """Check a node as each kind that it may be, until it answers as one: the kind and the result. `places` are URL
-        and pool by kind. `before` is called once for each address. Raises as `check`."""
+    async def detect_kind(
+        self, candidates: Mapping[str, tuple[str, str]], *, before: BeforeProbe
+    ) -> tuple[str, CheckResult]:
+        """Detect the node's kind by trying each of `candidates` (URL and pool by kind); return the kind and the result.
+        `before` is called once per address. Raises as `check`."""
         counted: set[str] = set()
 
         async def count(addresses: Sequence[str]) -> None:
@@ -100,12 +102,12 @@ class NodeChecker:
             counted.update(addresses)
 
         found: dict[str, CheckResult] = {}
-        for kind, (url, pool) in places.items():
+        for kind, (url, pool) in candidates.items():
             found[kind] = await self.check(url, kind, pool, before=count)
             if found[kind].facts:
                 return kind, found[kind]
-        # Only nodes tell of themselves; any other service may be good all the same.
-        kind = next((kind for kind, result in found.items() if result.good), next(iter(found)))
+        # Only blockchain nodes report facts; a plain service may still pass its check.
+        kind = next((kind for kind, result in found.items() if result.passed), next(iter(found)))
         return kind, found[kind]
 
     async def addresses(self, url: str) -> tuple[str, ...] | Advice:
@@ -114,9 +116,9 @@ class NodeChecker:
         found: tuple[str, ...] = (str(ip_address(host)),) if is_address(host) else ()
         if not found:
             try:
-                async with asyncio.timeout(LOOKUP):
+                async with asyncio.timeout(LOOKUP_TIMEOUT):
                     found = await self.look_up(host)
-            except (OSError, UnicodeError):  # TimeoutError is one
+            except (OSError, UnicodeError):  # includes TimeoutError
                 found = ()
         if not found:
             return advice_on(Failure(kind=FailureKind.NAME, text=f"the name {host} does not resolve"))[0]
@@ -124,31 +126,35 @@ class NodeChecker:
             if (why := forbidden(address, self.context.settings.portal.networks)) is not None:
                 return Advice(text=f"{why}.", remedy=_NOT_PUBLIC, blocking=True)
             if self._is_gateway(address, port):
-                return Advice(text=f"{address}:{port} is this gateway itself.", remedy=_OTHER, blocking=True)
+                return Advice(
+                    text=f"{address}:{port} is this gateway itself.", remedy=_NOT_YOUR_NODE, blocking=True
+                )
         return found
 
     def _is_gateway(self, address: str, port: int) -> bool:
-        """Whether the address is this gateway, which would be a request loop, or a private service of this machine, whose
-        firewall lets its own requests in. `portal.networks` can allow other nodes on this machine."""
-        places = {split_host_port(place) for place in self.context.settings.gateway.listen}
-        if (address, port) in places:
+        """True for this gateway, which would create a request loop, or for a private service on this machine, which the
+        host firewall does not protect from local requests. `portal.networks` can allow other nodes on this machine."""
+        listeners = {split_host_port(listen) for listen in self.context.settings.gateway.listen}
+        if (address, port) in listeners:
             return True
-        circle = port in {listening for _, listening in places}
-        return (circle or not within(address, self.context.settings.portal.networks)) and is_here(address)
+        is_loop = port in {listening for _, listening in listeners}
+        return (is_loop or not within(address, self.context.settings.portal.networks)) and is_local(address)
 
-    async def _ask(self, url: str, kind: str, pool: str, address: str) -> CheckResult:
+    async def _probe(self, url: str, kind: str, pool: str, address: str) -> CheckResult:
         adapter = adapter_of(kind)
         options = conventions_of(kind).examination
         node = Node(id="check", url=url, kind=kind, pool=pool, address=address, options=options)
-        settings = self.context.settings.probe.model_copy(update={"timeout": TIMEOUT})
+        settings = self.context.settings.probe.model_copy(update={"timeout": PROBE_TIMEOUT})
         target = Target.of(node, self._upstreams.get(pool))
         observation = await probe_once(adapter, node, settings, self.context.clock, target=target)
-        found = self._judged(observation, adapter, pool)
+        found = self._evaluate(observation, adapter, pool)
         reading = observation.outcome
-        told = facts(reading) if isinstance(reading, Reading) else ""
-        return CheckResult(advice=advice_on(found), address=address, facts=told)
+        summary = format_reading(reading) if isinstance(reading, Reading) else ""
+        return CheckResult(advice=advice_on(found), address=address, facts=summary)
 
-    def _judged(self, observation: Observation, adapter: Adapter, pool: str) -> Failure | tuple[Finding, ...]:
+    def _evaluate(
+        self, observation: Observation, adapter: Adapter, pool: str
+    ) -> Failure | tuple[Finding, ...]:
         reading = observation.outcome
         if isinstance(reading, Failure):
             return reading
@@ -160,25 +166,25 @@ class NodeChecker:
         if view.height is None or reading.height is None or criteria.max_lag is None:
             return findings
         behind = view.height - reading.height
-        # The pool may have advanced between its last pass and this answer, so the allowance is doubled.
+        # The pool may have advanced since the last reconciliation, so the allowance is doubled.
         allowed = 2 * criteria.max_lag + 1
         if abs(behind) <= allowed:
             return tuple(finding for finding in findings if finding.rule != SYNCING)
         lagging = any(finding.rule == "lag" and finding.severity is Status.DOWN for finding in findings)
         if behind > allowed and not lagging:
-            findings += (down("lag", f"{behind:,} heights behind what the other nodes of this fleet have"),)
+            findings += (down("lag", f"{behind:,} behind the height of the other nodes in this fleet"),)
         return findings
 
 
-def is_here(address: str) -> bool:
-    """Whether an IP address belongs to this machine: the kernel then uses it as the source address too. Trying to bind it
-    would prove nothing where `net.ipv4.ip_nonlocal_bind` is set, as it is for shared addresses."""
+def is_local(address: str) -> bool:
+    """True if the IP address belongs to this machine: the kernel then also picks it as the source address. Binding it
+    would prove nothing if `net.ipv4.ip_nonlocal_bind` is set, as it is for virtual IPs."""
     ip = ip_address(address)
     if ip.is_loopback:
         return True
     with socket.socket(socket.AF_INET if ip.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect((address, 9))  # of a datagram socket: nothing is sent
+            probe.connect((address, 9))  # UDP: nothing is sent
         except OSError:
             return False
         return ip_address(str(probe.getsockname()[0]).partition("%")[0]) == ip

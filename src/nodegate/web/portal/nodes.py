@@ -7,45 +7,43 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from nodegate.common.addresses import counted_as, url_host_port
+from nodegate.common.addresses import limit_key_of, url_host_port
 from nodegate.common.errors import BadDocument, Conflict, NotFound
 from nodegate.common.model import Intent, Inventory, Node
 from nodegate.common.ports import Registry
 from nodegate.common.settings import Settings, default_id
-from nodegate.core.access import decided_by_operator, stopped_by_operator
+from nodegate.core.access import operator_override, stopped_by_operator
 from nodegate.nodes.registry.records.node import new_node
 from nodegate.nodes.registry.records.pools import conflicts
-from nodegate.web.api.intents import TRIES, written
+from nodegate.web.api.intents import MAX_ATTEMPTS, write_with_retry
 from nodegate.web.portal.records import Registration
 
 
 @dataclass
 class Nodes:
-    """Writes to the registry. All methods raise Unavailable when it cannot be reached, Conflict when other
-    writers win all tries."""
+    """Registry writes. Methods raise Unavailable if it is unreachable, Conflict if other writers win every attempt."""
 
     registry: Registry
     settings: Settings
 
     async def join(self, registration: Registration, weight: int) -> Node:
-        """Add the registration's node to the registry, or return it if it is there already. Raises BadDocument when it
-        does not fit its pool."""
-        for _ in range(TRIES):
+        """Add the node to the registry, or return the existing one. Raises BadDocument if it does not fit its pool."""
+        for _ in range(MAX_ATTEMPTS):
             inventory = await self.registry.read()
             names = {node.id: node for node in inventory.nodes}
             for name in _ids(registration):
-                held = names.get(name)
-                if held is None:
+                existing = names.get(name)
+                if existing is None:
                     node = self._new(registration, name, weight, inventory)
                     try:
                         return await self.registry.put(node)
                     except Conflict:
-                        break  # somebody took the id just now: look again
-                if (held.url, held.address) == (registration.url, registration.address):
-                    if held.intent is Intent.REMOVE:
-                        raise Conflict(f"the former node {held.id!r} is still being removed")
-                    return held
-        raise Conflict("others kept changing the registry at the same time")
+                        break  # the id was taken concurrently: retry
+                if (existing.url, existing.address) == (registration.url, registration.address):
+                    if existing.intent is Intent.REMOVE:
+                        raise Conflict(f"the former node {existing.id!r} is still being removed")
+                    return existing
+        raise Conflict("too many concurrent changes to the registry")
 
     async def change(self, node_id: str, revise: Callable[[Node], Node]) -> Node:
         """Change the node's record. Raises NotFound when there is none."""
@@ -54,7 +52,7 @@ class Nodes:
             revised = revise(node)
             return node if revised == node else await self.registry.put(revised)
 
-        return await written(self.registry, node_id, write)
+        return await write_with_retry(self.registry, node_id, write)
 
     async def remove(self, node_id: str | None, *, by_owner: bool = False) -> None:
         """Drain and remove the node; does nothing when it is gone already."""
@@ -63,26 +61,26 @@ class Nodes:
                 await self.change(node_id, partial(replace, intent=Intent.REMOVE, by_owner=by_owner))
 
     async def decided_by_operator(self, registration: Registration) -> str:
-        """What an operator has decided about the registration's node, "" for nothing."""
+        """The operator's decision about the registration's node; "" if there is none."""
         if registration.node_id is None:
             return ""
         nodes = {node.id: node for node in (await self.registry.read()).nodes}
-        return decided_by_operator(nodes.get(registration.node_id), registration.weight)
+        return operator_override(nodes.get(registration.node_id), registration.weight)
 
     async def drained_at(self, registration: Registration) -> str:
-        """That an operator has drained or removed another registered node at the same address, "" if none is."""
+        """A reason if an operator has drained or removed a registered node at the same address; otherwise ""."""
         nodes = (await self.registry.read()).nodes
         near = (
-            node for node in nodes if node.address and counted_as(node.address) == registration.counted_as
+            node for node in nodes if node.address and limit_key_of(node.address) == registration.counted_as
         )
         return "an operator has drained a node at this address" if any(map(stopped_by_operator, near)) else ""
 
     async def is_foreign(self, registration: Registration) -> bool:
-        """Whether a node at the registration's host and port is there that was not added by the portal."""
-        place = url_host_port(registration.url)
-        places = (place, (registration.address, place[1]))
+        """True if a node that the portal did not add has the registration's host and port."""
+        endpoint = url_host_port(registration.url)
+        endpoints = (endpoint, (registration.address, endpoint[1]))
         nodes = (await self.registry.read()).nodes
-        return any(node.address is None and url_host_port(node.url) in places for node in nodes)
+        return any(node.address is None and url_host_port(node.url) in endpoints for node in nodes)
 
     def _new(self, registration: Registration, name: str, weight: int, inventory: Inventory) -> Node:
         fields = {

@@ -18,16 +18,16 @@ from nodegate.core.views.registrations import (
     RegistrationsEnded,
 )
 from nodegate.web.portal import queries
+from nodegate.web.portal.lifecycle import registration_event
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import NOT_ENDED, Registration, State
 from nodegate.web.portal.registrations import Registrar
-from nodegate.web.portal.stages import changed
 
 log = logging.getLogger("nodegate.portal")
 
 
 class Operator:
-    """Lists, approves, rejects and bans registrations, as `nodegate.web.api.context.Registrations` says."""
+    """Lists, approves, rejects and bans registrations; implements the `Registrations` protocol of the admin API."""
 
     def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
         self._context, self._store = parts.context, parts.store
@@ -47,13 +47,15 @@ class Operator:
             current, states = queries.get(db, registration_id), (State.WAITING, State.APPROVED)
             approved = queries.change(db, registration_id, states, state=State.APPROVED, reason="")
             if approved is None:
-                raise Conflict(f"registration {current.id} does not wait for approval, it is {current.state}")
+                raise Conflict(
+                    f"registration {current.id} is not waiting for approval, it is {current.state}"
+                )
             queries.release(db, approved)
             return approved, approved != current
 
-        approved, fresh = await self._store.transact(work)
-        if fresh:
-            self._context.alerting.emit(changed(approved, self._clock.now()))
+        approved, is_new = await self._store.transact(work)
+        if is_new:
+            self._context.alerting.emit(registration_event(approved, self._clock.now()))
         return self._row(await self._registrar.admit(approved))
 
     async def reject(self, registration_id: str, reason: str) -> RegistrationRow:
@@ -68,22 +70,22 @@ class Operator:
         return RegistrationBansDocument(bans=await self._store.transact(queries.bans))
 
     async def ban(self, subject: str, reason: str) -> RegistrationsEnded:
-        meant, now = checked_subject(subject), self._clock.now()
-        ban, every = await self._store.transact(
-            lambda db: (queries.save_ban(db, meant, reason, now), queries.listed(db, NOT_ENDED))
+        normalised, now = checked_subject(subject), self._clock.now()
+        ban, registrations = await self._store.transact(
+            lambda db: (queries.save_ban(db, normalised, reason, now), queries.listed(db, NOT_ENDED))
         )
-        its = [one for one in every if queries.matches(meant, one)]
-        ended = [await self._registrar.end(one, State.BANNED, reason) for one in its]
+        matching = [one for one in registrations if queries.matches(normalised, one)]
+        ended = [await self._registrar.end(one, State.BANNED, reason) for one in matching]
         names = tuple(one.id for one in ended if one is not None)
-        log.info("%s may not register any more; %d registrations ended", ban.subject, len(names))
+        log.info("%s is banned from registering; %d registrations ended", ban.subject, len(names))
         return RegistrationsEnded(ban=ban, ended=names)
 
     async def unban(self, subject: str) -> RegistrationBanRow:
         wanted = checked_subject(subject)
-        held = await self._store.transact(lambda db: queries.remove_ban(db, wanted))
-        if held is None:
-            raise NotFound(f"{wanted} is not banned; `nodegate registrations bans` lists who is")
-        return held
+        removed = await self._store.transact(lambda db: queries.remove_ban(db, wanted))
+        if removed is None:
+            raise NotFound(f"{wanted} is not banned; `nodegate registrations bans` lists the bans")
+        return removed
 
     def _row(self, registration: Registration) -> RegistrationRow:
         nodes = self._context.snapshot().nodes if registration.state is State.ACTIVE else ()
@@ -99,7 +101,7 @@ class Operator:
 
 
 def checked_subject(text: str) -> str:
-    """The subject of a ban in its normal form. Raises BadDocument."""
+    """Validate and normalise the subject of a ban. Raises BadDocument."""
     typed = text.strip()
     try:
         if typed.startswith("@"):
@@ -118,5 +120,5 @@ def _state(text: str) -> State:
     try:
         return State(text)
     except ValueError as error:
-        message = f"{text!r} is no state; there are {', '.join(State)}"
+        message = f"{text!r} is not a state; expected one of {', '.join(State)}"
         raise BadDocument.at("request", message, key="state") from error

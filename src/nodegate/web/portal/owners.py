@@ -1,4 +1,4 @@
-"""The owners' sessions, what owners can do with their nodes, and how a node's page shows it."""
+"""Owners' sessions, their actions on their nodes, and the data for their page."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 from nodegate.common.errors import NotFound, Refused
 from nodegate.common.model import Instant, Intent, Seconds, Snapshot, Status
 from nodegate.common.settings.sections import PortalSettings
-from nodegate.core.access import as_owner_wants
+from nodegate.core.access import with_owner_intent
 from nodegate.core.views.formats import span
 from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
@@ -18,7 +18,7 @@ from nodegate.web.portal import queries
 from nodegate.web.portal.pages import LinkExpired
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import OPEN, Registration, State
-from nodegate.web.portal.registrations import USED, Registrar
+from nodegate.web.portal.registrations import LINK_USED, Registrar
 from nodegate.web.portal.tokens import Purpose
 
 log = logging.getLogger("nodegate.portal")
@@ -34,10 +34,10 @@ class Owners:
         self._clock, self._registrar = parts.context.clock, registrar
 
     async def open(self, text: str) -> str:
-        """Use an owner's link; returns the session's token. Raises as `Registrar.read_link`."""
+        """Redeem an owner's link; return the session token. Raises as `Registrar.read_link`."""
         token, registration = await self._registrar.read_link(Purpose.OWNER, text)
         if not await self._store.transact(lambda db: queries.use_link(db, token.nonce, token.expires)):
-            raise LinkExpired(USED)
+            raise LinkExpired(LINK_USED)
         return self.session(registration)
 
     def session(self, registration: Registration) -> str:
@@ -51,7 +51,7 @@ class Owners:
         """All registrations of the session's owner, the newest first. Raises Refused when the session has ended."""
         token = self._parts.signer.read(Purpose.SESSION, session)
         if token.expired(self._clock.now()):
-            raise Refused("You have been signed out, because it was a while ago that you used your link.")
+            raise Refused("You have been signed out, because your session has expired.")
         if await self._store.transact(lambda db: queries.link_used(db, token.nonce)):
             raise Refused("You have signed out.")
 
@@ -75,32 +75,36 @@ class Owners:
             raise NotFound("You have no such node, or it has left already.")
         if action == "leave":
             held = await self._nodes.decided_by_operator(mine)
-            after = await self._registrar.end(mine, State.LEFT, "its owner took it out", held=held)
+            after = await self._registrar.end(mine, State.LEFT, "its owner removed it", held=held)
         elif mine.node_id is None or action not in _INTENTS:
             raise NotFound("That cannot be done with this node now.")
         else:
-            await self._nodes.change(mine.node_id, lambda node: as_owner_wants(node, _INTENTS[action]))
+            await self._nodes.change(mine.node_id, lambda node: with_owner_intent(node, _INTENTS[action]))
             after = await self._store.transact(
                 lambda db: queries.change(db, mine.id, OPEN, out_since=None, told_at=None)
             )
-        if after is None:  # an operator, or a second click, was quicker
+        if after is None:  # an operator, or a second click, ended it first
             raise NotFound("You have no such node, or it has left already.")
         log.info("the owner of %s chose to %s", mine.node_id or mine.url, action)
 
 
-_ENDED = {
-    State.LEFT: "You took this node out.",
-    State.REMOVED: "This node was taken out of the fleet.",
+_STATE_DESCRIPTIONS = {
+    State.LEFT: "You removed this node.",
+    State.REMOVED: "This node was removed from the fleet.",
     State.REJECTED: "The operator rejected this node.",
     State.BANNED: "The operator no longer accepts nodes from here.",
     State.UNCONFIRMED: "Confirm it with the link that we sent you by mail.",
-    State.WAITING: "Confirmed. The operator now looks at it; you get a mail.",
-    State.APPROVED: "Accepted. It joins as soon as the fleet's registry can be written.",
+    State.WAITING: "Confirmed. The operator will review it, and you will get a mail.",
+    State.APPROVED: "Accepted. It joins as soon as the fleet's registry is available.",
 }
 _STATUS = {
-    Status.UP: ("up", "good", "Your node is well and serves."),
+    Status.UP: ("up", "good", "Your node is healthy and serving."),
     Status.DEGRADED: ("degraded", "mild", "Your node serves, but gets less traffic than it could."),
-    Status.DOWN: ("out", "bad", "Your node gets no traffic. It serves again by itself once it answers well."),
+    Status.DOWN: (
+        "out",
+        "bad",
+        "Your node gets no traffic. It serves again automatically once it is healthy.",
+    ),
     Status.UNKNOWN: ("checking", "plain", "Your node is being checked."),
 }
 
@@ -108,11 +112,10 @@ _STATUS = {
 def owned_node(
     registration: Registration, snapshot: Snapshot, now: Instant, settings: PortalSettings
 ) -> dict[str, Any]:
-    """The node as its owner sees it, by the names that the template of the page uses."""
     active = registration.state is State.ACTIVE and registration.node_id is not None
     detail = node_detail(snapshot, registration.node_id or "") if active else None
     intent = None if detail is None else detail.intent
-    status, tone, description = _judged(registration, detail)
+    status, tone, description = _display_status(registration, detail)
     progress = None
     if active and settings.probation > 0 and registration.weight is not None:
         progress = min(100, int(100 * registration.proven / settings.probation))
@@ -137,33 +140,33 @@ def owned_node(
     }
 
 
-def _judged(registration: Registration, detail: NodeDetail | None) -> tuple[str, str, str]:
+def _display_status(registration: Registration, detail: NodeDetail | None) -> tuple[str, str, str]:
     if registration.state is not State.ACTIVE:
         tone = "plain" if registration.state in OPEN else "mild"
-        return registration.state.value, tone, _ENDED[registration.state]
+        return registration.state.value, tone, _STATE_DESCRIPTIONS[registration.state]
     if detail is None:
         return "joining", "plain", "Your node has just joined; it is checked in a moment."
     if detail.intent is Intent.DRAIN:
         who = "You have" if detail.by_owner else "The operator of this fleet has"
         return "paused", "mild", f"{who} paused this node; it gets no new requests."
     if detail.intent is Intent.REMOVE:
-        return "leaving", "mild", "Requests under way finish, then this node is gone."
+        return "leaving", "mild", "This node is removed once its requests in flight have finished."
     return _STATUS[detail.status]
 
 
 def _facts(registration: Registration, detail: NodeDetail | None) -> tuple[tuple[str, str], ...]:
-    """What is known, in the order in which it matters to an owner."""
+    """The node's statistics, the most relevant to an owner first."""
     if detail is None:
         return ()
     found = (
         ("Requests served", None if detail.requests is None else f"{detail.requests:,}"),
         ("of these failed", None if detail.errors is None else f"{detail.errors:,}"),
-        ("Under way now", None if detail.sessions is None else f"{detail.sessions:,}"),
+        ("In flight", None if detail.sessions is None else f"{detail.sessions:,}"),
         ("Height", None if detail.height is None else f"{detail.height:,}"),
         ("Behind the fleet", None if detail.lag is None else f"{detail.lag:,}"),
-        ("Answers in", None if detail.latency_ms is None else f"{detail.latency_ms:.0f} ms"),
+        ("Latency", None if detail.latency_ms is None else f"{detail.latency_ms:.0f} ms"),
         ("Version", detail.software_version),
-        ("Asked at", registration.address),
+        ("IP address", registration.address),
         ("Status since", detail.since[:16].replace("T", " ") + " UTC" if detail.since else None),
     )
     return tuple((name, value) for name, value in found if value is not None)

@@ -1,5 +1,4 @@
-"""What all pages of the portal have in common: templates, forms that only this site can send, security headers, and errors as
-pages that say what to do."""
+"""Shared parts of the portal's pages: templates, CSRF protection, security headers and error pages."""
 
 from __future__ import annotations
 
@@ -18,15 +17,15 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from nodegate.common.addresses import as_typed
+from nodegate.common.addresses import decode_idna
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.ports import Clock
 from nodegate.common.settings.sections import PortalSettings
 from nodegate.core.views.formats import span
-from nodegate.web.api.bodies import form_of
+from nodegate.web.api.bodies import read_form
 from nodegate.web.api.errors import BROWSER_HEADERS
-from nodegate.web.api.guard import as_forwarded, with_headers
+from nodegate.web.api.middleware import as_forwarded, with_headers
 from nodegate.web.portal.advice import sentence
 from nodegate.web.portal.records import MailKind, Registration
 from nodegate.web.portal.tokens import Purpose, Signer
@@ -34,32 +33,28 @@ from nodegate.web.portal.tokens import Purpose, Signer
 log = logging.getLogger("nodegate.portal")
 
 FORM_COOKIE = "nodegate_form"
-FORM_LIFE = Seconds(4 * 3600.0)
-STALE = (
-    "The form stood open for too long, or your browser keeps no cookies for this site. Please send it again."
-)
+FORM_TTL = Seconds(4 * 3600.0)
+FORM_EXPIRED = "The form has expired, or your browser blocks cookies for this site. Please send it again."
 HEADERS = BROWSER_HEADERS | {
     "Content-Security-Policy": (
         "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
     ),
-    "Referrer-Policy": "no-referrer",  # links carry tokens: no other site must learn them
+    "Referrer-Policy": "no-referrer",  # links carry tokens, which must not leak to other sites
     "Cache-Control": "no-store",
 }
 
 
-NONE: Mapping[str, str] = {}
+EMPTY: Mapping[str, str] = {}
 
 
 class FormErrors(Refused):
-    """Errors in a form, by field."""
-
     def __init__(self, faults: dict[str, str]) -> None:
         super().__init__("; ".join(faults.values()))
         self.faults = faults
 
 
 class RateLimited(Refused):
-    """A rate limit was reached, `what` says which. `seconds` until the next request is accepted."""
+    """A rate limit was reached; `what` describes it. The next request is accepted in `seconds`."""
 
     def __init__(self, what: str, seconds: Seconds) -> None:
         super().__init__(f"{what}. Please come back in {span(seconds)}.")
@@ -71,11 +66,9 @@ class LinkExpired(Refused):
 
 
 class Pages:
-    """Makes pages and mails of the templates, with the portal's title and URLs.
+    """Renders pages and mails, with the portal's title and URLs.
 
-    Against cross-site request forgery a form carries a signed copy of the browser's cookie (double submit), and must come from
-    this site.
-    """
+    Against CSRF, a form carries a signed copy of the browser's cookie (double submit) and must come from this site."""
 
     def __init__(self, settings: PortalSettings, signer: Signer, clock: Clock) -> None:
         self._signer, self._clock = signer, clock
@@ -86,7 +79,7 @@ class Pages:
         if secure:
             self.headers["Strict-Transport-Security"] = "max-age=31536000"
         self._cookie: Any = {"path": f"{self.base}/", "secure": secure, "httponly": True, "samesite": "lax"}
-        """Out of reach of scripts and of other sites' forms."""
+        """Hides cookies from scripts and from cross-site forms."""
         self._templates = Environment(
             loader=PackageLoader("nodegate.web.portal"),
             autoescape=select_autoescape(),  # pages, but not mails, which are plain text
@@ -94,7 +87,7 @@ class Pages:
             trim_blocks=True,
             lstrip_blocks=True,
         )
-        self._templates.filters |= {"span": span, "as_typed": as_typed}
+        self._templates.filters |= {"span": span, "as_typed": decode_idna}
         self._templates.globals |= {
             "title": settings.title,
             "contact": settings.contact,
@@ -106,51 +99,50 @@ class Pages:
         }
 
     def mail(self, kind: MailKind, *, registration: Registration | None, link: str, detail: str) -> str:
-        """A mail: the first line is its subject."""
+        """Render a mail; the first line is its subject."""
         template = self._templates.get_template(f"mail/{kind.value}.txt")
         return template.render(registration=registration, link=link, detail=detail)
 
     def form(
-        self, request: Request, name: str, status: int = 200, *, values: Mapping[str, str] = NONE,
-        faults: Mapping[str, str] = NONE, note: str = "", **others: object,
+        self, request: Request, name: str, status: int = 200, *, values: Mapping[str, str] = EMPTY,
+        faults: Mapping[str, str] = EMPTY, note: str = "", **others: object,
     ) -> Response:  # fmt: skip
-        """A page with a form, and the cookie that protects the form. `values` and `faults` are by the names of its fields."""
+        """Render a page with a form, and set its CSRF cookie. `values` and `faults` are keyed by field name."""
         cookie = request.cookies.get(FORM_COOKIE, "")
         if not 20 <= len(cookie) <= 64 or not cookie.isascii():
             cookie = secrets.token_urlsafe(24)
         now = self._clock.now()
-        token = self._signer.sign(Purpose.FORM, cookie, secrets.token_hex(4), now=now, life=FORM_LIFE)
+        token = self._signer.sign(Purpose.FORM, cookie, secrets.token_hex(4), now=now, life=FORM_TTL)
         fields = {"values": defaultdict(str, values), "faults": defaultdict(str, faults)}
         response = self._page(name, status, form_token=token, note=note, **fields, **others)
         self.set_cookie(response, FORM_COOKIE, cookie)
         return response
 
     async def fields(self, request: Request) -> dict[str, str]:
-        """The fields of a form that this browser got from here. Raises Malformed, Refused."""
-        fields = await form_of(request)
-        self.check(request, fields)
+        """Read a form's fields and check its CSRF token. Raises Malformed, Refused."""
+        fields = await read_form(request)
+        self.check_csrf(request, fields)
         return fields
 
-    def check(self, request: Request, fields: Mapping[str, str]) -> None:
-        """Raises Refused for a form that this browser did not get from here, or that another site sends. A site in the same
-        domain could set the cookie, but not the browser's own `Sec-Fetch-Site` header."""
+    def check_csrf(self, request: Request, fields: Mapping[str, str]) -> None:
+        """Raise Refused for a form that was not issued to this browser, or that another site submits. A site in the
+        same domain could set the cookie, but not the browser's `Sec-Fetch-Site` header."""
         if request.headers.get("sec-fetch-site", "same-origin") not in {"same-origin", "none"}:
             raise Refused("This form comes from another site. Please fill it in here.")
         try:
             token = self._signer.read(Purpose.FORM, fields.get("form", ""))
         except Refused as error:
-            raise Refused(STALE) from error
+            raise Refused(FORM_EXPIRED) from error
         cookie = request.cookies.get(FORM_COOKIE, "")
         known = secrets.compare_digest(token.subject.encode(), cookie.encode())
         if not known or token.expired(self._clock.now()):
-            raise Refused(STALE)
+            raise Refused(FORM_EXPIRED)
 
     def set_cookie(self, response: Response, name: str, value: str, *, life: float | None = None) -> None:
         """Set a cookie; `life` None keeps it until the browser is closed."""
         response.set_cookie(name, value, max_age=None if life is None else int(life), **self._cookie)
 
     def delete_cookie(self, response: Response, name: str) -> None:
-        """Forget a cookie."""
         response.delete_cookie(name, **self._cookie)
 
     def sent(self, email: str, check_result: object = None) -> Response:
@@ -160,7 +152,6 @@ class Pages:
     def _message(
         self, heading: str, text: str, status: int, headers: dict[str, str] | None = None
     ) -> Response:
-        """An error message with a link to the first page."""
         response = self._page("message", status, heading=heading, text=text)
         response.headers.update(headers or {})
         return response
@@ -171,7 +162,7 @@ class Pages:
     async def failed(self, request: Request, error: Exception) -> Response:
         """The page for an error that a handler raises."""
         if isinstance(error, NotFound):
-            return self._message("Not here", str(error), 404)
+            return self._message("Not found", str(error), 404)
         if isinstance(error, Malformed):
             return self._message("That form did not work", str(error), 400)
         if isinstance(error, RateLimited):
@@ -181,13 +172,13 @@ class Pages:
             return self._refused(request, error)
         if isinstance(error, Unavailable):
             log.warning("the portal cannot serve %s: %s", request.url.path.split("/")[1], error)
-            text = "Something that this page needs does not answer just now. Please try again in a minute."
+            text = "A service that this page needs is not responding. Please try again in a minute."
             return self._message("Please try again", text, 503, {"Retry-After": "60"})
         log.error("the portal failed: %s", error)
         return self._message("That did not work", "Please try again in a minute.", 503)
 
     def _refused(self, request: Request, error: Refused) -> Response:
-        """An error message; for a link that does not work any more with a way to a new one."""
+        """An error page; for an invalid link it offers a new one."""
         text, path = sentence(str(error)), request.path_params
         expired = isinstance(error, LinkExpired)
         if not expired and ("token" not in path or request.method != "GET"):
@@ -197,9 +188,8 @@ class Pages:
         return self.form(request, "expired_link", status, heading=heading, text=text, action=action)
 
     async def not_found(self, request: Request, error: HTTPException) -> Response:
-        """The page for an unknown path or method."""
         if error.status_code == 404:
-            return self._message("Not here", "There is no such page.", 404)
+            return self._message("Not found", "There is no such page.", 404)
         return self._message("That did not work", "This page cannot be used in that way.", error.status_code)
 
     async def server_error(self, request: Request, error: Exception) -> Response:
@@ -208,8 +198,7 @@ class Pages:
 
 
 def behind_proxies(app: ASGIApp, pages: Pages, proxies: tuple[str, ...]) -> ASGIApp:
-    """`app` with the client's address from these proxies, without the path prefix that one adds, and with the security headers.
-    WebSockets are not supported."""
+    """Take the client's address from trusted `proxies`, strip the prefix, add security headers. No WebSockets."""
 
     async def served(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -224,6 +213,5 @@ def behind_proxies(app: ASGIApp, pages: Pages, proxies: tuple[str, ...]) -> ASGI
 
 
 def static(path: str, kind: str) -> Response:
-    """A file that comes with the package."""
     content = files("nodegate.web.portal").joinpath("static", path.removeprefix("/")).read_bytes()
     return Response(content, media_type=kind, headers={"Cache-Control": "public, max-age=3600"})

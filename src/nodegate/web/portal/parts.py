@@ -1,4 +1,4 @@
-"""What all parts of one portal share: the gateway, and the portal's own store, keys, pages and nodes."""
+"""The portal's shared dependencies: gateway context, store, signer, pages and nodes."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from nodegate.web.portal.check import NodeChecker, Resolve
 from nodegate.web.portal.nodes import Nodes
 from nodegate.web.portal.pages import Pages
 from nodegate.web.portal.queries import Store
-from nodegate.web.portal.tokens import SHORTEST_KEY, Signer
+from nodegate.web.portal.tokens import MIN_KEY_CHARS, Signer
 
 
 @dataclass(frozen=True)
 class PortalParts:
-    """`send` hands a mail to the server; it raises as `alerting.smtp.send`."""
+    """`send` submits a mail to the server; it raises as `alerting.smtp.send`."""
 
     context: GatewayContext
     send: Callable[[EmailMessage, MailSettings], Awaitable[None]] = send
@@ -29,15 +29,14 @@ class PortalParts:
 
     @cached_property
     def store(self) -> Store:
-        """Registrations, mails and bans."""
         return Store(self.context.directory / "portal.db")
 
     @cached_property
     def signer(self) -> Signer:
-        """Its key is made in the state directory at the first start. Raises Unavailable when that cannot be read."""
+        """Its key is created in the state directory on first start. Raises Unavailable if it cannot be read."""
         path = self.context.directory / "portal.key"
         key = read_token(path)
-        return Signer(key if len(key) >= SHORTEST_KEY else renew_token(path))
+        return Signer(key if len(key) >= MIN_KEY_CHARS else renew_token(path))
 
     @cached_property
     def pages(self) -> Pages:
@@ -49,5 +48,4 @@ class PortalParts:
 
     @cached_property
     def checker(self) -> NodeChecker:
-        """Checks nodes that want to join, or have moved."""
         return NodeChecker(self.context, self.look_up)

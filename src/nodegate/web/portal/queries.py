@@ -1,4 +1,4 @@
-"""The portal's SQLite database, used by one thread of its own, and its queries, as functions of a connection inside a transaction."""
+"""The portal's SQLite database, used on its own thread. Each query takes a connection inside a transaction."""
 
 from __future__ import annotations
 
@@ -11,22 +11,20 @@ from typing import Any
 
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant, Seconds
-from nodegate.common.systemfile.sqlite import Form, SqliteFile, SqliteStore
+from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
 from nodegate.core.views.formats import iso
 from nodegate.core.views.registrations import MailsView, RegistrationBanRow
-from nodegate.monitoring.outbox import LONGEST_DELAY
+from nodegate.monitoring.outbox import MAX_RETRY_DELAY
 from nodegate.web.portal.records import OPEN, Mail, MailKind, Registration, State
 
 DB = sqlite3.Connection
 
 _COLUMNS = tuple(field.name for field in fields(Registration))
-BATCH = 20
-"""Mails that are tried at once."""
-KEPT_ENDED = Seconds(180 * 86_400.0)
-"""How long ended registrations are kept, so that an operator can look up what became of one."""
-
-
-AHEAD = Seconds(60.0)
+MAIL_BATCH_SIZE = 20
+"""Mails tried per batch."""
+ENDED_RETENTION = Seconds(180 * 86_400.0)
+"""How long ended registrations are kept, so that an operator can look up their outcome."""
+MAX_CLOCK_SKEW = Seconds(60.0)
 """How far a stored time may lie in the future: concurrent requests are stored in any order."""
 
 
@@ -41,7 +39,7 @@ def save(db: DB, registration: Registration) -> None:
 
 
 def change(db: DB, registration_id: str, states: Collection[State], **changes: Any) -> Registration | None:
-    """Change a registration that is in one of these states; None for any other one. Raises NotFound."""
+    """Update the registration if it is in one of `states`; otherwise return None. Raises NotFound."""
     current = get(db, registration_id)
     if current.state not in states:
         return None
@@ -52,7 +50,7 @@ def change(db: DB, registration_id: str, states: Collection[State], **changes: A
 
 def get(db: DB, registration_id: str) -> Registration:
     """One registration. Raises NotFound."""
-    for found in _found(db, "id = ?", registration_id):
+    for found in _select(db, "id = ?", registration_id):
         return found
     raise NotFound(f"there is no registration {registration_id!r}; `nodegate registrations list` shows all")
 
@@ -60,20 +58,19 @@ def get(db: DB, registration_id: str) -> Registration:
 def listed(db: DB, states: Iterable[State] = State) -> tuple[Registration, ...]:
     """All registrations in these states, the oldest first."""
     wanted = tuple(states)
-    return _found(db, f"state IN ({', '.join('?' for _ in wanted)}) ORDER BY created_at, id", *wanted)
+    return _select(db, f"state IN ({', '.join('?' for _ in wanted)}) ORDER BY created_at, id", *wanted)
 
 
 def of_owner(db: DB, mailbox: str) -> tuple[Registration, ...]:
     """All registrations with one e-mail address, the newest first."""
-    return _found(db, "mailbox = ? ORDER BY created_at DESC, id", mailbox.lower())
+    return _select(db, "mailbox = ? ORDER BY created_at DESC, id", mailbox.lower())
 
 
 def of_node(db: DB, node_id: str) -> Registration | None:
-    """The registration whose node this is."""
-    return next(iter(_found(db, "node_id = ? AND state = ?", node_id, State.ACTIVE)), None)
+    return next(iter(_select(db, "node_id = ? AND state = ?", node_id, State.ACTIVE)), None)
 
 
-def _found(db: DB, where: str, *values: str) -> tuple[Registration, ...]:
+def _select(db: DB, where: str, *values: str) -> tuple[Registration, ...]:
     rows = db.execute(f"SELECT * FROM registrations WHERE {where}", values)  # noqa: S608 -- no values in it
     return tuple(map(_registration, rows))
 
@@ -87,7 +84,6 @@ def conflicting(db: DB, registration: Registration, *, per_address: int) -> Regi
 
 
 def add_mail(db: DB, mail: Mail) -> None:
-    """Put a mail into the outbox."""
     db.execute(
         "INSERT INTO mails (letter, recipient, registration, created_at, detail, tries, next_at, error) "
         "VALUES (?, ?, ?, ?, ?, 0, ?, '')",
@@ -96,17 +92,16 @@ def add_mail(db: DB, mail: Mail) -> None:
 
 
 def due_mails(db: DB, now: Instant) -> tuple[Mail, ...]:
-    """The mails to try now, first what has been due for longest. A wait of more than `LONGEST_DELAY` comes from a clock that was wrong: such
-    a mail is due too."""
+    """Mails to try now, most overdue first. A wait beyond the maximum delay means a wrong clock, and is due."""
     rows = db.execute(
         "SELECT * FROM mails WHERE given_up = 0 AND (next_at <= ? OR next_at > ?) ORDER BY next_at, id LIMIT ?",
-        (now, now + LONGEST_DELAY + AHEAD, BATCH),
+        (now, now + MAX_RETRY_DELAY + MAX_CLOCK_SKEW, MAIL_BATCH_SIZE),
     )
     return tuple(_mail(row) for row in rows)
 
 
 def mail_sent(db: DB, mail: Mail, now: Instant) -> None:
-    """Delete a mail that the server has accepted; the time to confirm begins with the mail that asks for it."""
+    """Delete a mail that the server has accepted. For a confirmation mail, this starts the time to confirm."""
     db.execute("DELETE FROM mails WHERE id = ?", (mail.id,))
     if mail.kind is MailKind.CONFIRM:
         db.execute(
@@ -116,7 +111,7 @@ def mail_sent(db: DB, mail: Mail, now: Instant) -> None:
 
 
 def mail_failed(db: DB, mail_id: int, error: str, next_at: Instant | None) -> None:
-    """Note a failed attempt. The next one is at `next_at`; None gives the mail up, and keeps it only for the operator."""
+    """Record a failed attempt. The next is at `next_at`; None gives up, and keeps the mail for the operator."""
     db.execute(
         "UPDATE mails SET tries = tries + 1, error = ?, next_at = ?, given_up = ? WHERE id = ?",
         (error, next_at or 0.0, next_at is None, mail_id),
@@ -124,7 +119,7 @@ def mail_failed(db: DB, mail_id: int, error: str, next_at: Instant | None) -> No
 
 
 def outbox(db: DB, now: Instant) -> MailsView:
-    """How the mails go: those that wait, and those that were given up."""
+    """The state of the mail queue: waiting and abandoned mails."""
     waiting = [_mail(row) for row in db.execute("SELECT * FROM mails WHERE given_up = 0 ORDER BY id")]
     failed = [
         _mail(row) for row in db.execute("SELECT * FROM mails WHERE given_up = 1 ORDER BY id DESC LIMIT 50")
@@ -157,7 +152,7 @@ def bans(db: DB) -> tuple[RegistrationBanRow, ...]:
 
 
 def matches(subject: str, registration: Registration) -> bool:
-    """Whether a ban applies to this registration: to its owner, the owner's mail domain, or its address."""
+    """True if the ban covers the registration's owner, the owner's mail domain, or its address."""
     if "@" in subject:
         return subject in {registration.mailbox, f"@{registration.mail_domain}"}
     network, ip = ip_network(subject), ip_address(registration.address)
@@ -165,14 +160,13 @@ def matches(subject: str, registration: Registration) -> bool:
 
 
 def banned(db: DB, registration: Registration) -> bool:
-    """Whether any ban applies to this registration."""
     return any(matches(ban.subject, registration) for ban in bans(db))
 
 
-def hold(db: DB, registration: Registration, why: str, now: Instant) -> None:
-    """Let this node come back only with an operator's approval, because of what one has decided about it; "": nothing."""
-    if why:
-        values = (registration.url, registration.counted_as, why, now)
+def hold(db: DB, registration: Registration, reason: str, now: Instant) -> None:
+    """Require approval before this node can return, because of the operator's decision `reason`; "" does nothing."""
+    if reason:
+        values = (registration.url, registration.counted_as, reason, now)
         db.execute("INSERT OR REPLACE INTO held VALUES (?, ?, ?, ?)", values)
 
 
@@ -186,7 +180,7 @@ def held(db: DB, registration: Registration) -> str:
 
 
 def release(db: DB, registration: Registration) -> None:
-    """Forget what operators have decided about the node at this URL or address."""
+    """Remove the approval requirement for the node at this URL or address."""
     db.execute(
         "DELETE FROM held WHERE url = ? OR counted_as = ?", (registration.url, registration.counted_as)
     )
@@ -202,10 +196,11 @@ def link_used(db: DB, nonce: str) -> bool:
 
 
 def count_request(db: DB, subject: str, now: Instant, *, limit: int, window: Seconds) -> Seconds | None:
-    """Rate limit: count one more request of `subject`. None if that is within `limit` per `window`; else it is not counted,
-    and the result is the seconds to wait. Times in the future, left by a wrong clock, are ignored."""
+    """Rate limit: count a request of `subject` and return None if it is within `limit` per `window`. Otherwise do not
+    count it, and return the seconds to wait. Future times, left by a wrong clock, are ignored."""
     db.execute(
-        "DELETE FROM hits WHERE subject = ? AND (at <= ? OR at > ?)", (subject, now - window, now + AHEAD)
+        "DELETE FROM hits WHERE subject = ? AND (at <= ? OR at > ?)",
+        (subject, now - window, now + MAX_CLOCK_SKEW),
     )
     times = [row["at"] for row in db.execute("SELECT at FROM hits WHERE subject = ? ORDER BY at", (subject,))]
     if len(times) >= limit:
@@ -215,7 +210,6 @@ def count_request(db: DB, subject: str, now: Instant, *, limit: int, window: Sec
 
 
 def prune(db: DB, now: Instant, *, link_life: Seconds) -> None:
-    """Delete expired entries."""
     db.execute("DELETE FROM used WHERE expires <= ?", (now,))
     db.execute("DELETE FROM hits WHERE at <= ?", (now - 86_400.0,))
     # An unconfirmed registration is kept for twice its link's lifetime, so that a new link can be requested.
@@ -224,8 +218,10 @@ def prune(db: DB, now: Instant, *, link_life: Seconds) -> None:
         "AND id NOT IN (SELECT registration FROM mails WHERE given_up = 0)",
         (State.UNCONFIRMED, now - 2 * link_life),
     )
-    db.execute("DELETE FROM registrations WHERE ended_at IS NOT NULL AND ended_at <= ?", (now - KEPT_ENDED,))
-    db.execute("DELETE FROM mails WHERE given_up = 1 AND created_at <= ?", (now - KEPT_ENDED,))
+    db.execute(
+        "DELETE FROM registrations WHERE ended_at IS NOT NULL AND ended_at <= ?", (now - ENDED_RETENTION,)
+    )
+    db.execute("DELETE FROM mails WHERE given_up = 1 AND created_at <= ?", (now - ENDED_RETENTION,))
 
 
 def _registration(row: sqlite3.Row) -> Registration:
@@ -258,17 +254,16 @@ _TABLES = """
     CREATE TABLE hits (subject TEXT NOT NULL, at REAL NOT NULL);
     CREATE INDEX by_subject ON hits (subject, at);
 """
-_HELD = """
+_HELD_TABLE = """
     BEGIN;
     CREATE TABLE held (url TEXT, counted_as TEXT, why TEXT NOT NULL, at REAL NOT NULL, PRIMARY KEY (url, counted_as));
     INSERT OR IGNORE INTO held SELECT url, counted_as, 'an operator has rejected or removed this node', ended_at
         FROM registrations WHERE state = 'rejected' OR state = 'removed' AND reason = 'removed by the operator';
     COMMIT;
 """
-"""Nodes that need an operator's approval to come back. The table joined the others later; to a nodegate that does not
-know it the file is as before."""
-# FULL: a link that was used, or a ban, must outlive a power cut. "nodp": not the registry's file.
-_FORM = Form(
+"""Nodes that need an operator's approval to return. The table was added later; older releases ignore it."""
+# FULL: a used link or a ban must survive a power cut. "nodp" distinguishes the file from the registry's.
+_FORM = DatabaseSpec(
     name="the portal's store", application=0x6E6F6470, schema=1, tables=_TABLES, synchronous="FULL", busy=5.0
 )  # fmt: skip
 
@@ -277,14 +272,14 @@ class _PortalFile(SqliteFile):
     def _connect(self) -> sqlite3.Connection:
         db = super()._connect()
         if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'held'").fetchone() is None:
-            db.executescript(_HELD)
+            db.executescript(_HELD_TABLE)
         db.row_factory = sqlite3.Row
         return db
 
-    def _words(self, error: Exception) -> str:
+    def _error_message(self, error: Exception) -> str:
         return (
             f"the portal's store {self._path} cannot be used: {error}; check the disk, owner and mode. If it is "
-            "damaged, put a backup in its place, or move it away: nodes keep serving, their owners register anew"
+            "damaged, restore a backup, or move it away: nodes keep serving, and their owners must register again"
         )
 
 

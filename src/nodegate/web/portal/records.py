@@ -7,17 +7,17 @@ from enum import StrEnum
 
 from nodegate.common.model import Instant, Seconds
 
-NOTHING = Seconds(0.0)
-LONG_AGO = Instant(0.0)
+ZERO_SECONDS = Seconds(0.0)
+EPOCH = Instant(0.0)
 
 
 class State(StrEnum):
-    UNCONFIRMED = "unconfirmed"  # the mail is on its way; the address is not taken yet
+    UNCONFIRMED = "unconfirmed"  # awaits confirmation by mail; the address is not reserved yet
     WAITING = "waiting"  # confirmed, and an operator has to approve it
-    APPROVED = "approved"  # accepted; its node is written to the registry as soon as that can be
+    APPROVED = "approved"  # accepted; its node is written to the registry as soon as possible
     ACTIVE = "active"  # its node is in the registry
     LEFT = "left"  # its owner removed it
-    REMOVED = "removed"  # out for too long, or an operator removed the node
+    REMOVED = "removed"  # down for too long, or an operator removed the node
     REJECTED = "rejected"  # an operator rejected it
     BANNED = "banned"  # an operator banned its owner or its address
 
@@ -29,10 +29,10 @@ NOT_ENDED = (*OPEN, State.UNCONFIRMED)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Registration:
-    """One node that somebody wants to add. `url` and `address` are where it is; `counted_as` is the address as
-    limits count it. `node_id` is set once it is in the registry (at `joined_at`), `weight` is what was last written there; `paused`
-    is of before the registry knew who has drained a node: `Watch` hands it over. `out_since` is when it stopped serving by its own fault, `told_at` when its owner was
-    told so (before it is confirmed: when the mail with the link went out)."""
+    """A request to add one node. `counted_as` is `address` as the limits count it. `node_id` is set once the node is in
+    the registry (at `joined_at`); `weight` is the last one written there. `paused` predates the registry's `by_owner`,
+    to which `Watch` migrates it. `out_since` is when the node went down, and `told_at` when its owner was notified
+    (before confirmation: when the link was mailed)."""
 
     id: str
     email: str
@@ -49,7 +49,7 @@ class Registration:
     joined_at: Instant | None = None
     ended_at: Instant | None = None
     paused: bool = False
-    proven: Seconds = NOTHING
+    proven: Seconds = ZERO_SECONDS
     weight: int | None = None
     out_since: Instant | None = None
     told_at: Instant | None = None
@@ -81,7 +81,7 @@ class MailKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mail:
-    """A mail that waits in the outbox. Its text is written when it is sent, so that its link's lifetime begins then."""
+    """A queued mail. Its text is rendered when it is sent, so that its link's lifetime starts then."""
 
     kind: MailKind
     recipient: str
@@ -90,12 +90,11 @@ class Mail:
     detail: str = ""
     id: int = 0
     tries: int = 0
-    next_at: Instant = LONG_AGO
+    next_at: Instant = EPOCH
     error: str = ""
 
 
 def mail_to(registration: Registration, kind: MailKind, now: Instant, detail: str = "") -> Mail:
-    """A mail to a registration's owner."""
     return Mail(
         kind=kind,
         recipient=registration.email,

@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
-from nodegate.common.addresses import counted_as
+from nodegate.common.addresses import limit_key_of
 from nodegate.common.errors import NodegateError, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.settings import Settings
@@ -18,17 +18,17 @@ from nodegate.web.portal import queries
 from nodegate.web.portal.address_rules import url_of
 from nodegate.web.portal.advice import sentence
 from nodegate.web.portal.check import CheckResult
+from nodegate.web.portal.lifecycle import probation_weight, registration_event
 from nodegate.web.portal.pages import FormErrors, LinkExpired, RateLimited
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import NOT_ENDED, OPEN, MailKind, Registration, State, mail_to
-from nodegate.web.portal.stages import changed, probation_weight
 from nodegate.web.portal.tokens import Purpose, Token
 
 log = logging.getLogger("nodegate.portal")
 
 HOUR = Seconds(3600.0)
 DAY = Seconds(86_400.0)
-USED = "This link has been used; each link works once."
+LINK_USED = "This link has been used; each link works once."
 
 
 class Registrar:
@@ -42,21 +42,21 @@ class Registrar:
         self.wake_outbox = wake_outbox
 
     async def register(self, form: Mapping[str, str], client: str) -> tuple[str, CheckResult]:
-        """Check the form that came from the address `client`, and its node; if both are good, send a mail. Returns the
-        e-mail address and what was found of the node. The answer does not reveal whether owner and address are known, new or
-        banned: only the mail says that. Raises FormErrors, RateLimited."""
+        """Validate the form from the IP address `client` and check its node; if both pass, send a mail. Returns the
+        e-mail address and the check's result. Only the mail, never the response, reveals whether the owner and address
+        are known, new or banned. Raises FormErrors, RateLimited."""
         kinds = [form["kind"]] if form.get("kind") else list(self.kinds)
-        read = {kind: self._validate(form, kind) for kind in kinds}
-        places = {kind: fields for kind, fields in read.items() if not isinstance(fields, FormErrors)}
-        if not places:
-            raise next(fields for fields in read.values() if isinstance(fields, FormErrors))
+        validated = {kind: self._validate(form, kind) for kind in kinds}
+        valid = {kind: fields for kind, fields in validated.items() if not isinstance(fields, FormErrors)}
+        if not valid:
+            raise next(fields for fields in validated.values() if isinstance(fields, FormErrors))
         checks = self._settings.client_checks
-        await self._limit("You have had many nodes checked", f"client {counted_as(client)}", checks)
-        kind, check_result = await self._parts.checker.find(
-            {kind: (url, pool) for kind, (_, url, pool) in places.items()}, before=self._limit_checks
+        await self._limit("You have had many nodes checked", f"client {limit_key_of(client)}", checks)
+        kind, check_result = await self._parts.checker.detect_kind(
+            {kind: (url, pool) for kind, (_, url, pool) in valid.items()}, before=self._limit_checks
         )
-        email, url, pool = places[kind]
-        if not check_result.good or check_result.address is None:
+        email, url, pool = valid[kind]
+        if not check_result.passed or check_result.address is None:
             return email, check_result
         await self._limit(
             "There were many registrations from this mail domain", f"domain {email.lower().rpartition('@')[2]}",
@@ -64,7 +64,7 @@ class Registrar:
         )  # fmt: skip
         registration = Registration(
             id=secrets.token_hex(8), email=email, url=url, address=check_result.address,
-            counted_as=counted_as(check_result.address), kind=kind, pool=pool,
+            counted_as=limit_key_of(check_result.address), kind=kind, pool=pool,
             state=State.UNCONFIRMED, created_at=self._clock.now(),
         )  # fmt: skip
         foreign = await self._nodes.is_foreign(registration)
@@ -74,15 +74,15 @@ class Registrar:
 
     async def _limit_checks(self, addresses: Sequence[str]) -> None:
         """Limit checks by IP address, not by name: one address can have any number of names. Raises RateLimited."""
-        for subject in dict.fromkeys(f"node {counted_as(address)}" for address in addresses):
+        for subject in dict.fromkeys(f"node {limit_key_of(address)}" for address in addresses):
             await self._limit("This node was checked many times", subject, self._settings.client_checks)
 
     async def read_link(self, purpose: Purpose, text: str) -> tuple[Token, Registration]:
-        """The registration that a link belongs to, without using the link. Raises Refused for a forged link, LinkExpired for
-        one that has expired or was used, or whose registration is no longer stored."""
+        """Look up a link's registration without redeeming the link. Raises Refused for a forged link, and LinkExpired
+        if it has expired or was used, or its registration is no longer stored."""
         token = self._parts.signer.read(purpose, text)
         if await self._store.transact(lambda db: queries.link_used(db, token.nonce)):
-            raise LinkExpired(USED)
+            raise LinkExpired(LINK_USED)
         if token.expired(self._clock.now()):
             raise LinkExpired("This link has expired.")
         try:
@@ -91,8 +91,8 @@ class Registrar:
             raise LinkExpired("The registration that this link belongs to is no longer kept.") from error
 
     async def confirm(self, text: str) -> Registration:
-        """Use a confirmation link. The node joins, or waits for approval; one that was confirmed already, by the mail of a
-        form that was sent twice, stays as it is. Raises as `read_link`, and Refused when somebody else registered the
+        """Redeem a confirmation link: the node joins, or waits for approval. A node that is already confirmed, because
+        the form was sent twice, is unchanged. Raises as `read_link`, and Refused if somebody else has registered the
         address in the meantime."""
         token, registration = await self.read_link(Purpose.CONFIRM, text)
         foreign = await self._nodes.is_foreign(registration)
@@ -101,7 +101,7 @@ class Registrar:
 
         def work(db: sqlite3.Connection) -> tuple[Registration, bool]:
             if not queries.use_link(db, token.nonce, token.expires):
-                raise LinkExpired(USED)
+                raise LinkExpired(LINK_USED)
             current = queries.get(db, token.subject)
             if current.state is not State.UNCONFIRMED:
                 return current, False  # by an earlier mail's link
@@ -111,20 +111,20 @@ class Registrar:
                 return other, False
             if banned or foreign or other:
                 raise Refused(
-                    "This node's address has been registered in the meantime, or is not taken here."
+                    "This node's address has been registered in the meantime, or is not accepted here."
                 )
-            why = queries.held(db, current) or drained
-            state = State.WAITING if self._settings.approval or why else State.APPROVED
-            confirmed = replace(current, state=state, confirmed_at=now, told_at=None, reason=why)
+            reason = queries.held(db, current) or drained
+            state = State.WAITING if self._settings.approval or reason else State.APPROVED
+            confirmed = replace(current, state=state, confirmed_at=now, told_at=None, reason=reason)
             queries.save(db, confirmed)
             if state is State.WAITING:
                 queries.add_mail(db, mail_to(confirmed, MailKind.WAITING, now))
             return confirmed, True
 
-        confirmed, fresh = await self._store.transact(work)
-        if fresh:
+        confirmed, is_new = await self._store.transact(work)
+        if is_new:
             log.info("registration %s of %s is confirmed: %s", confirmed.id, confirmed.url, confirmed.state)
-            self._context.alerting.emit(changed(confirmed, now, Kind.REGISTERED))
+            self._context.alerting.emit(registration_event(confirmed, now, Kind.REGISTERED))
             self.wake_outbox()
         return await self.admit(confirmed)
 
@@ -150,8 +150,8 @@ class Registrar:
             queries.add_mail(db, mail_to(joined, MailKind.WELCOME, now))
             return joined, True
 
-        joined, fresh = await self._store.transact(work)
-        if fresh:
+        joined, is_new = await self._store.transact(work)
+        if is_new:
             log.info("%s joins as %s with weight %d", joined.url, node.id, node.weight)
             self.wake_outbox()
         elif joined.state not in OPEN:  # an operator or its owner has ended it while it joined
@@ -161,14 +161,14 @@ class Registrar:
     async def end(
         self, registration: Registration, state: State, reason: str, *, held: str = ""
     ) -> Registration | None:
-        """End a registration, take its node out, and tell its owner; None when it has ended already. `held` is what an
-        operator has decided about the node: then it comes back only with an approval."""
+        """End a registration, remove its node, and notify its owner; None if it has already ended. `held` is an
+        operator's decision about the node, which then needs approval to return."""
         if registration.state not in NOT_ENDED:
             return None
         now, by_owner = self._clock.now(), state is State.LEFT
-        kind, words = MailKind.REJECTED, reason
+        kind, detail = MailKind.REJECTED, reason
         if by_owner:
-            kind, words = MailKind.REMOVED, "You took it out yourself."
+            kind, detail = MailKind.REMOVED, "You removed it yourself."
         await self._nodes.remove(registration.node_id, by_owner=by_owner)
 
         def work(db: sqlite3.Connection) -> Registration | None:
@@ -176,7 +176,7 @@ class Registrar:
             if ended is not None:
                 queries.hold(db, ended, held, now)
                 if ended.confirmed_at is not None:
-                    queries.add_mail(db, mail_to(ended, kind, now, words))
+                    queries.add_mail(db, mail_to(ended, kind, now, detail))
             return ended
 
         ended = await self._store.transact(work)
@@ -185,20 +185,20 @@ class Registrar:
         if ended.node_id != registration.node_id:  # it joined in the meantime
             await self._nodes.remove(ended.node_id, by_owner=by_owner)
         if ended.confirmed_at is not None:
-            self._context.alerting.emit(changed(ended, now))
+            self._context.alerting.emit(registration_event(ended, now))
         log.info("registration %s of %s is %s: %s", ended.id, ended.url, state, reason or "no reason given")
         self.wake_outbox()
         return ended
 
     async def send_link(self, email: str, client: str, *, wanted: str = "") -> str:
-        """Mail a new link if the address has a registration, and return the address; the answer does not reveal whether it has
-        one. The unconfirmed registration with the id `wanted` is preferred. Raises FormErrors, RateLimited."""
+        """Mail a new link if the address has a registration, and return the address either way. The unconfirmed
+        registration with the id `wanted` is preferred. Raises FormErrors, RateLimited."""
         try:
             email = checked_mailbox(email.strip())
         except ValueError as error:
             raise FormErrors({"email": sentence(str(error))}) from error
         now, limit = self._clock.now(), 3 * self._settings.client_checks
-        await self._limit("You have asked for many links", f"links {counted_as(client)}", limit)
+        await self._limit("You have asked for many links", f"links {limit_key_of(client)}", limit)
 
         def work(db: sqlite3.Connection) -> None:
             if not self._may_mail(db, email.lower(), now):
@@ -222,7 +222,7 @@ class Registrar:
         try:
             registration = await self._store.transact(lambda db: queries.get(db, token.subject))
         except NotFound as error:
-            raise FormErrors({"email": "Write your e-mail address to get a new link."}) from error
+            raise FormErrors({"email": "Enter your e-mail address to get a new link."}) from error
         await self.send_link(registration.email, client, wanted=registration.id)
 
     def _validate(self, form: Mapping[str, str], kind: str) -> FormErrors | tuple[str, str, str]:
@@ -253,23 +253,23 @@ class Registrar:
         if other is not None and other.mailbox == registration.mailbox:
             queries.add_mail(db, mail_to(other, MailKind.KNOWN, now))
         elif other is not None or foreign:
-            why = f"{registration.url}: it is registered already, by somebody else"
-            queries.add_mail(db, mail_to(registration, MailKind.TAKEN, now, why))
+            reason = f"{registration.url}: it is registered already, by somebody else"
+            queries.add_mail(db, mail_to(registration, MailKind.TAKEN, now, reason))
         elif len(mine) >= self._settings.nodes_per_owner:
-            why = f"{registration.url}: you have registered {len(mine)} nodes, which is the most"
-            queries.add_mail(db, mail_to(registration, MailKind.TAKEN, now, why))
+            reason = f"{registration.url}: you have registered {len(mine)} nodes, which is the limit"
+            queries.add_mail(db, mail_to(registration, MailKind.TAKEN, now, reason))
         else:
             queries.add_mail(db, mail_to(registration, MailKind.CONFIRM, now))
             queries.save(db, registration)
 
     def _may_mail(self, db: sqlite3.Connection, mailbox: str, now: Instant) -> bool:
-        """Whether the limit allows one more mail to this address. Requests that send no mail are counted too: otherwise
-        a faster answer would reveal that the address is not registered."""
+        """True if the limit allows another mail to this address. Requests that send no mail are counted too: otherwise
+        a faster response would reveal that the address is not registered."""
         limit = self._settings.recipient_mails
         return queries.count_request(db, f"mail {mailbox}", now, limit=limit, window=HOUR) is None
 
     async def _limit(self, what: str, subject: str, limit: int, window: Seconds = HOUR) -> None:
-        """Count one more request of `subject`. Raises RateLimited, which says `what` there was too much of."""
+        """Count a request of `subject`. Raises RateLimited with the message `what`."""
         now = self._clock.now()
         wait = await self._store.transact(
             lambda db: queries.count_request(db, subject, now, limit=limit, window=window)

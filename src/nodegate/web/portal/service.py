@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from nodegate.context import GatewayContext
-from nodegate.web.api.listen import PUBLIC_SERVER, bound, serve
+from nodegate.web.api.listen import PUBLIC_SERVER, bind_listener, serve
 from nodegate.web.portal.app import Portal
 from nodegate.web.portal.operator import Operator
 from nodegate.web.portal.outbox import MailOutbox
@@ -41,7 +41,7 @@ async def portal_jobs(context: GatewayContext) -> AsyncIterator[dict[str, Callab
     service = PortalService(PortalParts(context))
     context.registrations = service.operator
     try:
-        with bound(address, key="portal.listen", advice="choose another address") as listener:
+        with bind_listener(address, key="portal.listen", advice="choose another address") as listener:
             yield {
                 "registration page": lambda: serve(service.app, listener, **PUBLIC_SERVER),
                 "registrations": service.watch.run,

@@ -1,4 +1,4 @@
-"""Signed texts: links in mails, sessions and forms. Pure: the time is passed in.
+"""Signed tokens for links in mails, sessions and forms. Pure: the time is passed in.
 
 A token is valid for one purpose and one registration until it expires. Its content is not secret: it can be read, but not
 changed or forged. It names the registration, never the e-mail address, because proxies log URLs.
@@ -15,21 +15,20 @@ from itsdangerous import BadData, URLSafeSerializer
 from nodegate.common.errors import Refused
 from nodegate.common.model import Instant, Seconds
 
-MAX_TEXT = 500
-SHORTEST_KEY = 32
+MAX_TOKEN_CHARS = 500
+MIN_KEY_CHARS = 32
 
 
 class Purpose(StrEnum):
     CONFIRM = "confirm"  # the mail address is proven, the node may join
     OWNER = "owner"  # opens the owner's page
     SESSION = "session"  # keeps it open
-    FORM = "form"  # a form that this site gave to this browser
+    FORM = "form"  # CSRF token of a form
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Token:
-    """The content of a signed text: `subject` is a registration's id (for a form: the browser's cookie), `nonce` makes it
-    unique, `expires` is its end."""
+    """A token's content. `subject` is a registration's id (for a form: the browser's cookie); `nonce` makes it unique."""
 
     purpose: Purpose
     subject: str
@@ -41,30 +40,29 @@ class Token:
 
 
 class Signer:
-    """Makes and reads tokens with one key."""
+    """Signs and verifies tokens with one key."""
 
     def __init__(self, key: str) -> None:
-        if len(key) < SHORTEST_KEY:
+        if len(key) < MIN_KEY_CHARS:
             raise ValueError("the portal's key needs at least 32 characters")
         self._key = key
 
     def sign(self, purpose: Purpose, subject: str, nonce: str, *, now: Instant, life: Seconds) -> str:
-        """The text of a token that ends `life` seconds from `now`."""
+        """Sign a token that expires `life` seconds from `now`."""
         return self._serializer(purpose).dumps([subject, nonce, round(now + life)])
 
     def read(self, purpose: Purpose, text: str) -> Token:
-        """The token in `text`, even if it has expired. Raises Refused for anything that was not signed with this key for
-        this purpose, or was changed."""
+        """The token, even if expired. Raises Refused if it was changed, or signed with another key or purpose."""
         serializer = self._serializer(purpose)
         try:
-            if len(text) > MAX_TEXT or not text.isascii():
+            if len(text) > MAX_TOKEN_CHARS or not text.isascii():
                 raise BadData("not one of ours")
             subject, nonce, expires = serializer.loads(text)
             # Base64 can encode the same bytes in several ways; only one of them is accepted.
             if serializer.dumps([subject, nonce, expires]) != text:
                 raise BadData("another spelling")
         except (BadData, ValueError, TypeError) as error:
-            raise Refused("this link was not made here, or was changed on its way") from error
+            raise Refused("this link is invalid, or was altered") from error
         return Token(purpose=purpose, subject=subject, nonce=nonce, expires=Instant(float(expires)))
 
     def _serializer(self, purpose: Purpose) -> URLSafeSerializer:

@@ -11,30 +11,28 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any
 
-from nodegate.common.addresses import counted_as, is_address, url_host_port
+from nodegate.common.addresses import is_address, limit_key_of, url_host_port
 from nodegate.common.errors import Conflict, NodegateError, NotFound
 from nodegate.common.model import Instant, Intent, Node, Seconds, Snapshot, Status
-from nodegate.core.access import decided_by_operator
+from nodegate.core.access import operator_override
 from nodegate.web.portal import queries
 from nodegate.web.portal.advice import Advice
+from nodegate.web.portal.lifecycle import NodeState, next_state, probation_weight, registration_event
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import Mail, Registration, State
 from nodegate.web.portal.registrations import Registrar
-from nodegate.web.portal.stages import NodeState, changed, next_state, probation_weight
 
 log = logging.getLogger("nodegate.portal")
 
-CHECK_EVERY = 2.0
-MOVED_EVERY = Seconds(60.0)
-"""Seconds between two DNS lookups of a node that is out, in case it has moved."""
-MOVES_AT_ONCE = 3
-SAVE_EVERY = Seconds(60.0)
-PRUNE_EVERY = Seconds(3600.0)
+CHECK_INTERVAL = 2.0
+LOOKUP_INTERVAL = Seconds(60.0)
+"""Seconds between DNS lookups of a node that is down, in case it has moved."""
+MAX_LOOKUPS_PER_CHECK = 3
+SAVE_INTERVAL = Seconds(60.0)
+PRUNE_INTERVAL = Seconds(3600.0)
 
 
 class Watch:
-    """Updates all registrations every few seconds."""
-
     def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
         self._parts, self._context, self._store, self._nodes = parts, parts.context, parts.store, parts.nodes
         self._clock, self._settings = parts.context.clock, parts.context.settings.portal
@@ -46,30 +44,32 @@ class Watch:
         self._resolved_at: dict[str, Instant] = {}
 
     async def run(self) -> None:
-        """Check all registrations, for ever."""
         while True:
             await self.check_all()
-            await asyncio.sleep(CHECK_EVERY)
+            await asyncio.sleep(CHECK_INTERVAL)
 
     async def check_all(self) -> None:
         now = self._clock.now()
         elapsed = Seconds(0.0 if self._last is None else now - self._last)
         self._last = now
         await self._prune(now)
-        every, outbox = await self._store.transact(lambda db: (queries.listed(db), queries.outbox(db, now)))
-        self._context.telemetry.set_registrations(Counter(one.state.value for one in every), outbox.waiting)
-        for one in every:
+        registrations, outbox = await self._store.transact(
+            lambda db: (queries.listed(db), queries.outbox(db, now))
+        )
+        self._context.telemetry.set_registrations(
+            Counter(one.state.value for one in registrations), outbox.waiting
+        )
+        for one in registrations:
             if one.state is State.APPROVED:
                 await self._registrar.admit(one)
-        active = [one for one in every if one.state is State.ACTIVE]
+        active = [one for one in registrations if one.state is State.ACTIVE]
         snapshot = self._context.snapshot()
         if snapshot.registry_error is None and snapshot.inventory is not None:
             await self._update_active(active, snapshot, now, elapsed)
         await self._check_moved(active, snapshot, now)
 
     async def _prune(self, now: Instant) -> None:
-        """Delete what has expired, from time to time."""
-        if self._pruned is None or now - self._pruned > PRUNE_EVERY:
+        if self._pruned is None or now - self._pruned > PRUNE_INTERVAL:
             life = Seconds(self._settings.link_life)
             await self._store.transact(lambda db: queries.prune(db, now, link_life=life))
             self._pruned = now
@@ -80,27 +80,27 @@ class Watch:
         inventory = snapshot.inventory
         assert inventory is not None
         nodes = {node.id: node for node in inventory.nodes}
-        verdicts = snapshot.judgement.verdicts
-        fleet_up = any(verdict.status is Status.UP for verdict in verdicts.values())
-        save_all = now - self._saved_at >= SAVE_EVERY
+        health = snapshot.judgement.verdicts
+        fleet_up = any(node_health.status is Status.UP for node_health in health.values())
+        save_all = now - self._saved_at >= SAVE_INTERVAL
         for stored in active:
             key = stored.id, stored.joined_at
             before = replace(stored, proven=max(stored.proven, self._proven.get(key, stored.proven)))
             name = stored.node_id or ""
             if name not in nodes and inventory.read_at <= (stored.joined_at or now):
                 continue  # this inventory was read before the node was written
-            seen = NodeState(node=nodes.get(name), verdict=verdicts.get(name), fleet_up=fleet_up)
+            current = NodeState(node=nodes.get(name), verdict=health.get(name), fleet_up=fleet_up)
             since = Seconds(min(elapsed, now - (stored.joined_at or now)))
-            after, mail = next_state(before, seen, now, since, self._settings)
+            after, mail = next_state(before, current, now, since, self._settings)
             try:
-                after = await self._update_registry(before, after, seen.node)
+                after = await self._update_registry(before, after, current.node)
             except NodegateError as error:
                 log.warning("%s: %s; trying again", name, error)
                 continue
             self._proven[key] = after.proven
-            plain = replace(after, proven=stored.proven) == stored
-            if not plain or mail is not None or (save_all and after.proven != stored.proven):
-                held = decided_by_operator(seen.node, stored.weight) if after.state is State.REMOVED else ""
+            unchanged = replace(after, proven=stored.proven) == stored
+            if not unchanged or mail is not None or (save_all and after.proven != stored.proven):
+                held = operator_override(current.node, stored.weight) if after.state is State.REMOVED else ""
                 await self._save(stored, after, mail, held)
         if save_all:
             self._saved_at = now
@@ -110,7 +110,6 @@ class Watch:
     async def _update_registry(
         self, before: Registration, after: Registration, node: Node | None
     ) -> Registration:
-        """Write the consequences of the new state to the registry."""
         if node is None or before.node_id is None:
             return after
         if after.state is State.REMOVED:
@@ -125,7 +124,7 @@ class Watch:
         if before.weight is None or weight == before.weight:
             return after
         if node.weight != before.weight:
-            return replace(after, weight=None)  # an operator has set it: from now on it is theirs to set
+            return replace(after, weight=None)  # an operator has set the weight: stop managing it
         await self._nodes.change(before.node_id, lambda held: replace(held, weight=weight))
         return replace(after, weight=weight)
 
@@ -133,7 +132,7 @@ class Watch:
         def work(db: sqlite3.Connection) -> bool:
             current = queries.get(db, stored.id)
             if current != stored:
-                return False  # its owner or an operator was quicker
+                return False  # its owner or an operator changed it concurrently
             queries.save(db, after)
             queries.hold(db, after, held, self._clock.now())
             if mail is not None:
@@ -145,24 +144,23 @@ class Watch:
         except NotFound:
             return
         if done and after.state is State.REMOVED:
-            self._context.alerting.emit(changed(after, self._clock.now()))
+            self._context.alerting.emit(registration_event(after, self._clock.now()))
         if done and mail is not None:
             log.info("the owner of %s gets a mail: %s", stored.node_id, mail.kind)
             self._registrar.wake_outbox()
 
     async def _check_moved(self, active: Iterable[Registration], snapshot: Snapshot, now: Instant) -> None:
-        """Find nodes whose name now resolves to another address. The new address is used only after the same check as the
-        first one."""
-        verdicts = snapshot.judgement.verdicts
-        lost = (
+        """Find nodes whose name resolves to a new address, which must pass the first one's check before use."""
+        health = snapshot.judgement.verdicts
+        down = (
             one
             for one in active
-            if (verdict := verdicts.get(one.node_id or "")) is not None
-            and verdict.status is Status.DOWN
+            if (node_health := health.get(one.node_id or "")) is not None
+            and node_health.status is Status.DOWN
             and not is_address(url_host_port(one.url)[0])
-            and now - self._resolved_at.get(one.id, Instant(0.0)) >= MOVED_EVERY
+            and now - self._resolved_at.get(one.id, Instant(0.0)) >= LOOKUP_INTERVAL
         )
-        for registration in islice(lost, MOVES_AT_ONCE):
+        for registration in islice(down, MAX_LOOKUPS_PER_CHECK):
             self._resolved_at[registration.id] = now
             try:
                 await self._use_new_address(registration)
@@ -175,10 +173,10 @@ class Watch:
             return
         check_result = await self._parts.checker.check(registration.url, registration.kind, registration.pool)
         address = check_result.address
-        if not check_result.good or address is None or registration.node_id is None:
+        if not check_result.passed or address is None or registration.node_id is None:
             return
-        place: dict[str, Any] = {"address": address, "counted_as": counted_as(address)}
-        moved = replace(registration, **place)
+        changes: dict[str, Any] = {"address": address, "counted_as": limit_key_of(address)}
+        moved = replace(registration, **changes)
 
         def check(db: sqlite3.Connection) -> None:
             if queries.banned(db, moved) or queries.conflicting(
@@ -187,7 +185,7 @@ class Watch:
                 raise Conflict(f"{address} is banned or taken")
 
         await self._store.transact(check)
-        # The registry first: if the rest fails, the next check notices the move again and repeats it.
+        # Write the registry first: if the second write fails, the next check detects the move and repeats it.
         await self._nodes.change(registration.node_id, lambda held: replace(held, address=address))
-        await self._store.transact(lambda db: queries.change(db, registration.id, tuple(State), **place))
+        await self._store.transact(lambda db: queries.change(db, registration.id, tuple(State), **changes))
         log.info("%s has moved from %s to %s", registration.node_id, registration.address, address)

@@ -3,14 +3,14 @@ from __future__ import annotations
 from inspect import signature
 from pathlib import Path
 
-from nodegate.cli import with_single_options
+from nodegate.cli import flatten_options
 from nodegate.cli.common.options import DaemonOptions
 
 
 def test_the_options_of_a_daemon_stand_where_the_command_takes_them_and_reach_it_as_one_value():
     seen: list[object] = []
 
-    @with_single_options
+    @flatten_options
     def command(*, first: int, options: DaemonOptions, last: int = 2) -> None:
         """Do it."""
         seen.extend((first, options, last))

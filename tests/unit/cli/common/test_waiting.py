@@ -12,8 +12,8 @@ from support.daemon_double import DaemonDouble, a_verdict, an_iri
 def test_where_nothing_moves_on_the_screen_a_new_number_alone_is_told_only_now_and_then(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, every: float, lines: list[int]
 ) -> None:
-    monkeypatch.setattr(waiting, "LOOK_EVERY", 0.0)
-    monkeypatch.setattr(waiting, "NUMBERS_EVERY", every)
+    monkeypatch.setattr(waiting, "POLL_INTERVAL", 0.0)
+    monkeypatch.setattr(waiting, "PROGRESS_INTERVAL", every)
     behind = [f"is down: {lag} heights behind the pool's 1,500,{247 + lag}" for lag in (19, 18, 9)]
     said = [*behind, "waits for new probes"]
     daemon = DaemonDouble()
@@ -26,7 +26,7 @@ def test_where_nothing_moves_on_the_screen_a_new_number_alone_is_told_only_now_a
 
 
 def test_what_happened_during_a_slow_look_is_seen_by_another_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiting, "LOOK_EVERY", 0.0)
+    monkeypatch.setattr(waiting, "POLL_INTERVAL", 0.0)
     now = 0.0
     monkeypatch.setattr(waiting.time, "monotonic", lambda: now)
     daemon = DaemonDouble()
@@ -47,9 +47,9 @@ def test_what_happened_during_a_slow_look_is_seen_by_another_one(monkeypatch: py
     ("serving", "sessions", "websockets", "words"),
     [
         (True, 3, 0, "still gets requests"),
-        (False, 0, 0, "has no requests under way"),
-        (False, 3, 1, "has 2 requests and 1 lasting request under way"),
-        (None, 1, 0, "has 1 request under way"),
+        (False, 0, 0, "has no requests in flight"),
+        (False, 3, 1, "has 2 requests and 1 long-lived request in flight"),
+        (None, 1, 0, "has 1 request in flight"),
     ],
 )
 def test_what_a_drained_node_waits_for_is_counted(
@@ -60,4 +60,4 @@ def test_what_a_drained_node_waits_for_is_counted(
     node = node_detail(daemon.snapshot, "a")
     assert node is not None
     counts = {"serving": serving, "sessions": sessions, "websockets": websockets}
-    assert waiting.under_way(node.model_copy(update=counts)) == words
+    assert waiting.format_in_flight(node.model_copy(update=counts)) == words

@@ -49,8 +49,8 @@ class World:
         self.rows[node.id] = self.row(node.id)
         return None
 
-    async def ask(self, question: Callable[[Any], Any]) -> None:
-        question(self)
+    async def call_api(self, operation: Callable[[Any], Any]) -> None:
+        operation(self)
 
     def revise(self, name: str, changes: Mapping[str, Any]) -> None:
         if "provider" in changes:
@@ -90,12 +90,12 @@ async def tell(world: Any, chapters: Any, *, heard: Mapping[str, list[int]] | No
     world.gateway = SimpleNamespace(
         **{
             name: getattr(world, name)
-            for name in ("url", "add", "ask", "kill", "start", "restart_with", "status")
+            for name in ("url", "add", "call_api", "kill", "start", "restart_with", "status")
         },
         nodes=lambda: _now(world.rows),
     )
     stage = Stage(
-        lab=world, gateway=world.gateway, load=world, question=None, began=time.monotonic(), told=events.append,  # type: ignore[arg-type]
+        lab=world, gateway=world.gateway, load=world, request=None, began=time.monotonic(), on_event=events.append,  # type: ignore[arg-type]
         subscribers=subscribers, provider=SimpleNamespace(calls=world),  # type: ignore[arg-type]
     )  # fmt: skip
     for chapter in chapters:
@@ -113,7 +113,7 @@ HEARD = {"sent": [3, 3], "received": [3, 3], "twice": [0, 0]}
 async def test_the_story_about_nodes_tells_what_the_gateway_did() -> None:
     told = await tell(World("a", "b", "c", "d", "e"), CHAPTERS, heard=HEARD)
     assert told["a node dies"] == "b is out: broken"
-    assert told["nodegate is back"].endswith("(process 7); a is still meant to drain")
+    assert told["nodegate is back"].endswith("(process 7); a still has the intent drain")
     assert told["a node dies for good"].startswith("auto was started instead of e")
     assert told["subscribers heard of every block"] == "3 of 3, 3 of 3, none twice"
 
@@ -121,7 +121,7 @@ async def test_the_story_about_nodes_tells_what_the_gateway_did() -> None:
 async def test_the_story_about_a_provider_ends_with_its_quota() -> None:
     told = await tell(World("a", "b", "c", PROVIDER), WITH_PROVIDER)
     assert told["the last own node dies"] == "the provider serves in their place"
-    assert told["its quota of 350 calls ends"].startswith("the provider was asked 350 times")
+    assert told["its quota of 350 calls ends"].startswith("the provider got 350 calls")
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ GOOD = {"ok": 10, "failed": 0}
 def stage(requests: Mapping[str, int] = GOOD, question: Question | None = None) -> Any:
     load = SimpleNamespace(report=lambda: SimpleNamespace(document=lambda: requests))
     gateway = SimpleNamespace(url="http://127.0.0.1:14267")
-    return SimpleNamespace(load=load, subscribers=None, question=question, gateway=gateway)
+    return SimpleNamespace(load=load, subscribers=None, request=question, gateway=gateway)
 
 
 @pytest.mark.parametrize(
@@ -48,9 +48,9 @@ def test_the_clients_question_can_be_asked_by_hand() -> None:
 
 async def test_what_subscribers_missed_or_heard_twice_is_counted() -> None:
     subscribers = Subscribers("ws://127.0.0.1:1")
-    with pytest.raises(Unavailable, match="heard of no block yet"):
+    with pytest.raises(Unavailable, match="received no block yet"):
         await subscribers.newest()
-    subscribers._heard = [[7, 8, 9], [7, 9], [8, 8, 9, 10]]
+    subscribers._received = [[7, 8, 9], [7, 9], [8, 8, 9, 10]]
     assert await subscribers.newest() == 9
     assert subscribers.document() == {"sent": [3, 3, 3], "received": [3, 2, 4], "twice": [0, 0, 1]}
 

@@ -30,7 +30,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     calls: list[Any] = []
 
     async def audit(hosts: Any, expect: Any, **more: Any) -> tuple[Audit, ...]:
-        calls.append((hosts, expect, more["stranger"]))
+        calls.append((hosts, expect, more["prober"]))
         lost = Audit(host="lost", error=Unavailable("no way there"))
         return Audit(host="here", results=RESULTS, system="Debian", seconds=1.26), lost
 
@@ -74,7 +74,7 @@ def test_each_host_is_audited_once_and_options_of_ssh_reach_it(asked: list[Any],
 @pytest.mark.parametrize("arguments", [("--", "-oProxyCommand=x"), (" ",), ("a", "--from", " ")])
 def test_an_option_of_ssh_is_no_host(arguments: tuple[str, ...], asked: list[Any], command: Command):
     done = command("doctor", *arguments)
-    assert (done.code, "is no host" in done.err, asked) == (3, True, [])
+    assert (done.code, "is not a host" in done.err, asked) == (3, True, [])
 
 
 def test_the_rules_are_listed_and_nothing_is_audited(asked: list[Any], command: Command):

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.cli.lab.attack import outcome
+from nodegate.cli.lab.attack import format_outcome
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.attack_report import AttackReport, Campaign, Sent
+from nodegate.tools.lab.attack_report import AttackCounters, AttackReport, Campaign
 from nodegate.tools.lab.attacks import ATTACKS
 from nodegate.tools.lab.load import LoadReport
 from support.daemon_double import Command
@@ -20,41 +20,46 @@ QUIET = LoadReport(ok=400, latencies=Counter({0.004: 400}))
 HARMED = LoadReport(failed=Counter(timeout=9))
 
 
-def report(sent: Sent, *, during: LoadReport = QUIET, already: frozenset[str] = frozenset()) -> AttackReport:
+def report(
+    sent: AttackCounters, *, during: LoadReport = QUIET, already: frozenset[str] = frozenset()
+) -> AttackReport:
     return AttackReport(
-        attack=ATTACKS[0], sent=sent, quiet={"reads": QUIET}, during={"reads": during}, already=already, seconds=Seconds(1.0)
+        attack=ATTACKS[0], sent=sent, quiet={"reads": QUIET}, during={"reads": during}, already_harmed=already, seconds=Seconds(1.0)
     )  # fmt: skip
 
 
-def text_of(sent: Sent, **more: Any) -> str:
-    return outcome(report(sent, **more))
+def text_of(sent: AttackCounters, **more: Any) -> str:
+    return format_outcome(report(sent, **more))
 
 
 def test_the_rules_that_refused_are_named_the_busiest_first() -> None:
-    sent = Sent(sent=9, by_status={403: 6, 429: 3}, by_rule={"banned": 3, "method-denied": 6})
+    sent = AttackCounters(sent=9, by_status={403: 6, 429: 3}, by_rule={"banned": 3, "method-denied": 6})
     assert text_of(sent) == "refused by method-denied, banned"
 
 
 def test_a_refusal_without_a_rule_is_one_too() -> None:
-    assert text_of(Sent(sent=3, by_status={401: 3})) == "refused"
-    assert text_of(Sent(sent=3, cut=3)) == "refused"
+    assert text_of(AttackCounters(sent=3, by_status={401: 3})) == "refused"
+    assert text_of(AttackCounters(sent=3, cut=3)) == "refused"
 
 
 def test_what_got_through_and_who_was_harmed_is_told_together() -> None:
-    text = text_of(Sent(sent=1, by_status={200: 1}), during=HARMED)
-    assert text == "a node worked on what no node should get; honest clients were harmed (reads)"
+    text = text_of(AttackCounters(sent=1, by_status={200: 1}), during=HARMED)
+    assert text == "a forbidden request reached a node; honest clients were harmed (reads)"
 
 
 def test_harm_of_an_earlier_attack_is_not_blamed_on_this_one() -> None:
-    text = text_of(Sent(sent=1, by_status={403: 1}), during=HARMED, already=frozenset({"reads"}))
-    assert text == "not known: reads had not recovered from the attack before"
+    text = text_of(AttackCounters(sent=1, by_status={403: 1}), during=HARMED, already_harmed=frozenset({"reads"}))
+    assert text == "inconclusive: reads had not recovered from the previous attack"
 
 
 def test_connections_that_did_no_harm_were_borne() -> None:
-    assert text_of(Sent(sent=800, most_open=800)) == "borne, 800 connections at once"
+    assert text_of(AttackCounters(sent=800, max_open=800)) == "tolerated, 800 concurrent connections"
 
 
-REFUSED, HARM = report(Sent(sent=3, by_status={403: 3})), report(Sent(sent=3, cut=1), during=HARMED)
+REFUSED, HARM = (
+    report(AttackCounters(sent=3, by_status={403: 3})),
+    report(AttackCounters(sent=3, cut=1), during=HARMED),
+)
 
 
 @pytest.mark.parametrize(

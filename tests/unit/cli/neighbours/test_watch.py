@@ -6,13 +6,13 @@ import pytest
 
 from nodegate.cli.common.connection import Target
 from nodegate.cli.common.output import Screen
-from nodegate.cli.neighbours.table import watched
+from nodegate.cli.neighbours.table import watch_view
 from nodegate.cli.neighbours.watch import GatewayReporter, _json_line, _lines
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.host.neighbours.tracks import State, Track
 from nodegate.tools.host.neighbours.values import Neighbour
-from nodegate.tools.host.neighbours.watch import Seen
+from nodegate.tools.host.neighbours.watch import PollResult
 from support.daemon_double import TOKEN, DaemonDouble, an_iri, served
 
 
@@ -30,14 +30,14 @@ def track(
 LIVE, DEAD = track("a"), track("b", State.DEAD, 3600.0)
 
 
-def seen(*turned: Track, removed: tuple[str, ...] = (), trouble: str = "") -> Seen:
-    return Seen(rows=(LIVE, DEAD), turned=turned, removed=removed, trouble=trouble)
+def seen(*turned: Track, removed: tuple[str, ...] = (), trouble: str = "") -> PollResult:
+    return PollResult(rows=(LIVE, DEAD), turned=turned, removed=removed, trouble=trouble)
 
 
 def shown(*rows: Track, trouble: str = "") -> list[str]:
     screen = Screen(width=120, highlight=False)
     with screen.capture() as capture:
-        screen.print(watched("http://node", rows, events=("08:00 b is dead",), trouble=trouble))
+        screen.print(watch_view("http://node", rows, events=("08:00 b is dead",), trouble=trouble))
     return [" ".join(line.split()) for line in capture.get().splitlines()]
 
 
@@ -66,7 +66,7 @@ def test_a_journal_gets_each_event_and_each_trouble_once(capsys: pytest.CaptureF
         "watching 2 neighbours of http://node",
         "tcp://b:15600 is dead: nothing new for 60 min",
         "no answer",
-        "tcp://a:15600 brings something again",
+        "tcp://a:15600 is active again",
         "x is removed",
     ]
     _json_line("http://node", seen())
@@ -82,10 +82,10 @@ async def test_the_gateway_gets_what_it_missed_in_order(capsys: pytest.CaptureFi
             GatewayReporter(target, "iri-2")
         reporter = GatewayReporter(target, "iri-1")
         reporter._target = Target(url=url, token="old")
-        reporter.take(seen(DEAD))
+        reporter.enqueue(seen(DEAD))
         assert [await reporter.flush() for _ in range(2)] == [False, False]
         assert capsys.readouterr().err.count("gets its reports later") == 1
         reporter._target = target
-        reporter.take(seen(LIVE))
+        reporter.enqueue(seen(LIVE))
         assert await reporter.flush()
-        assert not reporter._waiting
+        assert not reporter._queue

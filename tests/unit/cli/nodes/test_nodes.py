@@ -129,7 +129,7 @@ def test_no_node_like_that_is_not_taken_for_no_nodes(daemon: DaemonDouble, comma
     daemon.add(an_iri("a"), a_verdict("a"))
     done = command("nodes", "list", "--pool", "eth")
     assert (done.code, done.out) == (0, "")
-    assert "no node is like that" in done.err
+    assert "no node matches" in done.err
     assert "nodes add" not in done.err
 
 
@@ -185,7 +185,7 @@ def test_faults_of_an_added_node_are_named_by_field_and_exit_as_bad_document(
     assert daemon.registry.nodes == {}
     wrong = command("nodes", "add", "http://192.0.2.1", "--kind", "irc")
     assert wrong.code == 3
-    assert "'irc' is no kind of node; known: beacon, evm, hornet, http, iri, rebased" in wrong.err
+    assert "'irc' is not a kind of node; known: beacon, evm, hornet, http, iri, rebased" in wrong.err
     assert len(wrong.err.splitlines()) == 1
 
 
@@ -339,9 +339,9 @@ def test_what_waits_for_a_drained_node_says_what_the_node_still_has(daemon: Daem
     daemon.refresh()
     late = command("nodes", "remove", "b", "--wait", "--timeout", "0.3")
     assert late.code == 4
-    assert "b is not gone after 0.3 s; it has 1 request and 2 lasting requests under way" in late.err
+    assert "b is not gone after 0.3 s; it has 1 request and 2 long-lived requests in flight" in late.err
     late = command("nodes", "drain", "b", "--wait", "--timeout", "0.3")
-    assert "b is not drained after 0.3 s; it has 1 request and 2 lasting requests under way" in late.err
+    assert "b is not drained after 0.3 s; it has 1 request and 2 long-lived requests in flight" in late.err
 
 
 @pytest.mark.parametrize(
@@ -460,7 +460,7 @@ def test_services_for_consul_leave_out_what_leaves_and_say_so(daemon: DaemonDoub
     done = command("nodes", "export", "--to", "consul-json")
     assert [service["id"] for service in json.loads(done.out)["services"]] == ["a", "b"]
     assert done.err.splitlines() == [
-        "b: its intent is drain; Consul has no word for it", "c: its intent is remove; it is left out",
+        "b: its intent is drain; Consul cannot represent it", "c: its intent is remove; it is left out",
     ]  # fmt: skip
     assert "'json' is not consul-json" in command("nodes", "export", "--to", "json").err
 

@@ -60,7 +60,7 @@ def test_a_command_that_fails_stops_the_roll_and_its_node_stays_drained(
     assert done.err.endswith(
         "nodegate: the command for b ended with exit code 1\n"
         "done: a\n"
-        "b stays drained; when it is well: nodegate nodes serve b\n"
+        "b stays drained; when it is healthy: nodegate nodes serve b\n"
         "not done: b, c\n"
         "to go on, give the same command these nodes: b c\n"
     )
@@ -93,7 +93,7 @@ def test_a_node_that_is_not_drained_in_time_serves_again(daemon: DaemonDouble, c
     daemon.servers["a"] = a_server("a", sessions=1)
     done = command("nodes", "roll", "a", "--run", "echo called", "--timeout", "0.3")
     assert (done.code, drained(daemon)) == (4, [])
-    assert "a is not drained after 0.3 s; it has 1 request under way" in done.err
+    assert "a is not drained after 0.3 s; it has 1 request in flight" in done.err
     assert "called" not in done.err
 
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.cli.nodes.roll_rules import fallen, is_back, objection, select, well
+from nodegate.cli.nodes.roll_rules import drain_objection, failed_ids, has_recovered, healthy_ids, select
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Failure, FailureKind, Instant, Intent, Observation, Reading, Seconds, Status
 from nodegate.core.views.models import NodeRow, NodesDocument
@@ -59,22 +59,22 @@ def test_a_node_may_go_while_as_many_stay_well_as_the_planner_keeps(
     )
     first = next(row for row in nodes if row.id == "up0")
     drained = [with_intent(row, Intent.DRAIN) if row is first else row for row in nodes]
-    assert (objection(first, nodes, threshold) is None) is may_go
-    assert objection(first, drained, threshold) == objection(first, nodes, threshold)
-    assert all(objection(row, nodes, threshold) is None for row in nodes if row.status is Status.DOWN)
+    assert (drain_objection(first, nodes, threshold) is None) is may_go
+    assert drain_objection(first, drained, threshold) == drain_objection(first, nodes, threshold)
+    assert all(drain_objection(row, nodes, threshold) is None for row in nodes if row.status is Status.DOWN)
 
 
 def test_a_refusal_has_the_numbers() -> None:
     nodes = rows(a=Status.UP, b=Status.UP, c=Status.DOWN)
-    assert objection(nodes[0], nodes, 0.5) == (
+    assert drain_objection(nodes[0], nodes, 0.5) == (
         "pool main cannot spare a: 1 of 3 nodes would be healthy and serve, at least 2 must (panic_threshold is 50%)"
     )
 
 
 def test_only_a_node_that_was_well_and_is_meant_to_serve_has_fallen() -> None:
-    before = well(rows(a=Status.UP, b=Status.UP, c=Status.DOWN, d=Status.UP))
+    before = healthy_ids(rows(a=Status.UP, b=Status.UP, c=Status.DOWN, d=Status.UP))
     a, b, c, d = rows(a=Status.UP, b=Status.DOWN, c=Status.DOWN, d=Status.DOWN)
-    assert fallen(before, [a, b, c, with_intent(d, Intent.DRAIN)]) == ("b",)
+    assert failed_ids(before, [a, b, c, with_intent(d, Intent.DRAIN)]) == ("b",)
 
 
 @pytest.mark.parametrize(
@@ -97,4 +97,4 @@ def test_a_node_is_back_when_it_answers_and_is_as_well_as_before(
     daemon.add(an_iri("a"), a_verdict("a", status))
     node = node_detail(daemon.snapshot, "a")
     assert node is not None
-    assert is_back(node, before) is back
+    assert has_recovered(node, before) is back

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.cli.nodes.values import parse_headers, parse_options, shown
+from nodegate.cli.nodes.values import format_value, parse_headers, parse_options
 from nodegate.common.errors import BadDocument
 
 
@@ -35,4 +35,4 @@ def test_a_header_without_a_colon_is_refused_and_not_quoted() -> None:
     ],
 )
 def test_secrets_are_not_shown_but_where_they_are(name: str, value: object, text: str) -> None:
-    assert shown(name, value) == text
+    assert format_value(name, value) == text

@@ -79,10 +79,10 @@ def test_a_watch_tells_changes_and_each_trouble_once(
     monkeypatch.setattr(module.time, "sleep", lambda seconds: None)
     with pytest.raises(KeyboardInterrupt):
         module._watch(update, 1.0)
-    assert capsys.readouterr().err.splitlines() == ["written", "no cloud", "all is well again"]
+    assert capsys.readouterr().err.splitlines() == ["written", "no cloud", "all problems are resolved"]
 
 
 @pytest.mark.parametrize("option", ["--check", "--diff", "--remove"])
 def test_only_writing_is_repeated(option: str, servers: list[CloudServer], file: Path, command: Command):
     done = command("openstack", "hosts", "--file", str(file), "--watch", "5", option)
-    assert (done.code, "does not go with" in done.err) == (3, True)
+    assert (done.code, "cannot be combined with" in done.err) == (3, True)

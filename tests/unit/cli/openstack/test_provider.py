@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.cli.openstack.provider import _encoded
+from nodegate.cli.openstack.provider import _encode_user_data
 from nodegate.tools.openstack.domains import Machine
 from nodegate.tools.openstack.instance import Template
 from support.daemon_double import Command
@@ -22,20 +22,20 @@ SCRIPT = "#!/bin/sh\necho ü\n"
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_script_arrives_as_linux_needs_it(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "user-data").write_bytes(SCRIPT.replace("\n", "\r\n").encode(encoding))
-    assert b64decode(_encoded(tmp_path / "user-data") or "") == SCRIPT.encode()
+    assert b64decode(_encode_user_data(tmp_path / "user-data") or "") == SCRIPT.encode()
 
 
 def test_an_archive_arrives_as_it_is(tmp_path: Path) -> None:
     packed = gzip.compress(SCRIPT.encode())
     (tmp_path / "user-data").write_bytes(packed)
-    assert b64decode(_encoded(tmp_path / "user-data") or "") == packed
+    assert b64decode(_encode_user_data(tmp_path / "user-data") or "") == packed
 
 
 def test_a_started_server_is_told_as_a_node(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[Any] = []
 
-    def start(connection: object, node: str, template: Template, *, patience: float) -> str:
-        asked.append((connection, node, template.image, template.metadata, patience))
+    def start(connection: object, node: str, template: Template, *, timeout: float) -> str:
+        asked.append((connection, node, template.image, template.metadata, timeout))
         return "fd00::1"
 
     module = import_module("nodegate.cli.openstack.provider")

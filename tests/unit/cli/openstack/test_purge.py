@@ -39,7 +39,7 @@ class Cloud:
 
     def purge(self, _: Any, plan: PurgePlan, **__: Any) -> list[Result]:
         words = {True: (Deletion.STAYED, "it is in use"), False: (Deletion.DELETED, "")}
-        outcomes = [(each, *words[each.name in self.stays]) for each in plan.goes]
+        outcomes = [(each, *words[each.name in self.stays]) for each in plan.to_delete]
         self.networks = [each for each, outcome, _ in outcomes if outcome is Deletion.STAYED]
         return [Result(resource=each, outcome=outcome, why=why) for each, outcome, why in outcomes]
 
@@ -62,7 +62,7 @@ def purge(command: Command) -> Callable[..., Any]:
 
 def test_a_plan_deletes_nothing_and_is_carried_out_as_it_was_shown(cloud: Cloud, purge: Callable[..., Any]):
     shown = purge("--dry-run")
-    assert "demo (p): 1 things go" in shown.out
+    assert "demo (p): 1 resources to delete" in shown.out
     assert [each.name for each in cloud.networks] == ["old"]
     digest = shown.err.split("--apply ")[1].strip()
     cloud.networks = (*cloud.networks, network("new"))
@@ -87,7 +87,10 @@ def test_what_stays_is_named_with_its_reason_and_makes_the_exit_code_1(
     cloud.networks, cloud.stays = (network("free"), network("busy")), {"busy"}
     done = purge("--yes")
     assert done.code == 1
-    assert done.out.splitlines()[-2:] == ["network busy (id-busy) stays: it is in use", "1 deleted, 1 left"]
+    assert done.out.splitlines()[-2:] == [
+        "network busy (id-busy) not deleted: it is in use",
+        "1 deleted, 1 left",
+    ]
     document = json.loads(purge("--yes", "--json").out)
     assert [(each["name"], each["outcome"]) for each in document["results"]] == [("busy", "stayed")]
 
@@ -95,7 +98,7 @@ def test_what_stays_is_named_with_its_reason_and_makes_the_exit_code_1(
 def test_a_project_without_anything_is_no_question(cloud: Cloud, purge: Callable[..., Any]):
     cloud.networks = ()
     done = purge()
-    assert (done.code, done.err) == (0, "nothing of demo is to go\n")
+    assert (done.code, done.err) == (0, "nothing to delete in demo\n")
 
 
 def test_the_named_project_is_swept_and_else_that_of_the_credentials(cloud: Cloud, purge: Callable[..., Any]):
@@ -118,6 +121,6 @@ def test_of_many_things_ten_are_named(cloud: Cloud, purge: Callable[..., Any]):
 
 def test_young_things_stay(cloud: Cloud, purge: Callable[..., Any]):
     cloud.networks = (network("old"), network("young", "2999-01-01T00:00:00Z"))
-    assert "1 things go" in purge("--dry-run", "--older-than", "1.5w").out
+    assert "1 resources to delete" in purge("--dry-run", "--older-than", "1.5w").out
     wrong = purge("--dry-run", "--older-than", "soon")
     assert (wrong.code, "a number with s, m, h, d or w" in wrong.err) == (3, True)

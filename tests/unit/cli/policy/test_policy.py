@@ -15,7 +15,7 @@ import pytest
 
 from nodegate.cli import load
 from nodegate.common.documents import parse
-from nodegate.common.model import Judgement, PoolView
+from nodegate.common.model import FleetHealth, PoolView
 from nodegate.core.policy.limits import GATEWAY_RULES
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import adapters
@@ -259,7 +259,7 @@ def test_replay_streams_a_log_and_counts_what_it_cannot_judge(command: Command, 
 def test_replay_of_what_is_no_log_fails(command: Command, own: Path, tmp_path: Path):
     assert command("policy", "replay", str(tmp_path / "none"), str(own)).code == 4
     wrong = command("policy", "replay", str(own), str(own))
-    assert (wrong.code, "no access log" in wrong.err) == (8, True)
+    assert (wrong.code, "not a nodegate access log" in wrong.err) == (8, True)
 
 
 def test_the_shipped_policy_can_be_asked_for_although_a_gateway_left_its_address(
@@ -306,7 +306,7 @@ def test_apply_says_what_changes_and_the_version_in_force(
     done = command("policy", "apply", str(own))
     assert done.code == 0, done.err
     assert words(done.out) == "methods.getTips closes closed, was open"
-    assert f"version {daemon.policies.version('iri')} is in force, without a reload" in done.err
+    assert f"version {daemon.policies.version('iri')} is active, without a reload" in done.err
     assert "nothing changes" in command("policy", "diff", str(own)).err
     shown = json.loads(command("policy", "show", "--json").out)["policies"]
     assert [(each["kind"], each["version"]) for each in shown] == [("iri", daemon.policies.version("iri"))]
@@ -327,7 +327,7 @@ def test_an_open_range_ends_at_the_head_that_the_gateway_knows(
     command: Command, daemon: DaemonDouble, state: Path
 ):
     daemon.policies.documents["evm"] = None
-    judgement = Judgement(pools={"main": PoolView(pool="main", height=150)})
+    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=150)})
     daemon.snapshot = replace(daemon.snapshot, judgement=judgement)
     trial = ("policy", "try", "--kind", "evm", "--body", json.dumps(OPEN_RANGE), "--json")
     assert json.loads(command(*trial).out)["verdict"] == "allow"
@@ -369,7 +369,7 @@ def test_a_kind_that_no_node_has_is_said_and_gets_no_other_kinds_policy(
 ):
     done = command("policy", *arguments)
     assert done.code == 3
-    assert "--kind: 'iro' is no kind of node; known: beacon, evm, hornet, http, iri" in words(done.err)
+    assert "--kind: 'iro' is not a kind of node; known: beacon, evm, hornet, http, iri" in words(done.err)
 
 
 def test_a_document_for_a_kind_that_no_node_has_is_a_finding(command: Command, tmp_path: Path):

@@ -33,7 +33,7 @@ class Flaky(AdminClient):
 
     def status(self) -> StatusDocument:
         if self.cut:
-            raise Unavailable("no nodegate answers at the test")
+            raise Unavailable("cannot connect to nodegate at the test")
         return super().status()
 
 
@@ -218,7 +218,7 @@ async def test_news_are_shown_with_the_cursor_on_its_node_and_a_lost_connection_
         assert chosen(app) == "iri-1"
         client.cut = True
         await until(lambda: "connection lost" in text_of(app, "head"), what="the loss is told")
-        assert "no nodegate answers" in text_of(app, "head")
+        assert "cannot connect to nodegate" in text_of(app, "head")
         assert len(column(app, "nodes")) == 4
         client.cut = False
         await until(lambda: "connection lost" not in text_of(app, "head"), what="it is back")

@@ -79,12 +79,12 @@ def test_events_are_read_on_and_those_of_another_log_take_their_place() -> None:
     documents = iter([((1, 2), 2), ((3,), 3), ((), 3), ((1,), 1)])
     asked: list[int | None] = []
 
-    def ask(*_: object, after: int | None, limit: int) -> EventsDocument:
+    def call(*_: object, after: int | None, limit: int) -> EventsDocument:
         asked.append(after)
         rows, last = next(documents)
         return EventsDocument(events=tuple(map(row, rows)), last=last)
 
-    feed = Feed(cast("AdminClient", SimpleNamespace(ask=ask)), lambda: 0.0)
+    feed = Feed(cast("AdminClient", SimpleNamespace(call=call)), lambda: 0.0)
     seen = []
     for _ in range(4):
         feed._read_events()

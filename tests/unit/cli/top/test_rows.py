@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from nodegate.cli.top.feed import MethodRow, TopData
 from nodegate.cli.top.rows import (
     CLIENTS,
+    DEFAULT_SORT,
     EVENTS,
-    FIRST_SORT,
     MAX_ROWS,
     METHODS,
     NODES,
@@ -81,7 +81,7 @@ def test_much_used_methods_and_the_newest_events_stand_first() -> None:
     )
     data = TopData(status=STATUS, methods=(method("a", 1), method("b", 7)), events=events)
     assert keys(METHODS, data, "REQUESTS") == ["iri b", "iri a"]
-    first = visible_rows(EVENTS, data, sort=FIRST_SORT["events"], reverse=False, filter_text="")
+    first = visible_rows(EVENTS, data, sort=DEFAULT_SORT["events"], reverse=False, filter_text="")
     assert [int(key) for key in first.keys] == [10, 2, 1]
     assert first.cells[0][0].plain == "12:00:00"
 
@@ -112,9 +112,9 @@ def test_the_head_counts_and_says_what_is_wrong() -> None:
 
 
 def test_every_pane_starts_with_an_order_that_it_has() -> None:
-    assert {pane.id for pane in PANES} == set(FIRST_SORT)
+    assert {pane.id for pane in PANES} == set(DEFAULT_SORT)
     for pane in PANES:
-        assert FIRST_SORT[pane.id] in sortable(pane)
+        assert DEFAULT_SORT[pane.id] in sortable(pane)
 
 
 NODE_ROWS = st.lists(
@@ -178,7 +178,7 @@ def test_every_pool_and_client_has_the_numbers_that_the_dashboard_shows() -> Non
     top = [f"{row['SERVING']} of {row['NODES']} nodes serve, height {row['HEIGHT']}" for row in shown(POOLS)]
     assert sorted(top) == sorted(map(pool_text, pools))
     [row] = shown(CLIENTS)
-    page = {column.name: column.written(client, UTC_ZONE)[column.name] for column in columns(UTC_ZONE)}
+    page = {column.name: column.cells(client, UTC_ZONE)[column.name] for column in columns(UTC_ZONE)}
     assert [row[title] for title in ("REFUSED", "IN 10 S", "COST/MIN")] == [
         f"{page[name]:,}" for name in ("refused", "rate_10s", "cost_1m")
     ]

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field
 
 from nodegate.common.documents import Document, KeyPath, dotted, load, parse, validate
-from nodegate.common.documents.lines import cause
+from nodegate.common.documents.lines import explain_json_error
 from nodegate.common.errors import BadDocument
 
 LAYOUT = '''\
@@ -423,4 +423,4 @@ def test_a_document_without_a_fault_is_the_model() -> None:
 def test_what_is_no_json_is_told_as_people_write_it(text: str, words: str) -> None:
     with pytest.raises(json.JSONDecodeError) as raised:
         json.loads(text)
-    assert words in cause(raised.value)
+    assert words in explain_json_error(raised.value)

@@ -9,7 +9,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.routes import IN_HOST, PlacedRoute, Rules, Variant, in_order, normal_host, to_regex
+from nodegate.common.routes import (
+    IN_HOST,
+    MatchOptions,
+    PlacedRoute,
+    Variant,
+    in_order,
+    normal_host,
+    to_regex,
+)
 from support.fabio_lookup import lookup, path_matches
 
 
@@ -23,7 +31,7 @@ def table(*places: str) -> list[PlacedRoute]:
 
 
 def taken(routes: list[PlacedRoute], host: str, path: str, **rules: Any) -> str | None:
-    found = lookup(routes, host, path, Rules(**rules))
+    found = lookup(routes, host, path, MatchOptions(**rules))
     return None if found is None else found.host + found.path
 
 
@@ -140,7 +148,7 @@ _place = st.builds(
 @given(st.lists(_place, unique=True, max_size=8), st.sampled_from(["a.com", "b.a.com", "a.com:81", "c.org", "c.com"]), st.sampled_from(["/", "/x", "/x/y/z"]))  # fmt: skip
 def test_the_order_of_the_table_is_the_order_of_the_trials(places: list[str], host: str, path: str) -> None:
     """Whatever was registered in which order, the first route in order that matches is taken."""
-    routes, rules = table(*places), Rules(exact_port=True)
+    routes, rules = table(*places), MatchOptions(exact_port=True)
     assert lookup(routes, host, path, rules) == lookup(list(reversed(routes)), host, path, rules)
     ordered = in_order(routes, rules)
     found = lookup(routes, host, path, rules)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.routes import Redirect, Target, Treatment, by_node, shares, weights
+from nodegate.common.routes import Redirect, RouteActions, Target, by_node, shares, weights
 
 
 def targets(*given: float) -> list[Target]:
@@ -82,12 +82,12 @@ def test_shares_of_those_who_serve_are_one_together(given: list[float], out: set
 def test_a_treatment_is_called_by_what_it_does() -> None:
     redirect = Redirect(code=301, url="/x")
     different = [
-        Treatment(), Treatment(closed="why"), Treatment(allow=("a", "b")), Treatment(deny=("a", "b")),
-        Treatment(auth="x"), Treatment(strip="x"), Treatment(prepend="x"), Treatment(host="x"),
-        Treatment(redirect=redirect), Treatment(redirect=Redirect(code=302, url="/x")),
+        RouteActions(), RouteActions(closed="why"), RouteActions(allow=("a", "b")), RouteActions(deny=("a", "b")),
+        RouteActions(auth="x"), RouteActions(strip="x"), RouteActions(prepend="x"), RouteActions(host="x"),
+        RouteActions(redirect=redirect), RouteActions(redirect=Redirect(code=302, url="/x")),
     ]  # fmt: skip
     names = [each.id for each in different]
     assert names[0] == ""
     assert len(set(names)) == len(names)
-    assert Treatment(closed="another reason").id == Treatment(closed="why").id
-    assert Treatment(allow=("b", "a")).id == Treatment(allow=("a", "b")).id
+    assert RouteActions(closed="another reason").id == RouteActions(closed="why").id
+    assert RouteActions(allow=("b", "a")).id == RouteActions(allow=("a", "b")).id

@@ -28,7 +28,7 @@ from nodegate.common.settings import (
     checked_url,
     default_id,
     load_settings,
-    names_beside,
+    relative_files,
     routes_of,
 )
 from nodegate.common.settings.checks import checked_address, checked_host, checked_name, checked_path
@@ -360,8 +360,8 @@ KNOWN = "known: beacon, evm, hornet, http, iri, rebased, rebased-graphql, rebase
             "[pools.main]\nkind = 'iria'\n[alerts.rules.lag]\nnode_kinds = ['EVM', 'hornett']\n"
             + nodes("url = 'http://h:1'\nkind = 'IRI'"),
             [
-                f"nodegate.toml:2: pools.main.kind: 'iria' is no kind of node; {KNOWN}; did you mean 'iri'?",
-                f"nodegate.toml:4: alerts.rules.lag.node_kinds[1]: 'hornett' is no kind of node; {KNOWN}; "
+                f"nodegate.toml:2: pools.main.kind: 'iria' is not a kind of node; {KNOWN}; did you mean 'iri'?",
+                f"nodegate.toml:4: alerts.rules.lag.node_kinds[1]: 'hornett' is not a kind of node; {KNOWN}; "
                 "did you mean 'hornet'?",
             ],
         ),
@@ -398,8 +398,8 @@ KNOWN = "known: beacon, evm, hornet, http, iri, rebased, rebased-graphql, rebase
         (
             "[pools.main]\nbalance = 'first'\naffinity = true\n",
             [
-                "nodegate.toml:3: pools.main.affinity: balance = 'first' picks nodes in its own way, "
-                "which leaves clients no node of their own: set only one of the two"
+                "nodegate.toml:3: pools.main.affinity: conflicts with balance = 'first': "
+                "set only one of the two"
             ],
         ),
         (
@@ -416,10 +416,7 @@ KNOWN = "known: beacon, evm, hornet, http, iri, rebased, rebased-graphql, rebase
         ),
         (
             "[pools.a]\npreserve_host = true\nupstream_host = 'h'",
-            [
-                "nodegate.toml:2: pools.a.preserve_host: contradicts upstream_host, which gives all nodes "
-                "another name than the client's: leave one of them out"
-            ],
+            ["nodegate.toml:2: pools.a.preserve_host: conflicts with upstream_host: set only one of the two"],
         ),
         (
             "[registry]\nurl = 'gateways://gateways.example'\n[cluster]\nexchange = '*:14269'\n",
@@ -713,9 +710,7 @@ def test_an_haproxy_must_be_a_program(tmp_path: Path, write: Write) -> None:
     path = write("[gateway]\nhaproxy = 'haproxy'\n")
     assert faults_in(path) == ["nodegate.toml:2: gateway.haproxy: haproxy: does not exist"]
     binary.write_text("#!/bin/sh\n")
-    assert faults_in(path) == [
-        "nodegate.toml:2: gateway.haproxy: haproxy: is no program that this user may run"
-    ]
+    assert faults_in(path) == ["nodegate.toml:2: gateway.haproxy: haproxy: is not executable by this user"]
     os.chmod(binary, 0o755)
     assert load_settings(path, {}).gateway.haproxy == binary
 
@@ -775,4 +770,4 @@ def test_the_files_of_a_configuration_are_those_that_it_names_beside_itself() ->
         """,
         file="nodegate.toml",
     )
-    assert names_beside(document) == ["tls/gateway.pem", "node.key"]
+    assert relative_files(document) == ["tls/gateway.pem", "node.key"]

@@ -41,8 +41,8 @@ def test_a_secret_comes_from_a_variable_and_files_are_relative_to_the_document(t
         ),
         ('[alerts.channels.ops]\nkind = "slack"\nurl = "http://h"\nto = ["a@b.example"]\n', 1, "has no `to`"),
         ('[alerts.channels.ops]\nkind = "slack"\nurl = "ftp://h"\n', 3, "must be an http or https URL"),
-        ('[alerts.channels.ops]\nkind = "slakc"\nurl = "ftp://h"\n', 2, "no kind of alert channel"),
-        ('[alerts.rules.x]\non = ["node-dwon"]\n', 2, "no signal or event"),
+        ('[alerts.channels.ops]\nkind = "slakc"\nurl = "ftp://h"\n', 2, "not a kind of alert channel"),
+        ('[alerts.rules.x]\non = ["node-dwon"]\n', 2, "not a signal or event"),
         ('[alerts.rules.node-down]\nchannels = ["x"]\n', 1, "no channel 'x'"),
     ],
 )

@@ -14,7 +14,7 @@ from pydantic import ValidationError
 from nodegate.common.errors import BadDocument
 from nodegate.common.redaction import looks_secret, without_secrets
 from nodegate.common.settings import NodeSettings, load_settings
-from nodegate.common.settings.nodes import provider_value, with_key_apart
+from nodegate.common.settings.nodes import extract_key, provider_value
 
 DRAWN = "0123456789abcdef0123456789abcdef"
 PLACE = {"url": "https://eth.example.org/v3/{key}", "key": "env:EXAMPLE_KEY"}
@@ -66,7 +66,7 @@ def test_a_password_may_stand_beside_the_name_of_an_account_in_the_path() -> Non
     [
         ({"url": "https://eth.example.org/{key}"}, "{key} stands for a key: say where it is"),
         ({**PLACE, "url": "https://eth.example.org"}, "is used nowhere"),
-        ({**PLACE, "key": "file:keys/example"}, "with its whole path"),
+        ({**PLACE, "key": "file:keys/example"}, "use an absolute path"),
         ({**PLACE, "key": "env:a-b"}, "the name of an environment variable"),
         ({**PLACE, "key": " \n"}, "write where the key is"),
         (
@@ -103,7 +103,7 @@ def test_a_key_file_is_named_as_all_files_of_nodegate_toml_are(tmp_path: Path) -
 
 def test_what_is_no_url_stays_as_it_is() -> None:
     for fields in ({"url": 7}, {"url": "http://["}, {"url": "x", "headers": 1}, {}, None):
-        assert with_key_apart(fields) == fields
+        assert extract_key(fields) == fields
     assert not looks_secret("")
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.systemfile.pem import check_plain, client_context, read_chain, read_pem
-from nodegate.common.systemfile.text import Unusable
+from nodegate.common.systemfile.text import UnusableFile
 from support.certificates import Authority
 from support.consulcerts import certificates
 
@@ -38,7 +38,7 @@ def test_a_certificate_may_stand_behind_its_authoritys(tmp_path: Path) -> None:
     certificate, key = CHAIN.split("-----BEGIN PRIVATE")
     assert read_chain(path) == f"{certificate}{AUTHORITY.pem}-----BEGIN PRIVATE{key}"
     path.write_text(AUTHORITY.pem + "-----BEGIN PRIVATE" + key)
-    with pytest.raises(Unusable, match="does not belong to its first certificate"):
+    with pytest.raises(UnusableFile, match="does not belong to its first certificate"):
         read_chain(path)
 
 
@@ -54,7 +54,7 @@ def test_a_file_that_haproxy_reads_itself_must_be_plain(tmp_path: Path) -> None:
     path.write_text("# ours\n" + AUTHORITY.pem, "utf-8")
     check_plain(path)
     path.write_text(AUTHORITY.pem + AUTHORITY.pem, "utf-8-sig")
-    with pytest.raises(Unusable, match="without a byte-order mark"):
+    with pytest.raises(UnusableFile, match="without a byte-order mark"):
         check_plain(path)
 
 
@@ -62,9 +62,9 @@ def test_a_keystore_of_another_kind_has_no_pem(tmp_path: Path) -> None:
     path = tmp_path / "x.pfx"
     path.write_bytes(b"\x30\x82\x00\x01")
     assert read_pem(path) == ""
-    with pytest.raises(Unusable, match="no certificate in it"):
+    with pytest.raises(UnusableFile, match="no certificate in it"):
         read_chain(path)
-    with pytest.raises(Unusable, match=r"no usable certificate in it \(Empty certificate data\)"):
+    with pytest.raises(UnusableFile, match=r"no usable certificate in it \(Empty certificate data\)"):
         client_context(path)
 
 

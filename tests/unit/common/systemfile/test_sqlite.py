@@ -10,9 +10,15 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile.sqlite import Form, NewerSchema, SqliteFile, SqliteStore, connected
+from nodegate.common.systemfile.sqlite import (
+    DatabaseSpec,
+    NewerSchema,
+    SqliteFile,
+    SqliteStore,
+    open_database,
+)
 
-FORM = Form(
+FORM = DatabaseSpec(
     name="notes", application=0x74657374, schema=2, tables="CREATE TABLE notes (text TEXT);", busy=0.05
 )
 
@@ -72,10 +78,10 @@ def test_another_program_that_holds_the_file_is_waited_for_and_then_told(
 @pytest.mark.parametrize(
     ("script", "said"),
     [
-        ("PRAGMA application_id = 1; CREATE TABLE x (y);", "a database of something else"),
-        ("CREATE TABLE x (y);", "a database of something else"),
-        ("PRAGMA application_id = 1;", "a database of something else"),
-        ("PRAGMA application_id = 0x74657374; PRAGMA user_version = 1;", "schema 1 never was"),
+        ("PRAGMA application_id = 1; CREATE TABLE x (y);", "another application's database"),
+        ("CREATE TABLE x (y);", "another application's database"),
+        ("PRAGMA application_id = 1;", "another application's database"),
+        ("PRAGMA application_id = 0x74657374; PRAGMA user_version = 1;", "schema 1 is unknown"),
         ("PRAGMA application_id = 0x74657374; PRAGMA user_version = 3;", "schema 3, this one knows 2"),
     ],
 )
@@ -93,19 +99,21 @@ def test_a_file_that_is_not_ours_is_refused_and_left_as_it_is(
 
 def test_an_empty_file_is_filled_only_where_that_is_asked_for(tmp_path: Path) -> None:
     (tmp_path / "empty.db").touch()
-    with pytest.raises(sqlite3.DatabaseError, match="something else"):
-        connected(str(tmp_path / "empty.db"), FORM, make=False)
-    connected(str(tmp_path / "empty.db"), FORM).close()
-    connected(str(tmp_path / "empty.db"), FORM, make=False).close()
+    with pytest.raises(sqlite3.DatabaseError, match="another application"):
+        open_database(str(tmp_path / "empty.db"), FORM, make=False)
+    open_database(str(tmp_path / "empty.db"), FORM).close()
+    open_database(str(tmp_path / "empty.db"), FORM, make=False).close()
 
 
 def test_a_newer_file_is_told_apart_from_a_damaged_one(tmp_path: Path) -> None:
-    connected(
-        str(tmp_path / "new.db"), Form(name="n", application=1, schema=9, tables="CREATE TABLE t (x);")
+    open_database(
+        str(tmp_path / "new.db"),
+        DatabaseSpec(name="n", application=1, schema=9, tables="CREATE TABLE t (x);"),
     ).close()
     with pytest.raises(NewerSchema):
-        connected(
-            str(tmp_path / "new.db"), Form(name="n", application=1, schema=8, tables="CREATE TABLE t (x);")
+        open_database(
+            str(tmp_path / "new.db"),
+            DatabaseSpec(name="n", application=1, schema=8, tables="CREATE TABLE t (x);"),
         )
 
 

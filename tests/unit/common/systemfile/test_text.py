@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from nodegate.common import systemfile
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
 from nodegate.common.systemfile import text as module
-from nodegate.common.systemfile.text import Unusable, decoded, is_missing, read_text
+from nodegate.common.systemfile.text import UnusableFile, decoded, is_missing, read_text
 
 TEXT = "# Zürich\nkey = 1\n"
 
@@ -50,8 +50,8 @@ def test_a_text_is_the_same_however_it_was_saved(tmp_path: Path, raw: bytes) -> 
         (TEXT.encode("cp1252"), 1, "not UTF-8; save the file as UTF-8"),
         (b"a\r\nb\r\n\xe4", 3, "not UTF-8"),
         (TEXT.encode("utf-16")[:-1], 2, "not UTF-16, as its byte-order mark says"),
-        (TEXT.encode("utf-16-le"), None, "UTF-16 without its mark; save it as UTF-8"),
-        (b"\x7fELF\x00", None, "is no text"),
+        (TEXT.encode("utf-16-le"), None, "UTF-16 without a BOM; save it as UTF-8"),
+        (b"\x7fELF\x00", None, "is binary"),
     ],
     ids=["Latin-1", "its last line", "cut off", "UTF-16 without mark", "a program"],
 )
@@ -60,7 +60,7 @@ def test_what_a_file_does_not_tell_is_not_guessed(
 ) -> None:
     path = tmp_path / "x"
     path.write_bytes(raw)
-    with pytest.raises(Unusable, match=words) as caught:
+    with pytest.raises(UnusableFile, match=words) as caught:
         read_text(path)
     assert caught.value.line == line
 
@@ -70,7 +70,7 @@ def test_what_a_file_does_not_tell_is_not_guessed(
 def test_any_file_that_is_taken_is_written_back_as_it_was(raw: bytes) -> None:
     try:
         text, form = decoded(raw, errors="surrogateescape")
-    except Unusable:
+    except UnusableFile:
         assert b"\0" in raw or raw[:2] in {b"\xff\xfe", b"\xfe\xff"}
         return
     assert form.encoded(text) == raw
@@ -89,13 +89,13 @@ def test_names_are_those_of_a_command_line(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_what_is_no_file_of_text_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(Unusable, match="cannot be read: Is a directory"):
+    with pytest.raises(UnusableFile, match="cannot be read: Is a directory"):
         read_text(tmp_path)
-    with pytest.raises(Unusable, match="cannot be read: No such file or directory"):
+    with pytest.raises(UnusableFile, match="cannot be read: No such file or directory"):
         read_text(Path("~nobody-of-that-name/x"))
     (tmp_path / "x").write_bytes(b"12345678")
-    monkeypatch.setattr(module, "LARGEST", 7)
-    with pytest.raises(Unusable, match="is it the right file"):
+    monkeypatch.setattr(module, "MAX_FILE_BYTES", 7)
+    with pytest.raises(UnusableFile, match="is it the right file"):
         read_text(tmp_path / "x")
 
 
@@ -162,7 +162,7 @@ def test_a_file_that_cannot_be_replaced_is_as_before_but_for_a_mounted_one_which
 def test_what_is_no_text_is_not_edited(tmp_path: Path) -> None:
     path = tmp_path / "x"
     path.write_bytes("A=1\n".encode("utf-16-le"))
-    with pytest.raises(BadDocument, match="without its mark"):
+    with pytest.raises(BadDocument, match="without a BOM"):
         systemfile.read(path)
 
 

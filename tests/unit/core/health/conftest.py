@@ -13,18 +13,18 @@ from nodegate.common.model import (
     Criteria,
     Failure,
     FailureKind,
+    FleetHealth,
     Instant,
     Intent,
-    Judgement,
     Node,
+    NodeHealth,
     Observation,
     Reading,
     Seconds,
     Status,
-    Verdict,
 )
 from nodegate.common.settings import HealthSettings, Settings
-from nodegate.core.health import judge
+from nodegate.core.health import evaluate_health
 from support.planning import facts_of
 
 REFUSED = Failure(kind=FailureKind.REFUSED, text="connection refused")
@@ -41,7 +41,7 @@ class Fleet:
         self.criteria = criteria
         self.settings = settings
         self.observations: dict[str, Observation] = {}
-        self.judgement = Judgement()
+        self.judgement = FleetHealth()
         self.resting: set[str] = set()
 
     def observe(
@@ -54,17 +54,17 @@ class Fleet:
             address=f"192.0.2.{ord(name) - 96}",
         )  # fmt: skip
 
-    def judge(self, now: float) -> Judgement:
+    def judge(self, now: float) -> FleetHealth:
         """One pass, without the rules that need memory (`test_memory`)."""
         facts = facts_of(
             self.nodes.values(), now=Instant(now), judgement=self.judgement, observations=self.observations,
             criteria={"main": self.criteria}, settings=self.settings, ages=dict.fromkeys(self.resting, Seconds(inf)),
             chains={pool: view.chain for pool, view in self.judgement.pools.items() if view.chain is not None},
         )  # fmt: skip
-        self.judgement = judge(facts).judgement
+        self.judgement = evaluate_health(facts).judgement
         return self.judgement
 
-    def see(self, at: float, **outcomes: Reading | Failure | int) -> Judgement:
+    def see(self, at: float, **outcomes: Reading | Failure | int) -> FleetHealth:
         for name, outcome in outcomes.items():
             self.observe(name, at, outcome)
         return self.judge(at)
@@ -72,7 +72,7 @@ class Fleet:
     def intend(self, name: str, intent: Intent) -> None:
         self.nodes[name] = replace(self.nodes[name], intent=intent)
 
-    def __getitem__(self, name: str) -> Verdict:
+    def __getitem__(self, name: str) -> NodeHealth:
         return self.judgement.verdicts[name]
 
     def statuses(self) -> str:

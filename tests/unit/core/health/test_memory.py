@@ -6,24 +6,24 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from nodegate.common.model import Instant, Judgement, Node, Status, Verdict
+from nodegate.common.model import FleetHealth, Instant, Node, NodeHealth, Status
 from nodegate.common.settings import FabioSettings
 from nodegate.core.health import memory
 from nodegate.core.health.memory import Memory, Seen, with_memory_rules
 from nodegate.core.health.rules import Finding, degraded
 from nodegate.nodes.catalog import Check
-from nodegate.nodes.fabio.nodes import nodes_of
+from nodegate.nodes.fabio.nodes import convert_instances
 from support.fabio_rig import instance
 from support.planning import facts_of
 
 
-def verdict(status: Status, failures: int = 0) -> Verdict:
-    return Verdict(node_id="web-1", status=status, since=Instant(5.0), failures=failures)
+def verdict(status: Status, failures: int = 0) -> NodeHealth:
+    return NodeHealth(node_id="web-1", status=status, since=Instant(5.0), failures=failures)
 
 
 def passed(
-    judged: Judgement, nodes: Sequence[Node], now: float, before: Mapping[str, Verdict] | None = None
-) -> Judgement:
+    judged: FleetHealth, nodes: Sequence[Node], now: float, before: Mapping[str, NodeHealth] | None = None
+) -> FleetHealth:
     """What is thought of the nodes after a pass; `before` is that of the last one."""
     return with_memory_rules(facts_of(nodes, judgement=judged, now=Instant(now)), before or {}).judgement
 
@@ -31,8 +31,8 @@ def passed(
 @pytest.mark.parametrize("status", list(Status))
 def test_a_failing_check_of_consul_takes_a_node_down_whatever_the_probe_says(status: Status) -> None:
     checks = (Check(id="own", name="own", status="critical", service_id="web-1"),)
-    nodes = nodes_of([instance("web", "urlprefix-/", checks=checks)], FabioSettings()).nodes
-    judged = Judgement(verdicts={"web-1": verdict(status, failures=1)})
+    nodes = convert_instances([instance("web", "urlprefix-/", checks=checks)], FabioSettings()).nodes
+    judged = FleetHealth(verdicts={"web-1": verdict(status, failures=1)})
     joined = passed(judged, nodes, 9.0).verdicts["web-1"]
     assert (joined.status, joined.rules[0], joined.reasons[0]) == (
         Status.DOWN,
@@ -43,12 +43,12 @@ def test_a_failing_check_of_consul_takes_a_node_down_whatever_the_probe_says(sta
     assert joined.failures == 0
     later = passed(judged, nodes, 20.0, {"web-1": joined}).verdicts["web-1"]
     assert later.since == joined.since
-    assert passed(Judgement(), nodes, 1.0).verdicts["web-1"].status is Status.DOWN
+    assert passed(FleetHealth(), nodes, 1.0).verdicts["web-1"].status is Status.DOWN
 
 
 def test_a_passing_check_leaves_the_judgement_as_it_is() -> None:
-    nodes = nodes_of([instance("web", "urlprefix-/")], FabioSettings()).nodes
-    judged = Judgement(verdicts={"web-1": verdict(Status.UP)})
+    nodes = convert_instances([instance("web", "urlprefix-/")], FabioSettings()).nodes
+    judged = FleetHealth(verdicts={"web-1": verdict(Status.UP)})
     assert passed(judged, nodes, 9.0) is judged
 
 
@@ -62,13 +62,13 @@ def flapping(seen: Seen, falls: Memory) -> tuple[Finding | None, Memory]:
 
 def test_a_rule_gets_back_what_it_returned_in_the_last_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "RULES", (*memory.RULES, flapping))
-    nodes = nodes_of([instance("web", "urlprefix-/")], FabioSettings()).nodes
-    shown: dict[str, Verdict] = {}
+    nodes = convert_instances([instance("web", "urlprefix-/")], FabioSettings()).nodes
+    shown: dict[str, NodeHealth] = {}
     degraded_at = []
     for at in range(0, 900, 50):
         status = Status.DOWN if at in {100, 200, 300} else Status.UP
-        judged = Verdict(node_id="web-1", status=status, since=Instant(at), observed_at=Instant(at))
-        shown = dict(passed(Judgement(verdicts={"web-1": judged}), nodes, at, shown).verdicts)
+        judged = NodeHealth(node_id="web-1", status=status, since=Instant(at), observed_at=Instant(at))
+        shown = dict(passed(FleetHealth(verdicts={"web-1": judged}), nodes, at, shown).verdicts)
         if shown["web-1"].status is Status.DEGRADED:
             degraded_at.append(at)
     assert degraded_at == list(range(350, 701, 50))
@@ -76,9 +76,9 @@ def test_a_rule_gets_back_what_it_returned_in_the_last_pass(monkeypatch: pytest.
 
 def test_nothing_is_remembered_of_a_node_that_has_another_address(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "RULES", (flapping,))
-    nodes = nodes_of([instance("web", "urlprefix-/")], FabioSettings()).nodes
-    before = Verdict(node_id="web-1", status=Status.UP, since=Instant(1.0), memory=((7.0, 8.0, 9.0),))
-    unasked = Judgement(
-        verdicts={"web-1": Verdict(node_id="web-1", status=Status.UNKNOWN, since=Instant(9.0))}
+    nodes = convert_instances([instance("web", "urlprefix-/")], FabioSettings()).nodes
+    before = NodeHealth(node_id="web-1", status=Status.UP, since=Instant(1.0), memory=((7.0, 8.0, 9.0),))
+    unasked = FleetHealth(
+        verdicts={"web-1": NodeHealth(node_id="web-1", status=Status.UNKNOWN, since=Instant(9.0))}
     )
     assert passed(unasked, nodes, 10.0, {"web-1": before}) is unasked

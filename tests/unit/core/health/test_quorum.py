@@ -86,7 +86,7 @@ def test_a_liar_that_is_heard_first_is_found_out_with_the_quorum(fleet: Build) -
     assert pool.statuses() == "up up unknown"
     pool.see(0.3, c=1000)
     assert pool.statuses() == "down up up"
-    assert "ahead of 1,000, all that a majority of the pool knows of" in pool["a"].reasons[0]
+    assert "ahead of the pool's tip 1,000" in pool["a"].reasons[0]
     assert pool["a"].failures >= 3, "this is not one lost packet"
 
 
@@ -94,7 +94,7 @@ def test_lag_is_said_in_numbers(fleet: Build) -> None:
     pool = fleet(3, max_lag=1, fall=1)
     pool.see(0.0, a=1197, b=1204, c=1204)
     assert pool["a"].status is Status.DOWN
-    assert pool["a"].reasons == ("7 heights behind the pool's 1,204 (at most 1)",)
+    assert pool["a"].reasons == ("7 heights behind the pool (limit 1)",)
     assert pool["a"].lag == 7
 
 
@@ -150,7 +150,7 @@ def test_of_two_the_one_that_is_ahead_and_moves_is_the_better_from_the_first_loo
             assert pool.statuses() == "degraded up"
             assert pool["a"].lag in {15, 20, 25}  # one of them was asked five seconds later
             assert pool["b"].lag == 0
-            assert "heights behind the pool's" in pool["a"].reasons[0]
+            assert "heights behind the pool" in pool["a"].reasons[0]
 
 
 @pytest.mark.parametrize("dead", [0, 1])
@@ -163,7 +163,7 @@ def test_of_two_that_answer_the_one_whose_newest_block_is_old_goes(
             second, a=block(0, 1000), b=block(19_000_000 + second, second), **{"c": refused} if dead else {}
         )
         assert pool.statuses() == "down up" + dead * " down"
-    assert "heights behind the pool's" in pool["a"].reasons[0]
+    assert "heights behind the pool" in pool["a"].reasons[0]
 
 
 def test_of_two_that_are_close_together_none_is_suspected_and_the_distance_is_shown(fleet: Build) -> None:
@@ -189,7 +189,7 @@ def test_of_two_a_liar_is_not_preferred_and_neither_goes(fleet: Build, lie: str)
     for at in range(1000, 1200, 2):
         pool.see(float(at), a=block(at, at), b=LIES[lie](at))
     assert pool.statuses() == "degraded degraded"
-    assert "who is right cannot be known" in " ".join(pool["a"].reasons)
+    assert "either may be wrong" in " ".join(pool["a"].reasons)
     assert pool["a"].lag == 0
 
 
@@ -307,7 +307,7 @@ def test_honest_nodes_that_are_probed_at_different_times_never_lag(
         pool.judge(now + 0.3 * interval % 1.0)
         assert {verdict.reasons for verdict in pool.judgement.verdicts.values()} <= {
             (),
-            ("no probe has ended yet",),
+            ("not probed yet",),
         }
 
 
@@ -383,7 +383,7 @@ def test_a_node_that_stands_while_the_pool_moves_on_is_down(fleet: Build, size: 
         at += 2.0
     assert pool.statuses() == " ".join(["down", *["up"] * (size - 1)])
     assert pool["a"].rules == ("stall",)
-    assert f"stands at {frozen:,} for" in pool["a"].reasons[0]
+    assert f"stalled at {frozen:,} for" in pool["a"].reasons[0]
     assert pool.judgement.pools["main"].voters == size - 1, "who is frozen has no vote"
 
 
@@ -395,7 +395,7 @@ def test_a_pool_that_stands_still_is_degraded_and_nobody_goes(fleet: Build) -> N
         pool.see(at, **dict.fromkeys(pool.nodes, stands))
         at += 2.0
     assert pool.statuses() == "degraded degraded degraded"
-    assert "a network halt and frozen nodes cannot be told apart" in pool["a"].reasons[0]
+    assert "network halt or frozen nodes" in pool["a"].reasons[0]
     pool.see(at, **dict.fromkeys(pool.nodes, stands + 1))
     pool.see(at + 2, **dict.fromkeys(pool.nodes, stands + 1))
     assert pool.statuses() == "up up up"

@@ -12,6 +12,7 @@ from nodegate.common.settings import PoolSettings
 from nodegate.core.health import assess, criteria_of, parse_version
 from nodegate.core.health.formats import listed, quoted, short
 from nodegate.core.health.rules import RULES
+from nodegate.nodes.kinds import adapter_of
 
 HEALTHY = Reading(
     height=1204, claimed_tip=1204, syncing=False, peers=5, chain="C", app="IRI", version="1.8.6-RELEASE",
@@ -49,22 +50,22 @@ def test_without_criteria_an_empty_reading_passes() -> None:
     ("fields", "rule", "severity", "words"),
     [
         ({"expected": False, "note": "status 503"}, "expected", Status.DOWN, "status 503"),
-        ({"expected": False}, "expected", Status.DOWN, "not the expected one"),
-        ({"syncing": True, "head_time": Instant(960.0)}, "syncing", Status.DOWN, "still syncing"),
-        ({"healthy": False}, "healthy", Status.DOWN, "says itself that it is not healthy"),
-        ({"height": 1197}, "lag", Status.DOWN, "7 heights behind the tip 1,204 that it knows of (at most 1)"),
-        ({"peers": 1}, "peers", Status.DOWN, "1 peers (at least 2)"),
-        ({"version": "1.4.9"}, "version", Status.DOWN, "'1.4.9' is too old (at least 1.5.0)"),
+        ({"expected": False}, "expected", Status.DOWN, "unexpected response"),
+        ({"syncing": True, "head_time": Instant(960.0)}, "syncing", Status.DOWN, "syncing"),
+        ({"healthy": False}, "healthy", Status.DOWN, "reports that it is not healthy"),
+        ({"height": 1197}, "lag", Status.DOWN, "7 heights behind (limit 1)"),
+        ({"peers": 1}, "peers", Status.DOWN, "peer count 1 (minimum 2)"),
+        ({"version": "1.4.9"}, "version", Status.DOWN, "'1.4.9' is too old (minimum 1.5.0)"),
         ({"version": "unstable"}, "version", Status.DOWN, "cannot be compared"),
         ({"app": "HORNET"}, "app", Status.DOWN, "is 'HORNET', not 'IRI'"),
         ({"chain": "D"}, "chain", Status.DOWN, "on the wrong chain: 'D', not 'C'"),
-        ({"head_time": Instant(960.0)}, "head age", Status.DOWN, "40 s old (at most 30 s)"),
+        ({"head_time": Instant(960.0)}, "head age", Status.DOWN, "40 s old (limit 30 s)"),
         ({"head_time": Instant(math.nan)}, "head age", Status.DOWN, "nan"),
         ({"head_time": Instant(1100.0)}, "head age", Status.DEGRADED, "100 s in the future"),
-        ({"features": ()}, "pow", Status.DOWN, "no proof of work"),
+        ({"features": ()}, "pow", Status.DOWN, "does not offer proof of work"),
         ({"exposed": ("getNeighbors",)}, "exposed", Status.DEGRADED, "getNeighbors"),
-        ({"height": -1, "claimed_tip": None}, "height", Status.DOWN, "cannot be true: -1"),
-        ({"claimed_tip": 2**64}, "height", Status.DOWN, "its tip cannot be true"),
+        ({"height": -1, "claimed_tip": None}, "height", Status.DOWN, "invalid height: -1"),
+        ({"claimed_tip": 2**64}, "height", Status.DOWN, "invalid tip"),
     ],
 )
 def test_each_rule_says_what_is_wrong_in_words(
@@ -79,7 +80,7 @@ def test_each_rule_says_what_is_wrong_in_words(
 def test_what_a_rule_needs_and_the_node_does_not_tell_is_a_finding(field: str) -> None:
     findings = found(changed(**{field: None}))
     assert [status for _, status, _ in findings] == [Status.DOWN]
-    assert "does not tell" in findings[0][2]
+    assert "does not report" in findings[0][2]
 
 
 @pytest.mark.parametrize("fields", [{"height": 1203}, {"head_time": Instant(970.0)}, {"peers": 2}])
@@ -100,6 +101,19 @@ def test_long_lists_and_texts_of_a_node_are_cut() -> None:
     assert listed("abcdefg") == "a, b, c, d, e and 2 more"
     assert (quoted("x" * 80), quoted("x" * 81)) == (f"'{'x' * 80}'", f"'{'x' * 80}…'")
     assert (short("x" * 80), short("x" * 90), short("a\nb")) == ("x" * 80, "x" * 80, "a b")
+
+
+@pytest.mark.parametrize(
+    ("kind", "unit"),
+    [
+        ("evm", "block"), ("beacon", "slot"), ("iri", "milestone"), ("hornet", "milestone"), ("http", "height"),
+        ("rebased", "checkpoint"), ("rebased-graphql", "checkpoint"), ("rebased-grpc", "checkpoint"),
+    ],
+)  # fmt: skip
+def test_lag_is_reported_in_the_unit_of_the_kind(kind: str, unit: str) -> None:
+    criteria = criteria_of(adapter_of(kind).criteria, PoolSettings(max_lag=0))
+    texts = [found(changed(height=1204 - lag), criteria)[0][2] for lag in (1, 2)]
+    assert texts == [f"1 {unit} behind (limit 0)", f"2 {unit}s behind (limit 0)"]
 
 
 def test_a_tip_that_the_kind_cannot_know_is_left_to_the_pool() -> None:
@@ -140,7 +154,7 @@ def test_a_node_that_tells_nothing_better_is_the_second_choice_when_its_newest_b
 
 
 def test_slow_answers_degrade_and_an_unmeasured_latency_is_no_pass() -> None:
-    assert found(HEALTHY, latency=1.5) == [("latency", Status.DEGRADED, "answers in 1.5 s (at most 1 s)")]
+    assert found(HEALTHY, latency=1.5) == [("latency", Status.DEGRADED, "latency 1.5 s (limit 1 s)")]
     assert [rule for rule, _, _ in found(HEALTHY, latency=None)] == ["latency"]
 
 

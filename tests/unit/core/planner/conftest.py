@@ -12,24 +12,24 @@ from nodegate.common.model import (
     Change,
     ChangeKind,
     FailureKind,
-    Granted,
+    FleetHealth,
     Intent,
     Inventory,
-    Judgement,
     Node,
+    NodeHealth,
     Plan,
+    ProviderState,
     Routing,
     Server,
     ServerState,
     Status,
-    Verdict,
 )
 from nodegate.common.settings import Settings
-from nodegate.core.facts import PassFacts
+from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied, diff
-from nodegate.core.planner.plan import desired
+from nodegate.core.planner.plan import desired_routing
 from nodegate.core.planner.safety import withhold_unsafe
-from nodegate.core.planner.tiers import Crowding, with_tiers
+from nodegate.core.planner.tiers import Overflow, with_tiers
 from support.planning import NOW, a_shape, facts_of
 
 
@@ -39,15 +39,15 @@ class Gateway:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.nodes: dict[str, Node] = {}
-        self.verdicts: dict[str, Verdict] = {}
-        self.running = Routing(skeleton="s1")
-        self.skeleton = "s1"
+        self.verdicts: dict[str, NodeHealth] = {}
+        self.running = Routing(config_hash="s1")
+        self.config_hash = "s1"
         self.maps: dict[str, dict[str, str]] = {}
         self.read_at = NOW
         self.faults: tuple[str, ...] = ()
         self.named: frozenset[str] = frozenset()
         self.now = NOW
-        self.crowded: dict[str, Crowding] = {}
+        self.crowded: dict[str, Overflow] = {}
         self.refusing: frozenset[str] = frozenset()
 
     def node(self, name: str, status: Status | None = Status.UP, **fields: Any) -> None:
@@ -63,7 +63,9 @@ class Gateway:
         if status is Status.DOWN:
             fields.setdefault("rules", (str(FailureKind.REFUSED),))
             reasons = reasons or ("connection refused",)
-        self.verdicts[name] = Verdict(node_id=name, status=status, since=self.now, reasons=reasons, **fields)
+        self.verdicts[name] = NodeHealth(
+            node_id=name, status=status, since=self.now, reasons=reasons, **fields
+        )
 
     def intend(self, name: str, intent: Intent) -> None:
         self.nodes[name] = replace(self.nodes[name], intent=intent)
@@ -80,19 +82,21 @@ class Gateway:
         return Inventory(nodes=tuple(self.nodes.values()), index=1, read_at=self.read_at, faults=self.faults)
 
     @property
-    def facts(self) -> PassFacts:
+    def facts(self) -> ReconcileFacts:
         found = facts_of(
-            running=self.running, inventory=self.inventory, judgement=Judgement(verdicts=self.verdicts),
-            now=self.now, settings=self.settings, granted=Granted(refusing=self.refusing),
+            running=self.running, inventory=self.inventory, judgement=FleetHealth(verdicts=self.verdicts),
+            now=self.now, settings=self.settings, granted=ProviderState(refusing=self.refusing),
         )  # fmt: skip
         return with_tiers(found, self.crowded)
 
     @property
-    def judgement(self) -> Judgement:
+    def judgement(self) -> FleetHealth:
         return self.facts.judgement
 
     def wanted(self) -> Routing:
-        return desired(self.facts, a_shape(skeleton=self.skeleton, maps=self.maps, named=self.named))
+        return desired_routing(
+            self.facts, a_shape(config_hash=self.config_hash, maps=self.maps, named=self.named)
+        )
 
     def plan(self) -> Plan:
         return withhold_unsafe(diff(self.running, self.wanted()), replace(self.facts, now=NOW))

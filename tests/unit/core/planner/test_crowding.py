@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from nodegate.common.model import Instant, ServerState
-from nodegate.core.planner.tiers import crowding
+from nodegate.core.planner.tiers import update_overflow
 
 PLACES, WAIT, RECOVERY = 10, 5, 30
 
@@ -26,7 +26,7 @@ def passes(made: Any, seconds: int, refusing: frozenset[str] = frozenset(), **se
         made.now = Instant(made.now + 1)
         for name, count in sessions.items():
             made.set_running(name, sessions=count)
-        made.crowded = crowding(made.crowded, made.facts)
+        made.crowded = update_overflow(made.crowded, made.facts)
         made.step()
     servers = made.running.servers.values()
     return {server.name for server in servers if server.state is ServerState.READY and not server.backup}
@@ -41,9 +41,7 @@ def test_the_next_tier_serves_while_all_better_nodes_are_full_and_no_longer(
     assert passes(made, 60, n1=PLACES, n2=PLACES - 1) == own, "there is a place"
     assert passes(made, WAIT, n1=PLACES, n2=PLACES) == own
     assert passes(made, 3, n1=PLACES, n2=PLACES) == all_of_them
-    assert made.judgement.verdicts["paid"].reasons == (
-        "serves because requests had to wait for better tiers",
-    )
+    assert made.judgement.verdicts["paid"].reasons == ("serving overflow from better tiers",)
     assert passes(made, 99, n1=6, n2=6, paid=6) == all_of_them, "own nodes alone would be full again"
     assert passes(made, RECOVERY, n1=4, n2=4, paid=4) == all_of_them
     assert passes(made, 5, n1=4, n2=4) == own

@@ -11,8 +11,10 @@ from nodegate.core.planner.diff import applied, diff
 Build = Callable[..., Any]
 
 
-def routing(*servers: Any, skeleton: str = "s", maps: dict[str, dict[str, str]] | None = None) -> Routing:
-    return Routing(skeleton=skeleton, servers={(s.backend, s.name): s for s in servers}, maps=maps or {})
+def routing(*servers: Any, config_hash: str = "s", maps: dict[str, dict[str, str]] | None = None) -> Routing:
+    return Routing(
+        config_hash=config_hash, servers={(s.backend, s.name): s for s in servers}, maps=maps or {}
+    )
 
 
 def kinds(running: Routing, wanted: Routing) -> list[str]:
@@ -36,7 +38,7 @@ def test_what_haproxy_only_reports_is_no_difference(server: Build) -> None:
         ({"port": 1}, "set address", "192.0.2.1:14265 → 192.0.2.1:1"),
         ({"address": "2001:db8::1"}, "set address", "192.0.2.1:14265 → [2001:db8::1]:14265"),
         ({"weight": 10}, "set weight", "weight 100 → 10"),
-        ({"maxconn": 5}, "set maxconn", "requests at once unbounded → 5"),
+        ({"maxconn": 5}, "set maxconn", "maxconn unlimited → 5"),
         ({"state": ServerState.MAINT}, "set state", "ready → maint"),
     ],
 )
@@ -55,25 +57,25 @@ def test_the_order_never_lets_capacity_dip(server: Build) -> None:
     )  # fmt: skip
     wanted = routing(
         server("new"), server("sick", state=ServerState.MAINT), server("well"), server("same"),
-        skeleton="other", maps={"m": {"/": "main"}},
+        config_hash="other", maps={"m": {"/": "main"}},
     )  # fmt: skip
     assert kinds(running, wanted) == [
         "reload", "add new", "set weight well", "set state well", "set state sick", "set map m", "delete gone",
     ]  # fmt: skip
 
 
-def test_a_reload_names_the_pools_that_are_new_and_carries_the_skeleton(server: Build) -> None:
-    change = diff(routing(server()), routing(server(), server("x", backend="pool_evm"), skeleton="t"))[0]
-    assert (change.kind, change.skeleton) == (ChangeKind.RELOAD, "t")
+def test_a_reload_names_the_pools_that_are_new_and_carries_the_config_hash(server: Build) -> None:
+    change = diff(routing(server()), routing(server(), server("x", backend="pool_evm"), config_hash="t"))[0]
+    assert (change.kind, change.config_hash) == (ChangeKind.RELOAD, "t")
     assert "pools without servers so far: evm" in change.why
-    assert applied(routing(server()), [change]) == routing(server(), skeleton="t")
+    assert applied(routing(server()), [change]) == routing(server(), config_hash="t")
 
 
-@pytest.mark.parametrize(("count", "end"), [(3, "; n3 in pool main: speaks TLS now"), (5, " and 2 more")])
+@pytest.mark.parametrize(("count", "end"), [(3, "; n3 in pool main: TLS enabled"), (5, " and 2 more")])
 def test_a_reload_names_three_servers_at_most(server: Build, count: int, end: str) -> None:
     names = [f"n{number}" for number in range(1, count + 1)]
     change = diff(routing(*map(server, names)), routing(*(server(name, tls=True) for name in names)))[0]
-    assert change.why.removesuffix(", which no running server can change").endswith(end)
+    assert change.why.removesuffix(", which requires a new server").endswith(end)
 
 
 @pytest.mark.parametrize(
@@ -90,15 +92,15 @@ def test_a_server_that_becomes_a_backup_or_is_one_no_more_ends_its_requests_firs
 ) -> None:
     changes = diff(routing(server(backup=not backup, **runs)), routing(server(backup=backup)))
     assert [f"{change.kind} {change.server.state}" for change in changes if change.server] == changed
-    word = "is on standby now" if backup else "is not on standby any more"
+    word = "now on standby" if backup else "no longer on standby"
     assert all(change.why == word for change in changes)
 
 
 @pytest.mark.parametrize(
     ("fields", "why"),
     [
-        ({"host": "h.example"}, "its Host header is h.example now"),
-        ({"rewritten": True}, "has requests of its own form now, which no running server can change"),
+        ({"host": "h.example"}, "Host header is now h.example"),
+        ({"rewritten": True}, "request rewriting enabled, which requires a new server"),
     ],
 )
 def test_another_form_of_requests_says_why(server: Build, fields: dict[str, Any], why: str) -> None:
@@ -106,19 +108,16 @@ def test_another_form_of_requests_says_why(server: Build, fields: dict[str, Any]
 
 
 def test_requests_as_clients_send_them_are_told_too(server: Build) -> None:
-    assert (
-        diff(routing(server(host="h")), routing(server()))[0].why
-        == "its Host header is as clients send it now"
-    )
+    assert diff(routing(server(host="h")), routing(server()))[0].why == "Host header is now passed through"
     back = diff(routing(server(rewritten=True, marked_down=True)), routing(server()))
-    assert "gets requests as they come now" in back[0].why
+    assert "request rewriting disabled" in back[0].why
 
 
 def test_tls_of_a_serving_server_is_swapped_by_a_reload_that_says_why(server: Build) -> None:
     running, wanted = routing(server()), routing(server(tls=True, sni="node.example"))
     changes = diff(running, wanted)
     assert [str(change.kind) for change in changes] == ["reload", "delete", "add"]
-    assert changes[0].why == "n1 in pool main: speaks TLS now, which no running server can change"
+    assert changes[0].why == "n1 in pool main: TLS enabled, which requires a new server"
     assert applied(running, changes) == wanted
 
 
@@ -132,19 +131,19 @@ def test_tls_of_a_server_that_serves_nothing_is_swapped_without_a_reload(
     wanted = routing(server(tls=True, verify=False))
     changes = diff(running, wanted)
     assert [str(change.kind) for change in changes] == ["delete", "add"]
-    assert "not verified any more" in changes[0].why
+    assert "certificate verification disabled" in changes[0].why
     assert applied(running, changes) == wanted
 
 
 def test_a_server_name_alone_is_a_new_birth_too_but_counts_only_with_tls(server: Build) -> None:
     changes = diff(routing(server(tls=True, sni="a")), routing(server(tls=True, sni="b")))
-    assert "its TLS server name is b now" in changes[0].why
+    assert "TLS server name is now b" in changes[0].why
     assert diff(routing(server(sni="a", verify=False)), routing(server())) == ()
 
 
 def test_maps_are_set_whole_and_foreign_maps_are_left_alone() -> None:
-    running = Routing(skeleton="s", maps={"hosts": {"/": "main"}, "other": {"x": "y"}})
-    wanted = Routing(skeleton="s", maps={"hosts": {"/": "main", "/evm": "evm"}, "fresh": {}})
+    running = Routing(config_hash="s", maps={"hosts": {"/": "main"}, "other": {"x": "y"}})
+    wanted = Routing(config_hash="s", maps={"hosts": {"/": "main", "/evm": "evm"}, "fresh": {}})
     changes = diff(running, wanted)
     assert [(change.map_name, change.why) for change in changes] == [
         ("fresh", "no → 0 entries"), ("hosts", "1 → 2 entries"),

@@ -16,14 +16,14 @@ from nodegate.common.model import (
     Server,
     ServerState,
 )
-from nodegate.common.model.lanes import LONGEST_HISTORY, LaneShape
+from nodegate.common.model.lanes import LONGEST_HISTORY, LaneConfig
 from nodegate.common.model.runtime_maps import ISSUERS
-from nodegate.core.planner.features import able_nodes, with_issuers
+from nodegate.core.planner.features import eligible_nodes, with_issuers
 from support.daemon_double import a_server, an_iri
 from support.planning import facts_of
 
 LANE = "pool_main:indexer"
-FEATURES = {"main": {"indexer": LaneShape(concurrency=None, queue_timeout=None, feature="indexer/v1")}}
+FEATURES = {"main": {"indexer": LaneConfig(concurrency=None, queue_timeout=None, feature="indexer/v1")}}
 
 
 def seen(**features: tuple[str, ...] | Failure | None) -> dict[str, Observation]:
@@ -40,7 +40,7 @@ def seen(**features: tuple[str, ...] | Failure | None) -> dict[str, Observation]
 
 def able(running: Routing | None = None, **features: tuple[str, ...] | Failure | None) -> set[str]:
     nodes = [Node(id=name, url="http://192.0.2.1", kind="hornet") for name in features]
-    found = able_nodes(FEATURES, facts_of(nodes, running, observations=seen(**features)))
+    found = eligible_nodes(FEATURES, facts_of(nodes, running, observations=seen(**features)))
     assert found.keys() == {LANE}
     return set(found[LANE])
 
@@ -54,7 +54,7 @@ def test_nodes_that_have_it_or_do_not_tell_get_the_requests() -> None:
 
 def test_a_node_that_does_not_answer_now_stays_where_it_is() -> None:
     runs = Server(backend=LANE, name="a", address="192.0.2.1", port=80, weight=100, state=ServerState.READY)
-    running = Routing(skeleton="s", servers={(LANE, "a"): runs})
+    running = Routing(config_hash="s", servers={(LANE, "a"): runs})
     assert able(running, a=LOST, b=LOST, c=("core/v2",)) == {"a"}
 
 
@@ -71,7 +71,7 @@ def test_only_nodes_with_a_notably_longer_history_are_asked_again() -> None:
             for name, upto in pruned.items()
         }
         lane = "pool_main:history"
-        history = LaneShape(concurrency=None, queue_timeout=None, feature=LONGEST_HISTORY)
+        history = LaneConfig(concurrency=None, queue_timeout=None, feature=LONGEST_HISTORY)
         servers = [
             Server(
                 backend=backend, name=name, address="192.0.2.1", port=80, weight=1, state=ServerState.READY
@@ -80,9 +80,11 @@ def test_only_nodes_with_a_notably_longer_history_are_asked_again() -> None:
             if name != "away"
             for backend in ("pool_main", *([lane] if upto is None else []))
         ]
-        running = Routing(skeleton="s", servers={(each.backend, each.name): each for each in servers})
+        running = Routing(config_hash="s", servers={(each.backend, each.name): each for each in servers})
         return set(
-            able_nodes({"main": {"history": history}}, facts_of(nodes, running, observations=answers))[lane]
+            eligible_nodes({"main": {"history": history}}, facts_of(nodes, running, observations=answers))[
+                lane
+            ]
         )
 
     assert asked(a=900, b=1, c=7, d=22) == {"b", "c"}
@@ -102,12 +104,12 @@ SERVERS = {("pool_main", name): a_server(name) for name in "ab"}
 
 
 def test_each_issuer_of_tokens_has_the_server_of_its_node() -> None:
-    wanted = Routing(skeleton="s", servers=SERVERS, maps={ISSUERS: {}, "other": {"x": "y"}})
+    wanted = Routing(config_hash="s", servers=SERVERS, maps={ISSUERS: {}, "other": {"x": "y"}})
     assert with_issuers(wanted, NODES) == replace(
         wanted, maps={ISSUERS: {"12D3a/main": "a"}, "other": {"x": "y"}}
     )
 
 
 def test_where_no_request_needs_a_token_nothing_changes() -> None:
-    wanted = Routing(skeleton="s", servers=SERVERS)
+    wanted = Routing(config_hash="s", servers=SERVERS)
     assert with_issuers(wanted, NODES) is wanted

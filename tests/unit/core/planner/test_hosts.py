@@ -144,6 +144,6 @@ def test_the_former_server_of_a_node_goes_even_when_the_inventory_is_old(
     gate.read_at = Instant(0.0)
     plan = gate.step()
     assert words(plan) == ["set state n1:old.example:1 drain"]
-    assert plan.changes[0].why == "its node has another name now (ready → drain)"
+    assert plan.changes[0].why == "its node was renamed (ready → drain)"
     gate.settle()
     assert gate.states() == {"n1": "ready"}

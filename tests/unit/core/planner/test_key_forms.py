@@ -10,9 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.model import Node, Secret
-from nodegate.common.model.runtime_maps import MAX_ENTRY_BYTES
+from nodegate.common.model.runtime_maps import MAX_ENTRY_BYTES, mask_entries
 from nodegate.core.planner.upstream import key_forms, upstream_of, without_key
-from nodegate.haproxy.config.providers.key_mask import map_entries
 from nodegate.haproxy.protocol.wire import map_lines
 
 
@@ -23,7 +22,7 @@ def keyed(key: str, path: str = "/v3/{key}", **headers: str) -> Node:
 
 
 def test_a_node_without_a_key_has_nothing_to_mask() -> None:
-    assert map_entries("n", key_forms(Node(id="n", url="https://h/rpc", kind="evm"))) == {}
+    assert mask_entries("n", key_forms(Node(id="n", url="https://h/rpc", kind="evm"))) == {}
 
 
 @given(
@@ -33,7 +32,7 @@ def test_a_key_is_found_as_it_was_sent_and_as_urls_and_json_have_it(key: str) ->
     node = keyed(key)
     for text in (key, upstream_of(node).key):
         assert {text, quote(text, safe=""), json.dumps(text)[1:-1]} <= set(key_forms(node))
-    (line,) = map_lines(map_entries("n", key_forms(node)))
+    (line,) = map_lines(mask_entries("n", key_forms(node)))
     assert key in map(unquote, line.partition(" ")[2].split(","))
 
 
@@ -56,6 +55,6 @@ def test_a_hexadecimal_key_is_found_in_either_case() -> None:
 
 def test_of_a_very_long_key_the_plain_form_fits_into_the_map() -> None:
     key = "aB3/x+" * 400
-    (value,) = map_entries("n", key_forms(keyed(key))).values()
+    (value,) = mask_entries("n", key_forms(keyed(key))).values()
     assert len(value) <= MAX_ENTRY_BYTES
     assert quote(key) in value.split(",")

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import Change, ChangeKind, Node, Plan, Routing, Server, ServerState
-from nodegate.common.model.lanes import Lanes, LaneShape
+from nodegate.common.model.lanes import LaneConfig, Lanes
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.lanes import main_lane, with_lanes
 from support.planning import facts_of
@@ -19,7 +19,7 @@ from support.planning import facts_of
 
 def lanes_with(**bounds: int | None) -> Lanes:
     return {
-        "main": {name: LaneShape(concurrency=bound, queue_timeout=None) for name, bound in bounds.items()}
+        "main": {name: LaneConfig(concurrency=bound, queue_timeout=None) for name, bound in bounds.items()}
     }
 
 
@@ -39,7 +39,7 @@ def server(name: str, backend: str = "pool_main", **fields: Any) -> Server:
 
 
 def routing(*servers: Server) -> Routing:
-    return Routing(skeleton="s", servers={(item.backend, item.name): item for item in servers})
+    return Routing(config_hash="s", servers={(item.backend, item.name): item for item in servers})
 
 
 def everywhere(item: Server) -> tuple[Server, ...]:
@@ -158,7 +158,7 @@ def test_servers_of_a_lane_that_the_policy_dropped_are_drained_first() -> None:
 
 def test_a_reload_stands_once_and_first() -> None:
     running = routing(*everywhere(server("a")))
-    reload = Change(kind=ChangeKind.RELOAD, why="shape", skeleton="t")
+    reload = Change(kind=ChangeKind.RELOAD, why="shape", config_hash="t")
     drained = Change(kind=ChangeKind.SET_STATE, why="x", server=server("a", state=ServerState.DRAIN))
     kinds = [change.kind for change in plan_of(running, reload, drained).changes]
     assert kinds[0] is ChangeKind.RELOAD

@@ -10,22 +10,22 @@ import pytest
 from nodegate.common.model import (
     Failure,
     FailureKind,
+    FleetHealth,
     Heights,
     Instant,
     Intent,
-    Judgement,
     Node,
     Observation,
-    Past,
     PoolView,
     Reading,
+    Retention,
     Routing,
     Seconds,
     Server,
     ServerState,
 )
-from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneShape
-from nodegate.core.planner.features import heights_of_pools, nodes_with_past
+from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
+from nodegate.core.planner.features import heights_of_pools, nodes_with_history
 from support.planning import facts_of
 
 LANE, HEAD = "pool_main:archive", 10_000
@@ -36,15 +36,15 @@ def told_of(
     nodes: Iterable[Node], seen: Mapping[str, Observation], outcome: Routing
 ) -> Mapping[str, Heights]:
     """What the guard is told of the pools."""
-    judgement = Judgement(pools={"main": PoolView(pool="main", height=HEAD)})
-    lanes = {"main": {"archive": LaneShape(concurrency=None, queue_timeout=None, feature=OLD_STATE)}}
+    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD)})
+    lanes = {"main": {"archive": LaneConfig(concurrency=None, queue_timeout=None, feature=OLD_STATE)}}
     return heights_of_pools(facts_of(nodes, judgement=judgement, observations=seen), lanes, outcome)
 
 
 def with_past(
     feature: str, nodes: Iterable[Node], seen: Mapping[str, Observation], lane: str, running: Routing
 ) -> frozenset[str]:
-    return nodes_with_past(feature, nodes, lane, facts_of((), running, observations=seen))
+    return nodes_with_history(feature, nodes, lane, facts_of((), running, observations=seen))
 
 
 class Pool:
@@ -52,7 +52,7 @@ class Pool:
 
     def __init__(self, **pruned: int | str | None) -> None:
         self.nodes = {name: Node(id=name, url="http://192.0.2.1", kind="evm") for name in pruned}
-        self.running = Routing(skeleton="s")
+        self.running = Routing(config_hash="s")
         self.seen = pruned
 
     @property
@@ -71,7 +71,7 @@ class Pool:
         able = with_past(OLD_STATE, nodes, self.observations, LANE, self.running)
         server = Server(backend=LANE, name="", address="", port=1, weight=1, state=ServerState.READY)
         self.running = Routing(
-            skeleton="s", servers={(LANE, name): replace(server, name=name) for name in able}
+            config_hash="s", servers={(LANE, name): replace(server, name=name) for name in able}
         )
         told = told_of(nodes, self.observations, self.running)
         return set(able), told["main"]
@@ -91,14 +91,14 @@ class Pool:
 def test_only_where_nodes_differ_some_get_the_calls(
     pruned: dict[str, int | str | None], able: set[str], old: int, first: int
 ) -> None:
-    assert Pool(**pruned).passed() == (able, Heights(head=HEAD, state=Past(old, first)))
+    assert Pool(**pruned).passed() == (able, Heights(head=HEAD, state=Retention(old, first)))
 
 
 def test_an_archive_node_that_does_not_answer_is_not_replaced_by_one_with_less() -> None:
     pool = Pool(a=0, b=9800)
     pool.passed()
     pool.seen = {"a": "lost", "b": 9800}
-    assert pool.passed() == ({"a"}, Heights(head=HEAD, state=Past(9880)))
+    assert pool.passed() == ({"a"}, Heights(head=HEAD, state=Retention(9880)))
 
 
 def test_beside_one_that_does_not_answer_the_others_stay_and_only_one_with_all_joins() -> None:
@@ -114,7 +114,7 @@ def test_when_the_last_archive_node_leaves_nobody_has_old_state() -> None:
     pool = Pool(a=0, b=9800)
     pool.passed()
     pool.nodes["a"] = replace(pool.nodes["a"], intent=Intent.DRAIN)
-    assert pool.passed() == ({"b"}, Heights(head=HEAD, state=Past(9880, 9801)))
+    assert pool.passed() == ({"b"}, Heights(head=HEAD, state=Retention(9880, 9801)))
 
 
 def test_old_blocks_come_from_nodes_that_have_them() -> None:
@@ -126,13 +126,13 @@ def test_old_blocks_come_from_nodes_that_have_them() -> None:
         for name, first in (("a", 0), ("b", 5000))
     }
     lane = "pool_main:blocks"
-    assert with_past(OLD_BLOCKS, nodes, seen, lane, Routing(skeleton="s")) == {"a"}
+    assert with_past(OLD_BLOCKS, nodes, seen, lane, Routing(config_hash="s")) == {"a"}
     server = Server(backend=lane, name="a", address="", port=1, weight=1, state=ServerState.READY)
-    running = Routing(skeleton="s", servers={(lane, "a"): server})
+    running = Routing(config_hash="s", servers={(lane, "a"): server})
     told = told_of(nodes, seen, running)["main"]
-    assert told == Heights(head=HEAD, blocks=Past(old=5000))
+    assert told == Heights(head=HEAD, blocks=Retention(old=5000))
     told = told_of(nodes[1:], seen, running)["main"]
-    assert told == Heights(head=HEAD, blocks=Past(5000, 5000), receipts=Past(5000, 5000))
+    assert told == Heights(head=HEAD, blocks=Retention(5000, 5000), receipts=Retention(5000, 5000))
 
 
 def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
@@ -142,8 +142,8 @@ def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
         name: Observation(node_id=name, at=Instant(0.0), duration=Seconds(0.0), outcome=reading)
         for name, reading in readings.items()
     }
-    running = Routing(skeleton="s")
+    running = Routing(config_hash="s")
     assert with_past(OLD_BLOCKS, nodes, seen, "pool_main:blocks", running) == set()
     assert with_past(OLD_RECEIPTS, nodes, seen, "pool_main:receipts", running) == {"b"}
     told = told_of(nodes[:1], seen, running)["main"]
-    assert told == Heights(head=HEAD, receipts=Past(5000, 5000), final=HEAD - 60)
+    assert told == Heights(head=HEAD, receipts=Retention(5000, 5000), final=HEAD - 60)

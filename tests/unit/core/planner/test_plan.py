@@ -7,11 +7,8 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Intent, ServerState, Status
-from nodegate.common.model.lanes import LaneShape
-from nodegate.core.planner.plan import desired, endpoint
-from nodegate.enforcement.compiler import enforce
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.common.model.lanes import LaneConfig
+from nodegate.core.planner.plan import desired_routing, endpoint
 from support.planning import a_shape
 
 Build = Callable[..., Any]
@@ -72,13 +69,12 @@ def test_of_a_policys_bound_and_that_of_a_node_the_lesser_counts(gateway: Build)
     for name, own in (("n1", None), ("n2", 3), ("n3", 9)):
         gate.node(name, maxconn=own)
     lanes = {
-        "read": LaneShape(concurrency=5, queue_timeout=None),
-        "heavy": LaneShape(concurrency=1, queue_timeout=None),
+        "read": LaneConfig(concurrency=5, queue_timeout=None),
+        "heavy": LaneConfig(concurrency=1, queue_timeout=None),
     }
-    policy = replace(enforce(load_policy("iri").policy), lanes=lanes)
-    bound = a_shape(guarded=Guarded(names={"main": "iri"}, policies={"iri": policy}))
+    bound = a_shape(lanes={"main": lanes})
     for running in (gate.running, gate.wanted()):
-        wanted = desired(replace(gate.facts, running=running, main=running), bound)
+        wanted = desired_routing(replace(gate.facts, running=running, main=running), bound)
         assert {server.name: server.maxconn for server in wanted.servers.values()} == {
             "n1": 5,
             "n2": 3,
@@ -225,7 +221,7 @@ def test_servers_of_backends_that_are_not_pools_are_left_alone(gateway: Build, s
     gate = gateway(1)
     other = server("x", backend="exporter")
     gate.running = type(gate.running)(
-        skeleton="s1", servers={**gate.running.servers, ("exporter", "x"): other}
+        config_hash="s1", servers={**gate.running.servers, ("exporter", "x"): other}
     )
     assert gate.plan().changes == ()
 
@@ -235,9 +231,9 @@ def test_before_haproxy_runs_only_healthy_nodes_are_wanted(gateway: Build) -> No
     gate.node("n1")
     gate.node("n2", Status.DOWN)
     gate.node("n3", Status.DEGRADED)
-    wanted = desired(gate.facts, a_shape(maps={"hosts": {"/": "main"}}))
+    wanted = desired_routing(gate.facts, a_shape(maps={"hosts": {"/": "main"}}))
     assert {name for _, name in wanted.servers} == {"n1", "n3"}
-    assert (wanted.skeleton, wanted.maps) == ("s", {"hosts": {"/": "main"}})
+    assert (wanted.config_hash, wanted.maps) == ("s", {"hosts": {"/": "main"}})
 
 
 def test_back_to_serve_is_ready_with_all_its_settings(gateway: Build) -> None:

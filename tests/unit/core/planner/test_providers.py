@@ -22,7 +22,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.settings import Settings
-from nodegate.core.planner.providers import own_headers, rewritten_nodes, with_upstreams
+from nodegate.core.planner.providers import custom_header_names, rewritten_nodes, with_upstreams
 from nodegate.core.planner.upstream import upstream_of
 from support.planning import a_shape, facts_of
 
@@ -44,7 +44,7 @@ def a_server(node: Node, **fields: Any) -> Server:
 
 def entries(*nodes: Node, traffic: Traffic = EVM, **pool: Any) -> dict[str, str]:
     """What the map says when these nodes have just been added."""
-    running = Routing(skeleton="s", servers={("pool_main", node.id): a_server(node) for node in nodes})
+    running = Routing(config_hash="s", servers={("pool_main", node.id): a_server(node) for node in nodes})
     facts = facts_of(nodes, running, settings=Settings.model_validate({"pools": {"main": pool}}))
     plan = with_upstreams(Plan(), facts, a_shape(traffic={"main": traffic}))
     (change,) = plan.changes
@@ -63,8 +63,8 @@ def test_only_nodes_that_differ_are_rewritten() -> None:
     )
     found = rewritten_nodes(facts_of(nodes, settings=settings), a_shape(traffic={"main": EVM}))
     assert found == {"path", "header", "keyed", "unverified"}
-    assert own_headers(nodes, {}, settings) == {"main": {"x-chain"}}
-    assert own_headers(nodes[:1], {}, settings) == {}
+    assert custom_header_names(nodes, {}, settings) == {"main": {"x-chain"}}
+    assert custom_header_names(nodes[:1], {}, settings) == {}
 
 
 @pytest.mark.parametrize(
@@ -116,17 +116,17 @@ def test_a_node_is_in_the_map_before_its_server_and_until_that_is_gone() -> None
     assert [change.kind for change in plan.changes] == [ChangeKind.SET_MAP, ChangeKind.ADD]
     known = {SECRETS: dict(plan.changes[0].entries or {})}
     leaving = a_server(node, sessions=1)
-    running = Routing(skeleton="s", servers={("pool_main", "n"): leaving}, maps=known)
+    running = Routing(config_hash="s", servers={("pool_main", "n"): leaving}, maps=known)
     for nodes in ([], [replace(node, intent=Intent.REMOVE)], [replace(node, secret=Secret(fault="is gone"))]):
         assert with_upstreams(Plan(), facts_of(nodes, running), shape) == Plan()
-    gone = with_upstreams(Plan(), facts_of([], Routing(skeleton="s", maps=known)), shape)
+    gone = with_upstreams(Plan(), facts_of([], Routing(config_hash="s", maps=known)), shape)
     assert gone.changes[0].entries == {}
 
 
 def test_a_key_that_no_request_can_carry_is_said_without_it() -> None:
     for secret, words in (
         (Secret(fault="the file is gone"), "the file is gone"),
-        (Secret(value="schlüssel"), "no header"),
+        (Secret(value="schlüssel"), "not allowed in a header"),
     ):
         with pytest.raises(Malformed, match=words) as raised:
             upstream_of(a_node(headers={"X-Key": "{key}"}, secret=secret))

@@ -9,18 +9,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.model import (
+    FleetHealth,
     Instant,
     Intent,
-    Judgement,
     Node,
+    NodeHealth,
     Provider,
     SharedUsage,
     Status,
     Usage,
-    Verdict,
     total_usage,
 )
-from nodegate.core.planner.quotas import granted, rounded, terms_entries, with_rests
+from nodegate.core.planner.quotas import granted, round_limit, terms_entries, with_cooldowns
 from nodegate.haproxy.config.providers.quotas import Term
 from support.planning import facts_of
 
@@ -40,7 +40,7 @@ def test_a_gateway_alone_may_use_a_quota_to_its_last_call() -> None:
     node, used = paid(requests_per_day=1000), {"paid": Usage().plus(300, NOON)}
     assert granted([node], used, SharedUsage(), {"paid": 37}, {}, NOON).limits == {"paid": 37 + 700}
     two = granted([node], used, SharedUsage(own=used, gateways=2), {"paid": 37}, {}, NOON)
-    assert two.limits == {"paid": rounded(37 + 350, 37)} != {"paid": 37 + 350}
+    assert two.limits == {"paid": round_limit(37 + 350, 37)} != {"paid": 37 + 350}
     last = {"paid": Usage().plus(999, NOON)}
     assert granted([node], last, SharedUsage(), {}, {}, NOON).rests == {}
 
@@ -61,11 +61,11 @@ def test_a_node_whose_quota_is_spent_rests_and_says_until_when() -> None:
     node, spent = paid(requests_per_day=1000), {"paid": Usage().plus(1000, NOON)}
     found = granted([node], spent, SharedUsage(), {"paid": 400}, {}, NOON)
     assert found.limits == {"paid": 400}
-    verdict = Verdict(node_id="paid", status=Status.UP, since=NOON)
-    facts = facts_of([node], judgement=Judgement(verdicts={"paid": verdict}), granted=found)
-    judged = with_rests(facts).judgement.verdicts["paid"]
+    verdict = NodeHealth(node_id="paid", status=Status.UP, since=NOON)
+    facts = facts_of([node], judgement=FleetHealth(verdicts={"paid": verdict}), granted=found)
+    judged = with_cooldowns(facts).judgement.verdicts["paid"]
     assert (judged.status, judged.rests_until) == (Status.UP, at("2027-01-01T00:00"))
-    assert judged.reasons == ("rests until 00:00 UTC: its 1,000 calls of the day are spent",)
+    assert judged.reasons == ("paused until 00:00 UTC: quota of 1,000 calls per day exhausted",)
 
 
 def test_a_provider_that_wants_to_be_left_alone_for_a_moment_is_left_to_haproxy() -> None:
@@ -78,7 +78,7 @@ def test_a_node_of_ones_own_is_counted_only_while_it_refuses_requests() -> None:
     node = replace(paid(), provider=None)
     assert granted([node], {}, SharedUsage(), {}, {}, NOON).usage == {}
     refused = granted([node], {}, SharedUsage(), {}, {"paid": Instant(NOON + 60)}, NOON)
-    assert refused.rests["paid"].why == "rests until 12:01:00 UTC: its provider refuses more"
+    assert refused.rests["paid"].why == "paused until 12:01:00 UTC: throttled by its provider"
 
 
 def test_a_provider_rests_at_once_where_another_tier_is_on_standby() -> None:
@@ -130,8 +130,8 @@ def test_gateways_together_never_take_more_than_the_quota(
 @given(st.integers(0, 10**9), st.integers(0, 10**9))
 def test_a_rounded_limit_is_never_higher_and_near_enough(counted: int, left: int) -> None:
     limit = counted + left
-    assert 0 <= limit - rounded(limit, counted) <= left / 16
+    assert 0 <= limit - round_limit(limit, counted) <= left / 16
 
 
 def test_a_rounded_limit_rarely_changes() -> None:
-    assert len({rounded(limit, 0) for limit in range(100_000)}) < 300
+    assert len({round_limit(limit, 0) for limit in range(100_000)}) < 300

@@ -7,20 +7,20 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import (
+    FleetHealth,
     Instant,
     Intent,
     Inventory,
-    Judgement,
     Node,
+    NodeHealth,
     PoolView,
     Routing,
     Seconds,
     ServerState,
     Status,
-    Verdict,
 )
-from nodegate.core.facts import PassFacts
-from nodegate.core.planner.plan import desired
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.plan import desired_routing
 from nodegate.core.planner.reserve import seconds_behind, with_reserve
 from support.planning import NOW, a_shape, facts_of
 
@@ -36,9 +36,9 @@ class Pool:
             Node(id=name, url=f"http://192.0.2.{place + 1}:1", kind="evm") for place, name in enumerate(names)
         )
         self.inventory = Inventory(nodes=nodes, index=1, read_at=NOW)
-        self.running = Routing(skeleton="s", servers={("pool_main", name): server(name) for name in names})
+        self.running = Routing(config_hash="s", servers={("pool_main", name): server(name) for name in names})
         self.verdicts = {
-            name: Verdict(
+            name: NodeHealth(
                 node_id=name, status=Status.UP, since=NOW, height=100, observed_at=NOW, address="192.0.2.1"
             )
             for name in names
@@ -54,14 +54,14 @@ class Pool:
         self.running = replace(self.running, servers=servers)
 
     @property
-    def facts(self) -> PassFacts:
+    def facts(self) -> ReconcileFacts:
         return facts_of(
             running=self.running, inventory=self.inventory, affine={"main"},
-            judgement=Judgement(verdicts=self.verdicts, pools={"main": self.view}),
+            judgement=FleetHealth(verdicts=self.verdicts, pools={"main": self.view}),
         )  # fmt: skip
 
     @property
-    def judgement(self) -> Judgement:
+    def judgement(self) -> FleetHealth:
         return with_reserve(self.facts).judgement
 
     @property
@@ -69,7 +69,7 @@ class Pool:
         return {name for name, verdict in self.judgement.verdicts.items() if verdict.reserve}
 
     def weights(self) -> dict[str, int]:
-        wanted = desired(with_reserve(self.facts), a_shape())
+        wanted = desired_routing(with_reserve(self.facts), a_shape())
         return {name: server.weight for (_, name), server in wanted.servers.items()}
 
 
@@ -124,7 +124,7 @@ def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
     pool.judged("b", height=99, observed_at=Instant(NOW + 4), reasons=("slow",))
     assert pool.judgement.verdicts["b"].reasons == (
         "slow",
-        "in reserve: 4 s behind the pool, which is at 100",
+        "deprioritised: 4 s behind the pool, which is at 100",
     )
 
 
@@ -170,6 +170,6 @@ def test_only_nodes_that_serve_in_a_pool_with_affinity_are_compared(server: Buil
 
 
 def test_a_node_at_the_pools_height_is_not_late() -> None:
-    level = Verdict(node_id="a", status=Status.UP, since=NOW, height=100, observed_at=Instant(NOW + 50))
+    level = NodeHealth(node_id="a", status=Status.UP, since=NOW, height=100, observed_at=Instant(NOW + 50))
     assert seconds_behind(level, VIEW) == 0
     assert seconds_behind(replace(level, height=99), VIEW) == 50

@@ -194,7 +194,7 @@ def test_an_operator_is_obeyed_and_told_what_is_left(gateway: Build, words: Buil
         gate.intend(name, Intent.DRAIN)
     plan = gate.step()
     assert words(plan) == ["set state n1 drain", "set state n2 drain"]
-    assert plan.changes[0].why == "it is to drain (ready → drain); pool main is left without a ready server"
+    assert plan.changes[0].why == "draining (ready → drain); pool main is left without a ready server"
 
 
 def test_an_operator_who_drains_all_but_one_makes_that_one_the_last(gateway: Build) -> None:
@@ -240,7 +240,7 @@ def test_a_stale_inventory_removes_nothing(gateway: Build, words: Build) -> None
     plan = gate.step()
     assert plan.changes == ()
     assert [(held.rule, held.change.server.name) for held in plan.withheld] == [("stale inventory", "n3")]
-    assert "last read 400 s ago (at most 300 s)" in plan.withheld[0].why
+    assert "last read 400 s ago (limit 300 s)" in plan.withheld[0].why
     gate.set_running("n3", state=ServerState.DRAIN)
     assert [str(held.change.kind) for held in gate.plan().withheld] == ["delete"]
     gate.read_at = Instant(700.0)
@@ -267,19 +267,19 @@ def test_a_record_that_cannot_be_read_does_not_cost_its_node(gateway: Build) -> 
 def test_joining_and_healing_say_the_verdict(gateway: Build) -> None:
     gate = gateway()
     gate.node("n1")
-    assert gate.step().changes[0].why == "up (not there yet)"
-    gate.judged("n1", Status.DEGRADED, "answers in 2 s (at most 1 s)")
-    assert gate.step().changes[0].why == "degraded: answers in 2 s (at most 1 s) (weight 100 → 10)"
+    assert gate.step().changes[0].why == "up (new server)"
+    gate.judged("n1", Status.DEGRADED, "latency 2 s (limit 1 s)")
+    assert gate.step().changes[0].why == "degraded: latency 2 s (limit 1 s) (weight 100 → 10)"
 
 
 def test_a_reload_is_planned_together_with_what_safety_leaves(gateway: Build, words: Build) -> None:
     gate = gateway(1)
-    gate.skeleton = "s2"
+    gate.config_hash = "s2"
     gate.judged("n1", Status.DOWN)
     gate.node("e1", pool="evm")
     plan = gate.step()
     assert words(plan) == ["reload", "add e1"]
-    assert gate.running.skeleton == "s2"
+    assert gate.running.config_hash == "s2"
     assert gate.ready == {"n1", "e1"}
     assert gate.plan().changes == ()
 
@@ -332,7 +332,7 @@ def built(gateway: Build, server: Build, situation: dict[str, Any]) -> Any:
             )  # fmt: skip
         if not facts["declared"]:
             del gate.nodes[name]
-    gate.running = type(gate.running)(skeleton="s1", servers=servers)
+    gate.running = type(gate.running)(config_hash="s1", servers=servers)
     gate.read_at = Instant(0.0 if situation["stale"] else 999.0)
     return gate
 
@@ -448,7 +448,7 @@ def test_the_plan_does_not_depend_on_the_order_of_what_runs(
     first = gate.plan()
     items = list(gate.running.servers.items())
     order.shuffle(items)
-    gate.running = type(gate.running)(skeleton="s1", servers=dict(items))
+    gate.running = type(gate.running)(config_hash="s1", servers=dict(items))
     second = gate.plan()
     assert second.changes == first.changes
     assert {held.change.server.name for held in second.withheld} == {

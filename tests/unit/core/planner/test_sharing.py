@@ -4,30 +4,30 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.model import Instant, Inventory, Judgement, Node
+from nodegate.common.model import FleetHealth, Instant, Inventory, Node
 from nodegate.common.routes import Route, Target
 from nodegate.common.settings import FabioSettings
-from nodegate.core.planner.sharing import Shared, share_out
-from nodegate.nodes.fabio.nodes import nodes_of
+from nodegate.core.planner.sharing import SharedRoutes, assign_route_pools
+from nodegate.nodes.fabio.nodes import convert_instances
 from support.fabio_rig import instance, shared
 
 
-def plan(tags: dict[str, list[str]], down: list[str] | None = None) -> Shared:
+def plan(tags: dict[str, list[str]], down: list[str] | None = None) -> SharedRoutes:
     instances = [
         instance(name.rpartition("-")[0], *each, number=int(name.rpartition("-")[2]))
         for name, each in tags.items()
     ]
-    return shared(nodes_of(instances, FabioSettings()), down or [])
+    return shared(convert_instances(instances, FabioSettings()), down or [])
 
 
-def pools(found: Shared) -> dict[str, dict[str, int]]:
+def pools(found: SharedRoutes) -> dict[str, dict[str, int]]:
     result: dict[str, dict[str, int]] = {}
     for node in found.inventory.nodes:
         result.setdefault(node.pool, {})[node.id] = node.weight
     return result
 
 
-def leads(found: Shared) -> dict[str, list[tuple[str, float]]]:
+def leads(found: SharedRoutes) -> dict[str, list[tuple[str, float]]]:
     assert found.routes is not None
     return {
         route.host + route.path: [(variant.pool, variant.share) for variant in route.variants]
@@ -38,7 +38,9 @@ def leads(found: Shared) -> dict[str, list[tuple[str, float]]]:
 @pytest.mark.parametrize("routes", [None, ()])
 def test_without_routes_nothing_changes(routes: tuple[Route, ...] | None) -> None:
     inventory = Inventory(nodes=(), index=1, read_at=Instant(0.0), routes=routes)
-    assert share_out(inventory, Judgement()) == Shared(inventory=inventory, routes=routes and ())
+    assert assign_route_pools(inventory, FleetHealth()) == SharedRoutes(
+        inventory=inventory, routes=routes and ()
+    )
 
 
 def test_a_node_of_another_pool_that_has_a_targets_name_is_another_one() -> None:
@@ -47,7 +49,7 @@ def test_a_node_of_another_pool_that_has_a_targets_name_is_another_one() -> None
     inventory = Inventory(
         nodes=(node,), index=1, read_at=Instant(0.0), routes=(Route(host="", path="/", targets=(target,)),)
     )
-    assert share_out(inventory, Judgement()).routes == ()
+    assert assign_route_pools(inventory, FleetHealth()).routes == ()
 
 
 @pytest.mark.parametrize(("length", "is_whole"), [(22, True), (23, False)])

@@ -68,7 +68,7 @@ def test_another_tier_serves_when_no_better_node_is_left_and_hands_back_when_one
         made.judged(name, Status.DOWN)
     made.settle()
     assert (made.state("n1"), made.state("n2"), gets_requests(made)) == ("maint", "maint", {"t2"})
-    assert reasons(made, "t2") == ("serves until better tiers have enough healthy nodes again",)
+    assert reasons(made, "t2") == ("serving until better tiers have enough healthy nodes",)
     for name in ("n1", "n2"):
         made.set_running(name, marked_down=False)
     made.judged("n1", Status.UP)
@@ -317,7 +317,7 @@ def test_haproxy_is_told_which_pools_have_backups_until_the_last_one_is_gone() -
     )
     paid = replace(own, backend="pool_b", name="paid", backup=True)
     with_it, without = (
-        Routing(skeleton="", servers={(each.backend, each.name): each for each in servers}, maps=maps)
+        Routing(config_hash="", servers={(each.backend, each.name): each for each in servers}, maps=maps)
         for servers, maps in (((own, paid), {STANDBY: {}}), ((own,), {STANDBY: {}}))
     )
     assert with_standby(with_it, without).maps == {STANDBY: {"b": "1"}}

@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.common.documents import parse
 from nodegate.common.errors import BadDocument
-from nodegate.core.policy.check import Level, check, require_sound
+from nodegate.core.policy.check import Level, check, require_valid
 from nodegate.core.policy.values import Budget
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
@@ -20,13 +20,13 @@ ERRORS = [
         "iri",
         "[methods.x.args]\na = { required = true, forbidden = true }",
         "methods.x.args.a",
-        "nobody could",
+        "could never be called",
     ),
     (
         "iri",
         "[methods.x.args]\na = { type = 'integer', min = 3, max = 2 }",
         "methods.x.args.a.min",
-        "over max",
+        "is greater than max",
     ),
     (
         "iri",
@@ -106,11 +106,11 @@ WARNINGS = [
         "methods.eth_call.args.2",
         "forbidden = false allows it",
     ),
-    ("iri", "default = 'allow'", "default", "let through"),
+    ("iri", "default = 'allow'", "default", "unlisted methods are allowed"),
     ("iri", "[methods.x.args]\na = { type = 'array' }", "methods.x.args.a", "no max_items"),
     ("iri", "[methods.GetNodeInfo]\ncost = 1", "methods.GetNodeInfo", "only by case"),
     ("iri", f"[keys.a]\nhash = '{HASH}'\nmethods = ['nope']", "keys.a.methods", "is not served"),
-    ("iri", "[head]\nwebsocket = true", "head.websocket", "unseen"),
+    ("iri", "[head]\nwebsocket = true", "head.websocket", "bypass the guard"),
     ("evm", "[methods.x]\nrate = '5/1m'\nbatch = true", "methods.x.batch", "counts once"),
     ("iri", "[methods.x]\ncost = 0", "methods.x.cost", "may cost nothing"),
     *(
@@ -118,7 +118,7 @@ WARNINGS = [
             "iri",
             f"[methods.x]\ncost = {{ per_value = {{ a = 2 }} }}\n[methods.x.args]\n{rule}",
             "methods.x.cost.per_value.a",
-            "may be something else than a number",
+            "may be a non-numeric value",
         )
         for rule in ("a = {}", "a = { type = 'string' }", "a = { type = 'block', max = 5 }", "b = {}")
     ),
@@ -154,9 +154,9 @@ def test_a_policy_with_one_budget_can_be_checked() -> None:
 
 
 def test_errors_stop_and_warnings_do_not() -> None:
-    assert len(require_sound(load_policy("iri", parse("default = 'allow'", file="own.toml")))) == 1
+    assert len(require_valid(load_policy("iri", parse("default = 'allow'", file="own.toml")))) == 1
     with pytest.raises(BadDocument, match="admin method is open"):
-        require_sound(load_policy("iri", parse("[methods.addNeighbors]\ndeny = false", file="own.toml")))
+        require_valid(load_policy("iri", parse("[methods.addNeighbors]\ndeny = false", file="own.toml")))
 
 
 def test_an_admin_method_may_be_open_to_the_keys_that_name_it() -> None:

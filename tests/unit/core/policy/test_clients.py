@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
 from nodegate.core.policy.values import Policy, key_hash
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
 
 INFO = b'{"command":"getNodeInfo"}'
@@ -66,57 +66,60 @@ def ask(
 def test_forwarded_addresses_are_believed_from_trusted_proxies_only(
     peer: str, forwarded: bytes | None, client: str
 ) -> None:
-    assert guard(policy(), ask(peer, forwarded=forwarded)).client.address == client
+    assert validate_request(policy(), ask(peer, forwarded=forwarded)).client.address == client
 
 
 @settings(max_examples=100)
 @given(forwarded=st.binary(max_size=40))
 def test_whatever_is_forwarded_a_stranger_stays_who_he_is(forwarded: bytes) -> None:
-    assert guard(policy(), ask("203.0.113.5", forwarded=forwarded)).client.address == "203.0.113.5"
+    assert validate_request(policy(), ask("203.0.113.5", forwarded=forwarded)).client.address == "203.0.113.5"
 
 
 def test_the_most_specific_network_decides() -> None:
-    assert guard(policy(), ask("192.0.2.8")).rule == "network-denied"
-    trusted = guard(policy(), ask("192.0.2.7"))
+    assert validate_request(policy(), ask("192.0.2.8")).rule == "network-denied"
+    trusted = validate_request(policy(), ask("192.0.2.7"))
     assert trusted.allowed
     assert trusted.client.trusted
 
 
 def test_trusted_clients_are_not_exempt_from_the_guard() -> None:
-    assert guard(policy(), ask("10.1.1.1", body=b'{"command":"addNeighbors"}')).rule == "method-denied"
+    assert (
+        validate_request(policy(), ask("10.1.1.1", body=b'{"command":"addNeighbors"}')).rule
+        == "method-denied"
+    )
 
 
 def test_with_allowed_networks_all_others_are_refused() -> None:
     closed = policy('[client]\nallowed = ["10.0.0.0/8"]')
-    assert guard(closed, ask("203.0.113.5")).rule == "network-not-allowed"
-    assert guard(closed, ask("10.0.0.1")).allowed
+    assert validate_request(closed, ask("203.0.113.5")).rule == "network-not-allowed"
+    assert validate_request(closed, ask("10.0.0.1")).allowed
 
 
 def test_ipv6_clients_are_counted_by_64() -> None:
-    assert guard(policy(), ask("2001:db8:1:2:3::9")).client.counted_as == "2001:db8:1:2::/64"
+    assert validate_request(policy(), ask("2001:db8:1:2:3::9")).client.counted_as == "2001:db8:1:2::/64"
 
 
 def test_a_key_is_known_by_its_hash_and_covers_its_methods() -> None:
-    verdict = guard(policy(), ask("203.0.113.5", key=b"secret"))
+    verdict = validate_request(policy(), ask("203.0.113.5", key=b"secret"))
     assert verdict.allowed
     assert verdict.client.key == "reader"
-    other = guard(policy(), ask("203.0.113.5", key=b"secret", body=b'{"command":"getTips"}'))
+    other = validate_request(policy(), ask("203.0.113.5", key=b"secret", body=b'{"command":"getTips"}'))
     assert (other.rule, other.status) == ("key-method", 403)
     for unknown in (b"wrong", b"old", b""):
-        assert guard(policy(), ask("203.0.113.5", key=unknown)).rule == "key-unknown"
+        assert validate_request(policy(), ask("203.0.113.5", key=unknown)).rule == "key-unknown"
 
 
 def test_a_required_key_is_missed() -> None:
     closed = policy()
     needing = closed.model_copy(update={"client": closed.client.model_copy(update={"key_required": True})})
-    assert guard(needing, ask("203.0.113.5")).rule == "key-required"
+    assert validate_request(needing, ask("203.0.113.5")).rule == "key-required"
 
 
 def test_try_shows_verdict_rule_and_facts() -> None:
-    allowed = guard(policy(), ask("10.0.0.1")).document()
+    allowed = validate_request(policy(), ask("10.0.0.1")).document()
     assert allowed["verdict"] == "allow"
     assert (allowed["method"], allowed["cost"], allowed["client"]["trusted"]) == ("getNodeInfo", 1, True)
     body = b'{"command":"getTransactionsToApprove","depth":99}'
-    refused = guard(policy(), ask("10.0.0.1", body=body)).document()
+    refused = validate_request(policy(), ask("10.0.0.1", body=body)).document()
     assert (refused["verdict"], refused["rule"], refused["status"]) == ("refuse", "arg-value", 403)
     assert "depth must be an integer from 1 to 15" in refused["reason"]

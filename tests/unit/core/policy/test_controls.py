@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
-from nodegate.core.policy.check import require_sound
+from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.controls import exposures, new_exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.patterns import intersection, parse_path
 from nodegate.core.policy.values import Method, Policy
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
 
 EVM_CONTROLS = """
@@ -38,7 +38,7 @@ def loaded(kind: str, text: str) -> LoadedPolicy:
 
 def warned(kind: str, text: str) -> list[str]:
     """The keys at which `policy check` warns of control over the node."""
-    findings = require_sound(loaded(kind, text))
+    findings = require_valid(loaded(kind, text))
     return [each.key for each in findings if "control" in each.message and "the node" in each.message]
 
 
@@ -138,7 +138,7 @@ def test_a_pattern_intersects_a_path_exactly_if_the_guard_matches_it(pattern: st
     policy = Policy.model_validate(
         {"kind": "http", "form": "rest", "head": {"http": ["get"]}, "methods": {"own": Method(path=pattern)}}
     )
-    verdict = guard(policy, GuardRequest(method="GET", target=path.encode()))
+    verdict = validate_request(policy, GuardRequest(method="GET", target=path.encode()))
     expected = parse_path(path) if verdict.document()["verdict"] == "allow" else None
     assert intersection(parse_path(pattern), parse_path(path)) == expected
     assert intersection(parse_path(path), parse_path(pattern)) == expected

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
-from nodegate.core.policy.difference import differences, is_open, price_words
+from nodegate.core.policy.difference import differences, format_price, is_open
 from nodegate.core.policy.values import Policy, Price
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
@@ -60,7 +60,7 @@ def test_a_policy_does_not_differ_from_itself(kind: str):
         ("[methods.getTips]\ntimeout = 20", ("methods.getTips", "loosens", "timeout: 20 s, was 10 s")),
         (
             "[methods.getTips]\nconcurrency = 1",
-            ("methods.getTips", "changes", "at once per node: 1, was as the class heavy"),
+            ("methods.getTips", "changes", "concurrency per node: 1, was as the class heavy"),
         ),
         (
             "[methods.getTransactionsToApprove.args.depth]\nmax = 5",
@@ -103,13 +103,13 @@ def test_one_change_is_one_sentence(toml: str, expected: tuple[str, str, str]):
         ("state = '0'", "reads the state of the block named by: 0, was nothing"),
         ("blocks = '0'", "reads the block named by: 0, was nothing"),
         ("receipts = '0'", "reads receipts of what is named by: 0, was nothing"),
-        ("height = 'number'", "height in the answer: number, was none"),
+        ("height = 'number'", "height in the response: number, was none"),
         ("feature = 'Trace'", "only to nodes that offer: Trace, was anything"),
         ("any_of = ['0']", "one of these must be given: 0, was none"),
         ("path = '/x'", "path: /x, was none"),
         ("types = ['application/json']", "content types: application/json, was any"),
         ("without_pow = 'eth_call'", "without proof of work counts as: eth_call, was itself"),
-        ("range = { start = '0', end = '1', max = 5 }", "block range: at most 5, was no bound"),
+        ("range = { start = '0', end = '1', max = 5 }", "block range: at most 5, was no limit"),
     ],
 )
 def test_what_a_method_needs_is_told_beside_what_it_needed(toml: str, text: str):
@@ -121,11 +121,11 @@ def test_keys_are_compared_without_showing_their_hashes():
     before = f'[keys.bob]\nhash = "{"a" * 64}"\nper_10s = 10'
     found = found_in(f'[keys.bob]\nhash = "{"b" * 64}"\nper_10s = 20\nmethods = ["getTips"]', before)
     assert [text for _, _, text in found] == [
-        "another key; the old one is not taken any more",
+        "key replaced; the old one is no longer accepted",
         "units: 20 in 10 s, 18000 in 1 min, was 10 in 10 s, 18000 in 1 min",
         "methods: getTips, was none",
     ]
-    assert found_in("", before) == [("keys.bob", "closes", "the key is not taken any more")]
+    assert found_in("", before) == [("keys.bob", "closes", "the key is no longer accepted")]
 
 
 def test_a_closed_methods_numbers_are_not_told():
@@ -165,12 +165,12 @@ def test_the_way_back_has_as_many_differences_and_the_opposite_effects(changes: 
 def test_batches_are_a_matter_only_where_there_are_some():
     toml = '[methods.eth_chainId]\nrate = "5/10s"'
     texts = [each.text for each in differences(policy("", "evm"), policy(toml, "evm"))]
-    assert texts == ["rate for one client: 5 in 10 s, was no limit", "may stand in a batch: no, was yes"]
+    assert texts == ["rate for one client: 5 in 10 s, was no limit", "allowed in a batch: no, was yes"]
 
 
 def test_a_price_of_one_is_one_unit():
-    assert price_words(Price()) == "1 unit"
-    assert price_words(Price(base=2, per_value={"depth": 3}, per_blocks=10)) == (
+    assert format_price(Price()) == "1 unit"
+    assert format_price(Price(base=2, per_value={"depth": 3}, per_blocks=10)) == (
         "2 + 3 times depth + 1 per 10 blocks units"
     )
 

@@ -104,7 +104,7 @@ def test_rates_count_in_the_two_windows() -> None:
 
 def test_a_document_of_another_kind_is_refused() -> None:
     assert faults("iri", 'kind = "evm"') == ["own.toml:1: kind: this policy is for 'evm', not for 'iri'"]
-    with pytest.raises(BadDocument, match="say which nodes"):
+    with pytest.raises(BadDocument, match="set the kind of node"):
         kind_of(parse("", file="own.toml"))
 
 

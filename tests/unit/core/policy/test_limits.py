@@ -6,7 +6,7 @@ import pytest
 
 from nodegate.common.documents import parse
 from nodegate.core.policy.limits import GATEWAY_RULES, Limit, limit_of
-from nodegate.core.policy.reasons import GATEWAY_ANSWERS, RULES, SUSPECT
+from nodegate.core.policy.reasons import BANNABLE_RULES, GATEWAY_RESPONSES, RULES
 from nodegate.nodes.kinds.policies import load_policy
 
 OWN = f'[budget]\nper_10s = 6000\nper_1m = 18000\n[client]\nmax_concurrent = 20\nmax_connections = 9\n[keys.bob]\nhash = "{"a" * 64}"\nper_10s = 7\n[methods.getTips]\nrate_overall = "9/10s"'
@@ -21,7 +21,7 @@ POLICY = load_policy("iri", parse(OWN, file="own.toml")).policy
         ("budget-10s", None, None, "6000 units in 10 s", "budget.per_10s"),
         ("budget-10s", None, "bob", "the key bob may spend 7 units", "keys.bob.per_10s"),
         ("budget-1m", None, "bob", "18000 units in 1 min", "keys.bob.per_1m"),
-        ("concurrent", None, None, "20 requests under way", "client.max_concurrent"),
+        ("concurrent", None, None, "20 requests in flight", "client.max_concurrent"),
         ("connections", None, None, "one client may have 9 connections at once", "client.max_connections"),
         ("banned", None, None, "100 refusals within a minute ban a client for 300 s", "budget.ban_after"),
         ("queue", "getTips", None, "the lane heavy holds 3 at once per node; others wait 30 s", "classes.heavy.concurrency"),
@@ -30,7 +30,7 @@ POLICY = load_policy("iri", parse(OWN, file="own.toml")).policy
         ("body-size", None, None, "98304 bytes", "body.max_bytes"),
         ("method-denied", "addNeighbors", None, "the method addNeighbors does not exist", "methods.addNeighbors.deny"),
         ("arg-value", "getTrytes", None, "argument of getTrytes", "methods.getTrytes.args"),
-        ("no-node", None, None, "no node of the pool serves", None),
+        ("no-node", None, None, "no node of the pool is serving", None),
         ("provider-quota", None, None, "see their `[nodes.provider]`", None),
     ],
 )  # fmt: skip
@@ -43,7 +43,7 @@ def test_a_limit_comes_with_its_number_and_the_key_to_change(
     assert limit.key == place
 
 
-@pytest.mark.parametrize("rule", sorted({*RULES, *GATEWAY_RULES, *GATEWAY_ANSWERS, *SUSPECT}))
+@pytest.mark.parametrize("rule", sorted({*RULES, *GATEWAY_RULES, *GATEWAY_RESPONSES, *BANNABLE_RULES}))
 def test_every_rule_that_can_refuse_is_known_and_has_words(rule: str):
     limit = limit_of(POLICY, rule, method="getTips", key=None)
     assert limit is not None

@@ -9,7 +9,7 @@ import pytest
 
 from nodegate.common.documents import parse
 from nodegate.core.policy.limits import remedy, with_values
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.kinds.policies import load_policy
 
@@ -17,7 +17,9 @@ from nodegate.nodes.kinds.policies import load_policy
 def verdict(text: str, kind: str, body: dict[str, Any], client: str = "192.0.2.7") -> Any:
     policy = load_policy(kind, parse(text, file="x")).policy
     headers = [(name, value.encode()) for name, value in conventions_of(kind).headers.items()]
-    return guard(policy, GuardRequest(headers=headers, body=json.dumps(body).encode(), peer=client))
+    return validate_request(
+        policy, GuardRequest(headers=headers, body=json.dumps(body).encode(), peer=client)
+    )
 
 
 @pytest.mark.parametrize(

@@ -9,15 +9,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.enforcement.dry_run import GuardRequest, GuardVerdict, guard
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_request
+from nodegate.haproxy.guard.decision import Outcome
 from nodegate.nodes.kinds.policies import load_policy
 
 POLICY = load_policy("evm").policy
 
 
-def verdict(body: object) -> GuardVerdict:
-    return guard(POLICY, GuardRequest(body=json.dumps(body).encode()))
+def verdict(body: object) -> DryRunResult:
+    return validate_request(POLICY, GuardRequest(body=json.dumps(body).encode()))
 
 
 def call(method: str = "eth_chainId", **more: Any) -> dict[str, Any]:
@@ -61,7 +61,7 @@ def test_what_is_wrong_with_one_call_is_no_error_of_http() -> None:
     assert (closed.status, closed.code, closed.method) == (200, -32601, "eth_sign")
     wrong = verdict(call("eth_getBalance", params=["0x1"]))
     assert (wrong.status, wrong.code, wrong.method) == (200, -32602, "eth_getBalance")
-    assert guard(POLICY, GuardRequest(body=b"{")).status == 400
+    assert validate_request(POLICY, GuardRequest(body=b"{")).status == 400
 
 
 def test_only_names_that_mean_nothing_elsewhere_are_repeated() -> None:

@@ -11,14 +11,14 @@ from nodegate.common.documents import parse
 from nodegate.common.model import Instant
 from nodegate.core.policy import windows
 from nodegate.core.policy.reasons import REFUSED_UNITS
-from nodegate.core.policy.windows import Limits, Window
+from nodegate.core.policy.windows import LimitSimulator, Window
 from nodegate.nodes.kinds.policies import load_policy
 
 KEY = "a" * 64
 
 
-def limits(toml: str) -> Limits:
-    return Limits(load_policy("iri", parse(toml, file="own.toml")).policy)
+def limits(toml: str) -> LimitSimulator:
+    return LimitSimulator(load_policy("iri", parse(toml, file="own.toml")).policy)
 
 
 def call(at: float, name: str = "getTips", client: str = "192.0.2.1", **fields: Any) -> dict[str, Any]:
@@ -99,7 +99,7 @@ def test_careless_refusals_cost_units_but_do_not_ban():
 
 
 def test_counters_are_forgotten_before_they_fill_the_memory(monkeypatch):
-    monkeypatch.setattr(windows, "CLIENTS", 50)
+    monkeypatch.setattr(windows, "MAX_COUNTERS", 50)
     many = limits("")
     for number in range(500):
         many.judge(**call(number / 100, client=f"c{number}", cost=1))

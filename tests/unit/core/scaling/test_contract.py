@@ -11,19 +11,24 @@ from nodegate.common.model import Instant, Intent, Status
 from nodegate.common.settings import ScalingSettings
 from nodegate.core.scaling import (
     Action,
-    Decision,
-    Facts,
     Ledger,
+    ManagedNode,
     Member,
-    Meter,
-    Own,
     Phase,
+    RateMeter,
+    ScalingDecision,
+    ScalingFacts,
     read_ledgers,
     write_ledgers,
 )
-from nodegate.gateway.daemon.scaling_command import LIMIT, environment, request_document, started_from
+from nodegate.gateway.daemon.scaling_command import (
+    MAX_OUTPUT_BYTES,
+    environment,
+    parse_started,
+    request_document,
+)
 
-FACTS = Facts(
+FACTS = ScalingFacts(
     pool="main",
     rules=ScalingSettings(size=2, start=("start",), stop=("stop",)),
     now=Instant(0),
@@ -31,7 +36,7 @@ FACTS = Facts(
         Member(id="a", url="http://a:1", kind="iri", status=Status.UP, since=Instant(0), intent=Intent.SERVE),
     ),
 )
-DECISION = Decision(action=Action.START, why="1 healthy node, 2 wanted", healthy=1, wanted=2)
+DECISION = ScalingDecision(action=Action.START, why="1 healthy node, 2 wanted", healthy=1, wanted=2)
 
 
 def test_a_command_is_told_the_same_by_input_and_by_environment() -> None:
@@ -49,9 +54,9 @@ def test_a_command_is_told_the_same_by_input_and_by_environment() -> None:
 
 
 def test_an_answer_needs_no_more_than_a_url() -> None:
-    started = started_from(b'{"url": "http://192.0.2.17:14265/"}')
+    started = parse_started(b'{"url": "http://192.0.2.17:14265/"}')
     assert (started.url, started.weight, started.tls_verify) == ("http://192.0.2.17:14265", 100, True)
-    assert started_from(b'{"registers_itself": true}').url is None
+    assert parse_started(b'{"registers_itself": true}').url is None
 
 
 @pytest.mark.parametrize(
@@ -63,24 +68,24 @@ def test_an_answer_needs_no_more_than_a_url() -> None:
         (b'{"url": "192.0.2.17"}', "url: Value error, '192.0.2.17' is not a URL"),
         (b'{"url": "http://a:1", "wait": 3}', "wait: Extra inputs"),
         (b'{"url": "http://a:1", "weight": "9"}', "weight: Input should be a valid integer"),
-        (b" " * (LIMIT + 1), "more than 65536 bytes"),
+        (b" " * (MAX_OUTPUT_BYTES + 1), "more than 65536 bytes"),
     ],
 )
 def test_a_bad_answer_is_named(output: bytes, words: str) -> None:
     with pytest.raises(Malformed, match=words):
-        started_from(output)
+        parse_started(output)
 
 
 @given(st.binary(max_size=200))
 @settings(max_examples=200)
 def test_no_output_raises_anything_else(output: bytes) -> None:
     with pytest.raises(Malformed) as caught:
-        started_from(b"\x00" + output)
+        parse_started(b"\x00" + output)
     assert "\n" not in str(caught.value)
 
 
 owns = st.builds(
-    Own, id=st.from_regex("[a-z]{1,9}", fullmatch=True), kind=st.just("iri"), phase=st.sampled_from(Phase),
+    ManagedNode, id=st.from_regex("[a-z]{1,9}", fullmatch=True), kind=st.just("iri"), phase=st.sampled_from(Phase),
     started_at=st.floats(0, 1e9).map(Instant), at=st.floats(0, 1e9).map(Instant), joined=st.booleans(),
     missing_since=st.none() | st.floats(0, 1e9).map(Instant), url=st.sampled_from(["", "http://a:1"]),
 )  # fmt: skip
@@ -107,7 +112,7 @@ def test_a_damaged_ledger_is_a_fault_and_not_an_empty_one(text: str) -> None:
 
 
 def fed(*samples: tuple[float, dict[str, int]]) -> float | None:
-    meter = Meter()
+    meter = RateMeter()
     for at, counts in samples:
         meter.add(Instant(at), counts)
     return meter.rate()

@@ -14,12 +14,12 @@ from nodegate.common.model import Instant, Intent, Status
 from nodegate.common.settings import ScalingSettings
 from nodegate.core.scaling import (
     Action,
-    Decision,
-    Facts,
     Ledger,
+    ManagedNode,
     Member,
-    Own,
     Phase,
+    ScalingDecision,
+    ScalingFacts,
     decide,
     is_own,
     own_id,
@@ -42,24 +42,26 @@ def member(name: str, status: Status = Status.UP, **changes: Any) -> Member:
     return Member(**(fields | {"since": Instant(NOW - 10_000)} | changes))
 
 
-def own(name: str, phase: Phase = Phase.RUNNING, **changes: Any) -> Own:
+def own(name: str, phase: Phase = Phase.RUNNING, **changes: Any) -> ManagedNode:
     fields: dict[str, Any] = {"id": name, "kind": "iri", "started_at": NOW, "at": NOW, "phase": phase}
-    return Own(**(fields | {"url": f"http://{name}:1"} | changes))
+    return ManagedNode(**(fields | {"url": f"http://{name}:1"} | changes))
 
 
-def facts(*members: Member, **changes: Any) -> Facts:
-    return Facts(**({"pool": "main", "rules": RULES, "now": NOW, "members": members} | changes))
+def facts(*members: Member, **changes: Any) -> ScalingFacts:
+    return ScalingFacts(**({"pool": "main", "rules": RULES, "now": NOW, "members": members} | changes))
 
 
-def decided(scene: Facts, known: Ledger, limits: ScalingSettings = RULES, now: float = NOW) -> Decision:
+def decided(
+    scene: ScalingFacts, known: Ledger, limits: ScalingSettings = RULES, now: float = NOW
+) -> ScalingDecision:
     return decide(replace(scene, rules=limits, now=Instant(now)), known)
 
 
-def noted(scene: Facts, known: Ledger, limits: ScalingSettings = RULES, now: float = NOW) -> Ledger:
+def noted(scene: ScalingFacts, known: Ledger, limits: ScalingSettings = RULES, now: float = NOW) -> Ledger:
     return with_surplus_noted(replace(scene, rules=limits, now=Instant(now)), known)
 
 
-def ledger(*owned: Own, **changes: Any) -> Ledger:
+def ledger(*owned: ManagedNode, **changes: Any) -> Ledger:
     return Ledger(own={item.id: item for item in owned}, **changes)
 
 
@@ -125,7 +127,7 @@ def test_each_failure_doubles_the_wait_up_to_an_hour() -> None:
 
 def test_a_failed_start_is_asked_for_again_under_the_same_id() -> None:
     failed = ledger(own(OWN, Phase.STARTING), failures=1, failure="no quota", acted_at=Instant(NOW - 119))
-    assert decided(facts(*TWO), failed).why == "no quota; tried again in 1 s"
+    assert decided(facts(*TWO), failed).why == "no quota; retrying in 1 s"
     decision = decided(facts(*TWO), failed, now=NOW + 1)
     assert (decision.action, decision.node) == (Action.START, OWN)
 
@@ -153,7 +155,7 @@ def test_a_broken_node_is_stopped_once_the_pool_is_whole_again() -> None:
     assert decided(facts(*THREE, bad), gone_bad).action is Action.NOTHING
     decision = decided(facts(*THREE, bad), gone_bad, now=NOW + 1)
     assert (decision.action, decision.node, decision.why) == (
-        Action.DRAIN, OWN, f"{OWN} has been out too long",
+        Action.DRAIN, OWN, f"{OWN} has been down too long",
     )  # fmt: skip
 
 
@@ -192,7 +194,7 @@ def test_the_last_healthy_node_stays() -> None:
 def test_the_load_asks_for_nodes_between_size_and_max_size(
     rate: float | None, spare: float, asked: int
 ) -> None:
-    assert wanted(rules(load_per_node=100, max_size=6), rate, spare=spare) == asked
+    assert wanted(rules(load_per_node=100, max_size=6), rate, utilisation=spare) == asked
 
 
 def test_without_a_known_load_nothing_shrinks() -> None:
@@ -295,7 +297,7 @@ rule_sets = st.builds(
 @given(scenes, rule_sets, st.none() | st.floats(0, NOW).map(Instant), st.integers(0, 3), st.booleans())
 @settings(max_examples=200)
 def test_whatever_happens_limits_hold_and_only_own_nodes_go(
-    scene: Facts, limits: ScalingSettings, acted: Instant | None, failures: int, long_ago: bool
+    scene: ScalingFacts, limits: ScalingSettings, acted: Instant | None, failures: int, long_ago: bool
 ) -> None:
     known = settle(ledger(acted_at=acted, failures=failures), replace(scene, rules=limits))
     known = noted(scene, known, limits, NOW - 10_000 if long_ago else NOW)

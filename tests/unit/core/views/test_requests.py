@@ -7,7 +7,7 @@ import pytest
 from nodegate.common.model import Instant
 from nodegate.core.access_line import parse_line
 from nodegate.core.views.policy import refused as refusals
-from nodegate.core.views.requests import about, recent_use, request_row
+from nodegate.core.views.requests import recent_use, request_filter, request_row
 from support.access_lines import line, refused
 
 
@@ -51,7 +51,7 @@ def test_what_is_older_than_a_minute_does_not_count() -> None:
 def test_the_requests_of_a_client_a_key_a_node_and_a_method_are_told_apart(
     asked: str, fields: dict[str, str], is_its: bool
 ) -> None:
-    text, belongs = about(asked)
+    text, belongs = request_filter(asked)
     assert belongs(line(**fields)) is is_its
     written = "".join(f'"{name}":"{value}"' for name, value in fields.items())
     assert text in written or not is_its, "its lines would not be found"

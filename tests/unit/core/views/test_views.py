@@ -209,7 +209,7 @@ def test_a_newer_daemon_may_say_more_than_we_understand():
         ),
         (
             Change(kind=ChangeKind.SET_MAXCONN, why="x", server=a_server("a")),
-            "set maxconn pool_main/a to no bound",
+            "set maxconn pool_main/a to unlimited",
         ),
         (
             Change(kind=ChangeKind.SET_MAXCONN, why="x", server=a_server("a", maxconn=4)),
@@ -318,7 +318,7 @@ def test_a_node_whose_id_tells_its_address_is_found_by_what_clients_are_told():
     daemon = DaemonDouble()
     daemon.add(an_iri("a"))
     daemon.add(an_iri("192.0.2.1-14265"))
-    running = Running(routing=Routing(skeleton="s"), pid=1, uptime=1.0, alias_key="k")
+    running = Running(routing=Routing(config_hash="s"), pid=1, uptime=1.0, alias_key="k")
     snapshot = replace(daemon.snapshot, running=running)
     plain, told = (alias_of(snapshot, name) for name in ("a", "192.0.2.1-14265"))
     assert plain is None
@@ -344,8 +344,8 @@ def test_a_source_tells_how_old_its_list_is_and_what_is_wrong_with_it():
     assert [(each.ok, each.text) for each in document.sources] == [
         (True, "1 node, not read yet"),
         (True, "1 node, read 5.0 s ago"),
-        (False, "1 node, no answer; there was no list yet"),
-        (False, "1 node, no answer; the list of 5.0 s ago stays in force"),
+        (False, "1 node, no answer; no list yet"),
+        (False, "1 node, no answer; still using the list from 5.0 s ago"),
     ]
 
 

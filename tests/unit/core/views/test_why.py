@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model.lanes import ARCHIVE_LANE, PAST
+from nodegate.common.model.lanes import ARCHIVE_LANE, HISTORY_FEATURES
 from nodegate.core.access_line import parse_line
 from nodegate.core.views.why import explain, main_line, termination
 from support.access_lines import line, refused
@@ -63,7 +63,7 @@ def test_the_websocket_of_a_batch_is_known_from_any_of_its_lines():
         ({"cache": "hit"}, "served by n1 from the cache with status 200"),
         (
             {"lane": ARCHIVE_LANE},
-            f"served by n1, one of the nodes that have {PAST[ARCHIVE_LANE]}, with status 200",
+            f"served by n1, one of the nodes that have {HISTORY_FEATURES[ARCHIVE_LANE]}, with status 200",
         ),
         ({"verdict": "refused"}, "refused with status 200"),
         (
@@ -98,16 +98,16 @@ def test_a_refused_request_says_rule_number_and_remedy():
 @pytest.mark.parametrize(
     ("code", "words"),
     [
-        ("--", "ended as it should"),
-        ("sH", "the node did not answer in time"),
-        ("CD--", "the client went away before it had the whole answer"),
-        ("sQ", "no node had a free place in time"),
+        ("--", "ended normally"),
+        ("sH", "the node did not respond in time"),
+        ("CD--", "the client disconnected before the response was complete"),
+        ("sQ", "timed out in the queue"),
         (
             "DH",
-            "the gateway ended it because the node went down, while the gateway waited for the node's answer to begin",
+            "the gateway ended it because the node went down, while the gateway waited for the response headers",
         ),
         ("K-", "an operator ended it"),
-        ("-D", "while the answer was on its way"),
+        ("-D", "during the response transfer"),
         ("?!", "the letter '?' is not known, the letter '!' is not known"),
     ],
 )
@@ -126,15 +126,21 @@ def test_any_code_has_words(code: str):
         ({"verdict": "failed", "termination": "sH", "status": 504, "rule": "timeout"}, "slower than"),
         ({"verdict": "failed", "termination": "sH", "status": 504, "kind": "-"}, "pools.main.server_timeout"),
         ({"verdict": "failed", "termination": "SC", "status": 503}, "is it running"),
-        ({"verdict": "failed", "termination": "sQ", "status": 503, "node": "-"}, "all places were taken"),
+        (
+            {"verdict": "failed", "termination": "sQ", "status": 503, "node": "-"},
+            "all nodes were at capacity",
+        ),
         ({"verdict": "failed", "termination": "sQ", "status": 503, "kind": "-"}, "pools.main.queue_timeout"),
-        ({"verdict": "failed", "termination": "CD"}, "the client went away"),
-        ({"retries": "+1"}, "it took one more try, the last one at another node"),
-        ({"retries": "3"}, "it took 3 more tries;"),
-        ({"verdict": "failed", "lane": ARCHIVE_LANE}, f"it reads {PAST[ARCHIVE_LANE]}, which only some"),
+        ({"verdict": "failed", "termination": "CD"}, "the client disconnected"),
+        ({"retries": "+1"}, "it took 1 retry, the last on another node"),
+        ({"retries": "3"}, "it took 3 retries;"),
+        (
+            {"verdict": "failed", "lane": ARCHIVE_LANE},
+            f"it reads {HISTORY_FEATURES[ARCHIVE_LANE]}, which only some",
+        ),
         ({"status": 400}, "the node's own"),
-        ({"queue_ms": 4000, "total_ms": 4010}, "waited for a free place"),
-        ({"response_ms": 4000, "total_ms": 4010}, "took long to answer"),
+        ({"queue_ms": 4000, "total_ms": 4010}, "waited in the queue"),
+        ({"response_ms": 4000, "total_ms": 4010}, "was slow to respond"),
     ],
 )
 def test_what_went_wrong_leads_to_what_to_do(fields: dict[str, object], words: str):

@@ -13,7 +13,7 @@ from nodegate.common.settings import NAME, Settings
 from nodegate.gateway.cluster.members import (
     admin_url,
     advertised,
-    checked_by,
+    check_targets,
     default_name,
     is_ip_and_port,
 )
@@ -37,7 +37,7 @@ def registered(
     agent: str, admin: str = "127.0.0.1:9780", listen: str = "0.0.0.0:14267", **cluster: Any
 ) -> str:
     document = {"gateway": {"admin": admin, "listen": [listen]}, "cluster": cluster}
-    return " ".join(checked_by(agent, Settings.model_validate(document)) or ("told",))
+    return " ".join(check_targets(agent, Settings.model_validate(document)) or ("told",))
 
 
 @pytest.mark.parametrize(

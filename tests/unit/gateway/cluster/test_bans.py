@@ -10,7 +10,7 @@ import pytest
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant
 from nodegate.common.ports import Entry, Listing
-from nodegate.gateway.cluster.bans import LIFTED_FOR, SharedBans
+from nodegate.gateway.cluster.bans import UNBAN_TTL, SharedBans
 from nodegate.gateway.cluster.records import BANS, BanRecord, record_json
 
 NOW = Instant(10_000.0)
@@ -74,8 +74,8 @@ def record(until: float, at: float = NOW) -> bytes:
     ("written", "told"),
     [
         (record(NOW + 60), [("192.0.2.1", 60.0)]),
-        (record(0, NOW - LIFTED_FOR + 1), [("192.0.2.1", None)]),
-        (record(0, NOW - LIFTED_FOR), []),
+        (record(0, NOW - UNBAN_TTL + 1), [("192.0.2.1", None)]),
+        (record(0, NOW - UNBAN_TTL), []),
         (record(NOW - 1), []),
         (b"?", []),
     ],

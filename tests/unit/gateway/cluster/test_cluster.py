@@ -13,8 +13,8 @@ from nodegate.common.documents import parse
 from nodegate.common.model import (
     Failure,
     FailureKind,
+    FleetHealth,
     Inventory,
-    Judgement,
     Observation,
     Reading,
     Seconds,
@@ -24,7 +24,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.settings import Settings
 from nodegate.core.views.cluster import GatewayRow
-from nodegate.gateway.cluster.cluster import UNHEARD, Cluster
+from nodegate.gateway.cluster.cluster import PARTITIONED_RANK, Cluster
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.daemon.chains import ChainMemory
@@ -49,7 +49,7 @@ class Gateway:
             node.id: a_verdict(node.id, Status.DOWN if node.id in down else Status.UP) for node in NODES
         }
         self.snapshot = Snapshot(
-            at=T0, started_at=T0, ready=True, judgement=Judgement(verdicts=verdicts),
+            at=T0, started_at=T0, ready=True, judgement=FleetHealth(verdicts=verdicts),
             inventory=Inventory(nodes=NODES, index=1, read_at=T0),
         )  # fmt: skip
         settings = Settings.model_validate({"cluster": cluster, "registry": registry})
@@ -88,7 +88,7 @@ async def test_a_gateway_without_others_leads_everything(pair: tuple[Gateway, Ga
     cluster = pair[0].cluster
     (row,) = cluster.document().gateways
     assert (row.name, row.this, row.alive, row.why) == ("a", True, False, "not registered yet")
-    assert (cluster.living(), cluster.leads("x"), cluster.turn("x")) == ({"a"}, True, 0)
+    assert (cluster.live_gateways(), cluster.leads("x"), cluster.rank("x")) == ({"a"}, True, 0)
     assert cluster.sharing().others == ()
 
 
@@ -96,14 +96,16 @@ async def test_gateways_know_each_other_and_share_what_they_do(pair: tuple[Gatew
     one, two = pair
     jobs = [job() for gateway in pair for job in gateway.cluster.jobs().values()]
     async with running(*jobs):
-        await until(lambda: all(each.cluster.living() == {"a", "b"} for each in pair), what="both live")
+        await until(
+            lambda: all(each.cluster.live_gateways() == {"a", "b"} for each in pair), what="both live"
+        )
         assert [one.row(name).this for name in "ab"] == [True, False]
         tasks = [str(number) for number in range(20)]
         for task in tasks:
             assert one.cluster.leads(task) is not two.cluster.leads(task)
-            assert {one.cluster.turn(task), two.cluster.turn(task)} == {0, 1}
+            assert {one.cluster.rank(task), two.cluster.rank(task)} == {0, 1}
         (other,) = one.cluster.sharing().others
-        assert (other.name, other.place) == ("b", "127.0.0.1:7")
+        assert (other.name, other.address) == ("b", "127.0.0.1:7")
 
         await until(lambda: one.row("b").disagrees, what="b has told how it judges")
         assert one.row("b").disagrees == {"n1": "up here, down there"}
@@ -141,11 +143,11 @@ async def test_dead_gateways_keep_their_place_in_haproxy_and_lead_nothing(
             Member(id="c", address="192.0.2.3", port=1, peers="host:7", fault="it cannot"),
         ]
     )
-    assert cluster.living() == {"a", "c"}
+    assert cluster.live_gateways() == {"a", "c"}
     assert [each.name for each in cluster.sharing().others] == ["b"]
     rows = {row.name: row for row in cluster.document().gateways}
     assert (rows["b"].differs, rows["b"].fault, rows["c"].fault) == (("iri",), None, "it cannot")
-    for holder, leads, turn in (("a", True, 0), ("c", False, 1), ("b", False, UNHEARD)):
+    for holder, leads, turn in (("a", True, 0), ("c", False, 1), ("b", False, PARTITIONED_RANK)):
         cluster._lease = cast(Lease, SimpleNamespace(holder=holder))
-        assert (cluster.leads("x"), cluster.turn("x")) == (leads, turn)
-    assert UNHEARD > 1
+        assert (cluster.leads("x"), cluster.rank("x")) == (leads, turn)
+    assert PARTITIONED_RANK > 1

@@ -55,8 +55,8 @@ async def api(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
     }  # fmt: skip
     (tmp_path / "config").write_text(json.dumps(config))
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
-    monkeypatch.setattr(module, "EVERY", 0.05)
-    monkeypatch.setattr(module, "DURATION", 1.0)
+    monkeypatch.setattr(module, "RENEW_INTERVAL", 0.05)
+    monkeypatch.setattr(module, "LEASE_DURATION", 1.0)
     yield api
     await runner.cleanup()
 

@@ -11,7 +11,14 @@ from aiohttp import web
 
 from nodegate.common.errors import Malformed, NodegateError, Refused, Unavailable
 from nodegate.gateway.cluster import link as module
-from nodegate.gateway.cluster.link import NONCE, SIGNATURE, SKEW, TIME, Link, request_signature
+from nodegate.gateway.cluster.link import (
+    MAX_CLOCK_SKEW,
+    NONCE_HEADER,
+    SIGNATURE_HEADER,
+    TIME_HEADER,
+    Link,
+    request_signature,
+)
 from support import free_port, running, until
 
 
@@ -28,12 +35,12 @@ async def test_a_question_is_answered_when_its_secret_and_its_time_are_right() -
 
     place = f"127.0.0.1:{free_port()}"
     server = a_link(place)
-    server.answers["/x"] = answer
+    server.handlers["/x"] = answer
     async with aiohttp.ClientSession() as session, running(server.serve()):
 
         async def asked(link: Link = server, path: str = "/x?after=7") -> tuple[bytes, str] | NodegateError:
             try:
-                return await link.ask(session, place, path)
+                return await link.request(session, place, path)
             except NodegateError as error:
                 return error
 
@@ -47,10 +54,15 @@ async def test_a_question_is_answered_when_its_secret_and_its_time_are_right() -
         assert "different secrets" in str(stranger)
         assert isinstance(await asked(path="/y"), Malformed)
         assert await status(session, f"http://{place}", {}) == 403
-        for ahead, expected in ((0, 200), (5 - SKEW, 200), (-5 - SKEW, 403), (5 + SKEW, 403)):
+        for ahead, expected in (
+            (0, 200),
+            (5 - MAX_CLOCK_SKEW, 200),
+            (-5 - MAX_CLOCK_SKEW, 403),
+            (5 + MAX_CLOCK_SKEW, 403),
+        ):
             moment = f"{time.time() + ahead:.3f}"
             signature = request_signature(b"s", path="/x?after=7", time=moment, nonce="n")
-            headers = {TIME: moment, NONCE: "n", SIGNATURE: signature}
+            headers = {TIME_HEADER: moment, NONCE_HEADER: "n", SIGNATURE_HEADER: signature}
             assert await status(session, f"http://{place}", headers) == expected
 
 
@@ -62,7 +74,7 @@ async def status(session: aiohttp.ClientSession, url: str, headers: Mapping[str,
 async def test_a_server_that_signs_with_another_secret_or_says_too_much_is_not_believed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "MAX_BYTES", 10)
+    monkeypatch.setattr(module, "MAX_RESPONSE_BYTES", 10)
     bodies = {"/long": b"x" * 11, "/unsigned": b"x" * 10}
 
     async def respond(request: web.BaseRequest) -> web.Response:
@@ -73,8 +85,8 @@ async def test_a_server_that_signs_with_another_secret_or_says_too_much_is_not_b
     await runner.setup()
     await web.TCPSite(runner, *place.split(":")).start()
     async with aiohttp.ClientSession() as session:
-        with pytest.raises(Malformed, match="status 200 and 11 bytes"):
-            await a_link(place).ask(session, place, "/long")
+        with pytest.raises(Malformed, match="status 200 with 11 bytes"):
+            await a_link(place).request(session, place, "/long")
         with pytest.raises(Refused, match="signs with another secret"):
-            await a_link(place).ask(session, place, "/unsigned")
+            await a_link(place).request(session, place, "/unsigned")
     await runner.cleanup()

@@ -10,19 +10,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Instant, Inventory, Judgement, Node, Seconds, Snapshot, Status, Verdict
+from nodegate.common.model import FleetHealth, Instant, Inventory, Node, NodeHealth, Seconds, Snapshot, Status
 from nodegate.common.settings import ClusterSettings
 from nodegate.gateway.cluster.members import (
     GONE,
-    META_LIMIT,
-    SHOWN,
-    Assessments,
+    MAX_DIFFERENCES,
+    MAX_META_BYTES,
     Member,
-    definition,
+    NodeStatuses,
     from_json,
-    members_in,
     merge_members,
     meta_of,
+    parse_members,
+    service_definition,
     to_json,
 )
 
@@ -59,36 +59,36 @@ def test_what_a_gateway_tells_comes_back_from_consul(
     name: str, version: str, port: int, started: Instant | None, policies: dict[str, str]
 ) -> None:
     told = member(name, version=version, port=port, started_at=started, policies=policies, admin="http://x:1")
-    assert members_in([entry(told, "passing")]) == (told,)
+    assert parse_members([entry(told, "passing")]) == (told,)
 
 
 def test_a_place_without_host_is_at_the_gateways_own_address() -> None:
     told = member(peers=":14268", exchange="10.0.0.9:7")
-    (found,) = members_in([entry(told, address="2001:db8::1")])
+    (found,) = parse_members([entry(told, address="2001:db8::1")])
     assert (found.peers, found.exchange) == ("[2001:db8::1]:14268", "10.0.0.9:7")
 
 
 def test_a_gateway_lives_while_all_its_checks_pass() -> None:
-    assert members_in([entry(member(), "passing", "passing")])[0].alive
-    (dead,) = members_in([entry(member(), "passing", "critical")])
+    assert parse_members([entry(member(), "passing", "passing")])[0].alive
+    (dead,) = parse_members([entry(member(), "passing", "critical")])
     assert (dead.alive, dead.why) == (False, "check 1: said so")
 
 
 def test_a_service_of_somebody_else_is_no_gateway() -> None:
     other = entry(member())
     other["Service"]["Meta"] = None
-    assert members_in([other]) == ()
+    assert parse_members([other]) == ()
 
 
 @pytest.mark.parametrize("document", [None, {}, "x", [1], [{}], [{"Service": {"Meta": {"name": "a"}}}]])
 def test_what_is_no_list_of_gateways_is_malformed(document: object) -> None:
     with pytest.raises(Malformed):
-        members_in(document)
+        parse_members(document)
 
 
 def test_a_fault_is_cut_to_what_consul_stores() -> None:
     meta = meta_of(member(fault="ä" * 1000))
-    assert len(meta["fault"].encode()) <= META_LIMIT
+    assert len(meta["fault"].encode()) <= MAX_META_BYTES
     assert set(meta["fault"]) == {"ä"}
 
 
@@ -147,7 +147,7 @@ def test_a_broken_file_is_malformed(text: str) -> None:
 
 def test_the_agent_asks_the_control_plane_and_the_data_plane() -> None:
     asked = ("http://127.0.0.1:9780/readyz", "127.0.0.1:14267")
-    document = definition(ClusterSettings(), asked, member("a"))
+    document = service_definition(ClusterSettings(), asked, member("a"))
     assert document["ID"] == "nodegate-a"
     assert "Address" not in document
     ready, serves = document["Checks"]
@@ -156,23 +156,23 @@ def test_the_agent_asks_the_control_plane_and_the_data_plane() -> None:
 
 
 def test_an_agent_that_cannot_ask_is_told() -> None:
-    document = definition(ClusterSettings(address="192.0.2.7"), None, member("a"))
+    document = service_definition(ClusterSettings(address="192.0.2.7"), None, member("a"))
     assert document["Address"] == "192.0.2.7"
     assert [check["TTL"] for check in document["Checks"]] == ["3s"]
 
 
-def assessments(**statuses: Status) -> Assessments:
+def assessments(**statuses: Status) -> NodeStatuses:
     nodes = tuple(
         Node(id=name, url=f"http://192.0.2.1:{n + 1}", kind="iri") for n, name in enumerate(statuses)
     )
     verdicts = {
-        name: Verdict(node_id=name, status=status, since=Instant(0.0)) for name, status in statuses.items()
+        name: NodeHealth(node_id=name, status=status, since=Instant(0.0)) for name, status in statuses.items()
     }
     snapshot = Snapshot(
-        at=Instant(0.0), started_at=Instant(0.0), judgement=Judgement(verdicts=verdicts),
+        at=Instant(0.0), started_at=Instant(0.0), judgement=FleetHealth(verdicts=verdicts),
         inventory=Inventory(nodes=nodes, index=1, read_at=Instant(0.0)),
     )  # fmt: skip
-    return Assessments(lambda: snapshot)
+    return NodeStatuses(lambda: snapshot)
 
 
 def test_differences_between_gateways_are_told_from_here() -> None:
@@ -184,8 +184,8 @@ def test_differences_between_gateways_are_told_from_here() -> None:
 
 
 def test_a_gateway_that_judges_everything_otherwise_fills_no_screen() -> None:
-    here = assessments(**{f"n{number:03}": Status.DOWN for number in range(3 * SHOWN)})
-    assert len(here.differences({})) == SHOWN
+    here = assessments(**{f"n{number:03}": Status.DOWN for number in range(3 * MAX_DIFFERENCES)})
+    assert len(here.differences({})) == MAX_DIFFERENCES
 
 
 def test_the_digest_changes_with_the_statuses_only() -> None:

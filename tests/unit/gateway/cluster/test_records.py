@@ -30,7 +30,7 @@ class Keys(KeyValues):
 
     async def below(
         self, prefix: str, *, index: int | None = None, wait: Seconds = WAIT, stale: bool = False,
-        certain: bool = False,
+        consistent: bool = False,
     ) -> Listing:  # fmt: skip
         return Listing(entries=dict(self.entries), index=1)
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Failure, FailureKind, Instant, Node, Observation, Reading, Seconds
 from nodegate.gateway.cluster.shared_probes import (
-    OWN_EVERY,
+    OWN_PROBE_PERIOD,
     SharedObservation,
     SharedProbes,
     fingerprint,
@@ -112,8 +112,8 @@ def test_a_node_that_was_bad_from_here_is_asked_until_it_is_good_from_here() -> 
 
 
 def test_every_gateway_asks_now_and_then_by_itself() -> None:
-    assert skips(owned_by("b"), skipped=OWN_EVERY - 2)
-    assert not skips(owned_by("b"), skipped=OWN_EVERY - 1)
+    assert skips(owned_by("b"), skipped=OWN_PROBE_PERIOD - 2)
+    assert not skips(owned_by("b"), skipped=OWN_PROBE_PERIOD - 1)
 
 
 def test_the_nodes_of_a_gateway_that_is_gone_are_asked() -> None:
@@ -136,4 +136,4 @@ def test_whatever_is_skipped_has_a_fresh_good_word_of_another_living_gateway(
         assert heard is not None
         assert 100.0 - heard <= AGE
         assert owner(node, {*living, "a"}) in set(living) - {"a"}
-        assert skipped < OWN_EVERY
+        assert skipped < OWN_PROBE_PERIOD

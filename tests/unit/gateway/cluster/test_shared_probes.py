@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.common.model import Failure, FailureKind, Instant, Node, Observation, Reading, Seconds
 from nodegate.gateway.cluster.shared_probes import (
-    OWN_EVERY,
+    OWN_PROBE_PERIOD,
     SharedObservation,
     SharedProbes,
     fingerprint,
@@ -89,8 +89,8 @@ def test_a_result_older_than_the_own_probe_is_not_taken_over() -> None:
 def test_every_fifth_probe_is_an_own_one() -> None:
     probes = after_own_probe()
     probes.receive([result(THEIRS)], NODES, Instant(100.0))
-    skips = [probes.may_skip(THEIRS, Instant(100.0)) for _ in range(OWN_EVERY)]
-    assert skips == [True] * (OWN_EVERY - 1) + [False]
+    skips = [probes.may_skip(THEIRS, Instant(100.0)) for _ in range(OWN_PROBE_PERIOD)]
+    assert skips == [True] * (OWN_PROBE_PERIOD - 1) + [False]
 
 
 def test_only_new_results_of_own_nodes_are_shared() -> None:
@@ -133,7 +133,7 @@ def test_a_node_with_a_name_is_asked_by_every_gateway() -> None:
 
 def test_nodes_that_stay_are_remembered() -> None:
     probes = after_own_probe(MINE)
-    probes.keep([MINE.id])
+    probes.retain([MINE.id])
     assert [item.observation.node_id for item in probes.report("", Instant(91.0), None).observations] == [
         MINE.id
     ]
@@ -141,6 +141,6 @@ def test_nodes_that_stay_are_remembered() -> None:
 
 def test_nodes_that_are_gone_are_forgotten() -> None:
     probes = after_own_probe(MINE)
-    probes.keep([])
+    probes.retain([])
     assert probes.report("", Instant(91.0), None).observations == ()
     assert probes.receive([result(MINE)], NODES, Instant(100.0)) == ([], [])

@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.common.model import Criteria, Instant, Node, Observation, Reading, Seconds
 from nodegate.common.settings import Settings
-from nodegate.core.health import judge
+from nodegate.core.health import evaluate_health
 from nodegate.gateway.daemon import chains
 from nodegate.gateway.daemon.chains import ChainMemory
 from support.planning import facts_of
@@ -36,7 +36,7 @@ class Run:
             settings=Settings.model_validate({"pools": {pool: {"chain": self.setting}}}),
             chains=self.memory.recall({pool: kind}), may_elect=self.memory.peers() is not None,
         )  # fmt: skip
-        facts = judge(facts)
+        facts = evaluate_health(facts)
         self.memory.learn(facts, {pool: kind})
         await self.memory.save()
         return "".join(

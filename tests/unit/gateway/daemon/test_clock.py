@@ -52,7 +52,7 @@ def test_a_step_of_the_system_clock_is_followed_without_a_step(machine: Machine,
         now = steady.now()
         assert 0.79 < now - last < 1.21
         last = now
-    assert passed <= abs(step) / clock.SLEW + 2
+    assert passed <= abs(step) / clock.SLEW_RATE + 2
 
 
 def test_asking_often_does_not_make_it_run_away(machine: Machine) -> None:

@@ -12,22 +12,22 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.model import (
+    FleetHealth,
     Instant,
     Inventory,
-    Judgement,
     Node,
+    NodeHealth,
     Observation,
     Provider,
     Seconds,
     Snapshot,
     Status,
-    Verdict,
 )
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon import hanging
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
-from nodegate.haproxy.protocol.silence import Work, answered
+from nodegate.haproxy.protocol.silence import NodeActivity, responses_between
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import running, until
 
@@ -48,9 +48,9 @@ class Counters(RuntimeSocket):
 
 def snapshot_of(*nodes: Node) -> Snapshot:
     now = Instant(0.0)
-    verdicts = {node.id: Verdict(node_id=node.id, status=Status.UP, since=now) for node in nodes}
+    verdicts = {node.id: NodeHealth(node_id=node.id, status=Status.UP, since=now) for node in nodes}
     return Snapshot(
-        at=now, started_at=now, judgement=Judgement(verdicts=verdicts),
+        at=now, started_at=now, judgement=FleetHealth(verdicts=verdicts),
         inventory=Inventory(nodes=nodes, index=1, read_at=now),
     )  # fmt: skip
 
@@ -64,8 +64,8 @@ async def watching(
     monkeypatch: pytest.MonkeyPatch, answers: Callable[[Node, str | None, Seconds], Awaitable[bool]]
 ) -> AsyncIterator[list[Observation]]:
     """Three nodes are looked at again and again, the first of which is silent; gives what is observed."""
-    monkeypatch.setattr(hanging, "EVERY", 0.01)
-    monkeypatch.setattr(hanging, "AGAIN", 0.01)
+    monkeypatch.setattr(hanging, "POLL_INTERVAL", 0.01)
+    monkeypatch.setattr(hanging, "PROBE_COOLDOWN", 0.01)
     seen: list[Observation] = []
     snapshot = snapshot_of(*map(a_node, "abc"))
     watch = HangingNodes(Counters(), answers, SteadyClock(), snapshot=lambda: snapshot, observed=seen.append)
@@ -94,7 +94,7 @@ async def test_a_silent_node_hangs_if_it_answers_no_probe_either_and_others_do(
 async def test_a_node_is_suspected_for_as_long_as_its_probe_has_no_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(hanging, "EVERY", 0.01)
+    monkeypatch.setattr(hanging, "POLL_INTERVAL", 0.01)
     responds, snapshot = asyncio.Event(), snapshot_of(*map(a_node, "abc"))
     changes: list[Set[str]] = []
 
@@ -129,7 +129,7 @@ async def test_a_node_that_answers_as_soon_as_others_do_does_not_hang(
 async def test_providers_who_count_each_call_are_asked_where_there_is_nobody_else(
     monkeypatch: pytest.MonkeyPatch, own: str, witness: str
 ) -> None:
-    monkeypatch.setattr(hanging, "EVERY", 0.01)
+    monkeypatch.setattr(hanging, "POLL_INTERVAL", 0.01)
     asked: Counter[str] = Counter()
     seen: list[Observation] = []
 
@@ -152,16 +152,16 @@ async def test_a_look_at_many_silent_nodes_compares_each_of_the_others_once(
 ) -> None:
     compared, asked = Counter[str](), set[str]()
 
-    def counted(before: Mapping[str, Work], now: Mapping[str, Work], node_id: str) -> int:
+    def counted(before: Mapping[str, NodeActivity], now: Mapping[str, NodeActivity], node_id: str) -> int:
         compared[node_id] += 1
-        return answered(before, now, node_id)
+        return responses_between(before, now, node_id)
 
     async def answers(node: Node, address: str | None, within: Seconds) -> bool:
         asked.add(node.id)
         return True
 
-    monkeypatch.setattr(hanging, "EVERY", 0.01)
-    monkeypatch.setattr(hanging, "answered", counted)
+    monkeypatch.setattr(hanging, "POLL_INTERVAL", 0.01)
+    monkeypatch.setattr(hanging, "responses_between", counted)
     names = [f"n{number}" for number in range(60)]
     snapshot = snapshot_of(*map(a_node, names))
     counters = Counters(names, silent=names[:30])
@@ -188,4 +188,4 @@ async def test_only_silence_is_no_answer_to_the_quick_question(behaviour: str, i
             server.close()
         node = Node(id="a", url=f"http://127.0.0.1:{port}", kind="http")
         probe = QuickProbe(Settings())
-        assert await probe.answers(node, None, Seconds(0.3)) is is_there
+        assert await probe.responds(node, None, Seconds(0.3)) is is_there

@@ -12,11 +12,11 @@ from nodegate.common.documents import parse
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused
 from nodegate.common.ports import Conventions
 from nodegate.common.settings import Settings
-from nodegate.core.policy.reasons import GATEWAY_ANSWERS, RULES, SUSPECT
+from nodegate.core.policy.reasons import BANNABLE_RULES, GATEWAY_RESPONSES, RULES
 from nodegate.core.policy.values import Policy
-from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.compiler import compile_policy
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.haproxy.config.firewall.policies import LIMITS, UNLIMITED, Guarded, why_reload
+from nodegate.haproxy.config.firewall.policies import LIMITS, UNLIMITED, GuardedPools, reload_reason
 from nodegate.haproxy.config.firewall.refusals import STATUSES
 from nodegate.nodes import kinds as protocols
 from nodegate.nodes.kinds.http import Http
@@ -28,10 +28,10 @@ class Obedient:
     """A data plane that takes what it is given, unless told to refuse."""
 
     def __init__(self) -> None:
-        self.given: list[Guarded] = []
+        self.given: list[GuardedPools] = []
         self.refuse = False
 
-    async def set_policies(self, guarded: Guarded) -> str:
+    async def set_policies(self, guarded: GuardedPools) -> str:
         self.given.append(guarded)
         if self.refuse and len(self.given) == 1:
             raise Refused("no")
@@ -81,7 +81,7 @@ def test_a_faulty_document_is_said_and_the_shipped_policy_guards(tmp_path: Path)
     (tmp_path / "policies" / "iri.toml").write_text('kind = "iri"\nnonsense = 1\n')
     found = policies(tmp_path, main={"kind": "iri"})
     assert "nonsense" in found.faults[0]
-    assert found.version("iri") == enforce(load_policy("iri").policy).version
+    assert found.version("iri") == compile_policy(load_policy("iri").policy).version
 
 
 @pytest.mark.parametrize(
@@ -160,34 +160,38 @@ async def test_errors_stop_an_apply_and_a_named_file_is_not_ours(tmp_path: Path)
 
 
 def test_every_status_of_a_rule_has_an_answer() -> None:
-    statuses = {rule.status for rule in (*RULES.values(), *GATEWAY_ANSWERS.values())}
+    statuses = {rule.status for rule in (*RULES.values(), *GATEWAY_RESPONSES.values())}
     assert statuses <= {*STATUSES, 503}
-    assert set(SUSPECT) <= RULES.keys() | GATEWAY_ANSWERS.keys()
+    assert set(BANNABLE_RULES) <= RULES.keys() | GATEWAY_RESPONSES.keys()
 
 
 def test_no_limit_is_a_number_that_nobody_reaches() -> None:
-    maps = enforce(changed("[budget]\nban_after = 0\n")).maps
+    maps = compile_policy(changed("[budget]\nban_after = 0\n")).maps
     assert maps[LIMITS]["iri/ban/after"] == str(UNLIMITED)
 
 
 def test_ipv6_addresses_that_hold_a_listed_ipv4_address_have_entries_of_their_own() -> None:
-    maps = enforce(changed('[client]\ntrusted = ["192.0.2.0/24"]\ntrusted_proxies = ["10.0.0.0/8"]\n')).maps
+    maps = compile_policy(
+        changed('[client]\ntrusted = ["192.0.2.0/24"]\ntrusted_proxies = ["10.0.0.0/8"]\n')
+    ).maps
     relatives = {"2002::/16": "open", "::/96": "open"}
     assert maps["networks-iri"] == relatives | {"192.0.2.0/24": "trusted"}
     assert maps["proxies-iri"] == relatives | {"10.0.0.0/8": "1"}
-    assert enforce(changed('[client]\ntrusted = ["2002::/16"]\n')).maps["networks-iri"] == {
+    assert compile_policy(changed('[client]\ntrusted = ["2002::/16"]\n')).maps["networks-iri"] == {
         "2002::/16": "trusted"
     }
 
 
 def test_listed_networks_close_all_others() -> None:
-    networks = enforce(changed('[client]\nallowed = ["192.0.2.0/24"]\n')).maps["networks-iri"]
+    networks = compile_policy(changed('[client]\nallowed = ["192.0.2.0/24"]\n')).maps["networks-iri"]
     assert networks == {"0.0.0.0/0": "closed", "::/0": "closed", "192.0.2.0/24": "allowed"}
 
 
 def test_the_widest_ceiling_on_connections_counts_for_all_kinds() -> None:
     few, many = (changed(f"[client]\nmax_connections = {n}\n", kind) for n, kind in ((3, "iri"), (9, "evm")))
-    guarded = Guarded(names={"a": "iri", "b": "evm"}, policies={"iri": enforce(few), "evm": enforce(many)})
+    guarded = GuardedPools(
+        names={"a": "iri", "b": "evm"}, policies={"iri": compile_policy(few), "evm": compile_policy(many)}
+    )
     assert guarded.maps()[LIMITS]["connections"] == "9"
     assert guarded.lanes_by_pool["a"]["getTransactionsToApprove"].concurrency == 1
 
@@ -196,14 +200,14 @@ def test_the_widest_ceiling_on_connections_counts_for_all_kinds() -> None:
     ("toml", "word"),
     [
         ("[methods.getNodeInfo]\nconcurrency = 2\n", "getNodeInfo"),
-        ("[classes.heavy]\nqueue_timeout = 3\n", "wait"),
-        ("[head]\nmax_bytes = 9000\n", "largest"),
+        ("[classes.heavy]\nqueue_timeout = 3\n", "queue timeout"),
+        ("[head]\nmax_bytes = 9000\n", "maximum header size"),
         ('[client]\ntrusted_proxies = ["192.0.2.1/32"]\n', "proxy"),
     ],
 )
 def test_a_reload_has_its_reason(toml: str, word: str) -> None:
     before, after = (
-        Guarded(names={"main": "iri"}, policies={"iri": enforce(policy)})
+        GuardedPools(names={"main": "iri"}, policies={"iri": compile_policy(policy)})
         for policy in (changed(""), changed(toml))
     )
-    assert word in why_reload(before, after)
+    assert word in reload_reason(before, after)

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant, Inventory, Judgement, PoolView, Provider, Standing
+from nodegate.common.model import FleetHealth, Instant, Inventory, PoolView, Provider, Standing
 from nodegate.common.settings import Settings
-from nodegate.gateway.daemon.pools import longest_interval, observation_ages, seen_pools
+from nodegate.gateway.daemon.pools import max_probe_interval, observation_ages, seen_pools
 from support.daemon_double import T0, a_verdict, an_iri
 from support.planning import facts_of
 
@@ -21,7 +21,7 @@ def test_a_pool_is_level_when_all_nodes_that_serve_have_its_height(
     fields: dict[str, Any], level: bool
 ) -> None:
     verdicts = {"a": a_verdict("a", height=100), "b": a_verdict("b", height=90, **fields)}
-    judgement = Judgement(verdicts=verdicts, pools={"main": PoolView(pool="main", height=100)})
+    judgement = FleetHealth(verdicts=verdicts, pools={"main": PoolView(pool="main", height=100)})
     assert seen_pools(facts_of([an_iri("a"), an_iri("b")], judgement=judgement))["main"].level is level
 
 
@@ -40,7 +40,7 @@ def test_a_pool_is_paid_while_calls_go_to_a_provider_that_counts_them(
 ) -> None:
     verdicts = {"a": a_verdict("a"), "b": a_verdict("b", standing=standing)}
     nodes = [an_iri("a"), replace(an_iri("b"), provider=provider)]
-    assert seen_pools(facts_of(nodes, judgement=Judgement(verdicts=verdicts)))["main"].paid is paid
+    assert seen_pools(facts_of(nodes, judgement=FleetHealth(verdicts=verdicts)))["main"].paid is paid
 
 
 def test_what_was_seen_of_a_node_that_rests_stays_true_whoever_runs_it() -> None:
@@ -56,4 +56,4 @@ def test_what_was_seen_of_a_node_that_rests_stays_true_whoever_runs_it() -> None
 def test_a_large_fleet_is_asked_less_often_unless_the_interval_is_set(
     settings: dict[str, Any], longest: float
 ) -> None:
-    assert longest_interval(Settings.model_validate(settings)) == longest
+    assert max_probe_interval(Settings.model_validate(settings)) == longest

@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.model import (
-    Counted,
+    CallCounts,
     Failure,
     FailureKind,
-    Granted,
     Instant,
     Inventory,
     Node,
     Observation,
     Provider,
+    ProviderState,
     Reading,
     Routing,
     Running,
@@ -28,14 +28,14 @@ from nodegate.common.model import (
     SharedUsage,
     Usage,
 )
-from nodegate.gateway.daemon.quotas import HANDOVER, Quotas, UsageLedger, read_usage, write_usage
+from nodegate.gateway.daemon.quotas import HANDOVER_TIMEOUT, Quotas, UsageLedger, read_usage, write_usage
 from support import PATIENCE, until
 
 NOW = Instant(1_700_000_000.0)
 
 
 def settled(ledger: UsageLedger, counts: Mapping[str, int], now: float = NOW) -> UsageLedger:
-    return ledger.settled({key: Counted(calls=count) for key, count in counts.items()}, Instant(now))
+    return ledger.settled({key: CallCounts(calls=count) for key, count in counts.items()}, Instant(now))
 
 
 def test_a_process_that_hands_its_counters_over_late_is_not_counted_twice() -> None:
@@ -50,13 +50,13 @@ def test_counters_that_stay_away_are_forgotten() -> None:
     ledger = settled(UsageLedger(), {"paid|7": 1000, "paid|7|eth_call": 9})
     ledger = settled(ledger, {})
     assert set(ledger.counted) == {"paid|7"}
-    assert set(settled(ledger, {}, NOW + HANDOVER - 1).counted) == {"paid|7"}
-    assert set(settled(ledger, {}, NOW + HANDOVER).counted) == set()
+    assert set(settled(ledger, {}, NOW + HANDOVER_TIMEOUT - 1).counted) == {"paid|7"}
+    assert set(settled(ledger, {}, NOW + HANDOVER_TIMEOUT).counted) == set()
 
 
 def test_a_file_from_before_counters_could_be_missing_is_read() -> None:
     text = '{"format": 1, "usage": {}, "counted": {"paid|7": {"calls": 4, "refused": 1}}}'
-    assert read_usage(text, file="usage.json").counted == {"paid|7": Counted(calls=4, refused=1)}
+    assert read_usage(text, file="usage.json").counted == {"paid|7": CallCounts(calls=4, refused=1)}
 
 
 NODE = Node(id="paid", url="http://192.0.2.1:8545", kind="evm", provider=Provider(requests_per_day=100))
@@ -70,17 +70,17 @@ class Haproxy:
         self.rests: dict[str, Seconds] = {}
         self.left: Mapping[str, int] = {}
 
-    async def read(self) -> tuple[Mapping[str, Counted], Mapping[str, Seconds]]:
-        calls = {key: Counted(calls=count + 9, refused=9) for key, count in self.calls.items()}
+    async def read(self) -> tuple[Mapping[str, CallCounts], Mapping[str, Seconds]]:
+        calls = {key: CallCounts(calls=count + 9, refused=9) for key, count in self.calls.items()}
         return calls, self.rests
 
     def keep(self, left: Mapping[str, int]) -> None:
         self.left = left
 
 
-async def look(quotas: Quotas, pid: int, after: float = 0.0, node: Node = NODE) -> Granted:
-    running = Running(routing=Routing(skeleton=""), pid=pid, uptime=1.0)
-    return await quotas.look(Inventory(nodes=(node,), index=1, read_at=NOW), running, Instant(NOW + after))
+async def look(quotas: Quotas, pid: int, after: float = 0.0, node: Node = NODE) -> ProviderState:
+    running = Running(routing=Routing(config_hash=""), pid=pid, uptime=1.0)
+    return await quotas.update(Inventory(nodes=(node,), index=1, read_at=NOW), running, Instant(NOW + after))
 
 
 async def test_the_count_outlives_both_programs(tmp_path: Path) -> None:

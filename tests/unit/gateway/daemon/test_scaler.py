@@ -12,10 +12,10 @@ import pytest
 from contract.memory_registry import MemoryRegistry
 from contract.registry_contract import FixedClock
 from nodegate.common.errors import BadDocument, Conflict
-from nodegate.common.model import Instant, Intent, Inventory, Judgement, Node, Snapshot, Status, Verdict
+from nodegate.common.model import FleetHealth, Instant, Intent, Inventory, Node, NodeHealth, Snapshot, Status
 from nodegate.common.settings import Settings
-from nodegate.core.scaling.values import Own
-from nodegate.gateway.daemon.scaler import Scaler, blind
+from nodegate.core.scaling.values import ManagedNode
+from nodegate.gateway.daemon.scaler import Scaler, blocked_reason
 from nodegate.gateway.daemon.scaling_command import Started
 from nodegate.monitoring.telemetry.events import Kind, Severity
 from support.daemon_double import DaemonDouble, a_server, a_verdict, running
@@ -46,9 +46,9 @@ class Scene:
 
     def snapshot(self) -> Snapshot:
         node = Node(id="n1", url="http://192.0.2.1:14265", kind="iri")
-        verdict = Verdict(node_id="n1", status=Status.UP, since=Instant(0.0))
+        verdict = NodeHealth(node_id="n1", status=Status.UP, since=Instant(0.0))
         return Snapshot(
-            at=NOW, started_at=Instant(0.0), ready=True, judgement=Judgement(verdicts={"n1": verdict}),
+            at=NOW, started_at=Instant(0.0), ready=True, judgement=FleetHealth(verdicts={"n1": verdict}),
             inventory=Inventory(nodes=(node,), index=1, read_at=NOW),
         )  # fmt: skip
 
@@ -93,7 +93,7 @@ class Life(Scene):
         now = self.clock.now()
         return Snapshot(
             at=now, started_at=Instant(0.0), ready=True, running=running(*map(a_server, sorted(up))),
-            judgement=Judgement(verdicts={name: a_verdict(name, since=Instant(0.0)) for name in up}),
+            judgement=FleetHealth(verdicts={name: a_verdict(name, since=Instant(0.0)) for name in up}),
             inventory=Inventory(nodes=nodes, index=1, read_at=now),
         )  # fmt: skip
 
@@ -138,10 +138,10 @@ async def test_a_node_that_is_no_new_one_is_not_declared_and_its_url_may_not_cha
     assert [event.kind for event in itself.events] == [Kind.SCALED]
     scene = Scene(tmp_path / "other", f"echo '{json.dumps({'url': URL})}'", more={"cooldown": 0})
     (tmp_path / "other").mkdir()
-    own = Own(id="ours", kind="iri", started_at=NOW, at=NOW)
+    own = ManagedNode(id="ours", kind="iri", started_at=NOW, at=NOW)
     for _ in range(2):
         await scene.scaler._declare("main", own, Started(url=URL))
-    with pytest.raises(Conflict, match=f"ours stands in the registry as {URL}"):
+    with pytest.raises(Conflict, match=f"ours is registered as {URL}"):
         await scene.scaler._declare("main", own, Started(url="http://192.0.2.8:14265"))
     with pytest.raises(BadDocument, match="holds iri nodes, this one is hornet"):
         await scene.scaler._declare("main", replace(own, id="second"), Started(url=URL, kind="hornet"))
@@ -154,9 +154,9 @@ async def test_a_node_that_is_no_new_one_is_not_declared_and_its_url_may_not_cha
         ({"ready": False}, "the first round of probes is not over"),
         ({"inventory": None}, "the registry was not read yet"),
         ({"registry_error": "no route"}, "the registry cannot be read (no route)"),
-        ({"haproxy_error": "no socket"}, "HAProxy cannot be asked (no socket)"),
+        ({"haproxy_error": "no socket"}, "HAProxy is unreachable (no socket)"),
     ],
 )
 def test_scaling_waits_while_it_does_not_see(tmp_path: Path, changes: dict[str, object], why: str) -> None:
     snapshot = Scene(tmp_path, "true").snapshot()
-    assert blind(replace(snapshot, **changes)) == why  # type: ignore[arg-type]
+    assert blocked_reason(replace(snapshot, **changes)) == why  # type: ignore[arg-type]

@@ -102,18 +102,21 @@ async def test_who_is_cancelled_ends_the_command(tmp_path: Path) -> None:
         (b"{}", "url is missing, and registers_itself is not true"),
         (b"", "Invalid JSON"),
         (b'{"url": 1}', "url: "),
-        (b" " * (scaling_command.LIMIT + 1), f"more than {scaling_command.LIMIT} bytes"),
+        (
+            b" " * (scaling_command.MAX_OUTPUT_BYTES + 1),
+            f"more than {scaling_command.MAX_OUTPUT_BYTES} bytes",
+        ),
     ],
 )
 def test_output_that_does_not_say_where_the_node_is_is_told_to_the_commands_author(
     output: bytes, words: str
 ) -> None:
     with pytest.raises(Malformed, match=words):
-        scaling_command.started_from(output)
+        scaling_command.parse_started(output)
 
 
 def test_a_node_has_a_url_or_registers_itself() -> None:
-    assert scaling_command.started_from(b'{"url": "http://192.0.2.1:1"}').url == "http://192.0.2.1:1"
-    assert scaling_command.started_from(b'{"registers_itself": true}').registers_itself
-    longest = b'{"url": "http://192.0.2.1:1"}'.ljust(scaling_command.LIMIT)
-    assert scaling_command.started_from(longest).url
+    assert scaling_command.parse_started(b'{"url": "http://192.0.2.1:1"}').url == "http://192.0.2.1:1"
+    assert scaling_command.parse_started(b'{"registers_itself": true}').registers_itself
+    longest = b'{"url": "http://192.0.2.1:1"}'.ljust(scaling_command.MAX_OUTPUT_BYTES)
+    assert scaling_command.parse_started(longest).url

@@ -8,10 +8,10 @@ import pytest
 
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.model import Instant
-from nodegate.core.scaling import Ledger, Own
+from nodegate.core.scaling import Ledger, ManagedNode
 from nodegate.gateway.daemon.scaler import LedgerFile
 
-OWN = Own(id="main-auto-abc123", kind="iri", started_at=Instant(1), at=Instant(1))
+OWN = ManagedNode(id="main-auto-abc123", kind="iri", started_at=Instant(1), at=Instant(1))
 
 
 async def test_a_node_is_remembered_by_the_next_daemon_until_it_is_forgotten(tmp_path: Path) -> None:

@@ -86,9 +86,9 @@ def test_a_full_disk_does_not_keep_a_gateway_from_its_directory(full_disk: Path)
     with directory.locked(), pytest.raises(Conflict), StateDir(full_disk).locked():
         pass
     with pytest.raises(Unavailable, match=r"admin cannot be written: No space left"):
-        directory.tell_admin("http://127.0.0.1:9780")
+        directory.publish_admin("http://127.0.0.1:9780")
     (full_disk.parent / "fill").unlink()
-    directory.tell_admin("http://127.0.0.1:9780")
+    directory.publish_admin("http://127.0.0.1:9780")
     with directory.locked():
         directory.withdraw_admin()
         assert not directory.admin.exists()
@@ -97,7 +97,7 @@ def test_a_full_disk_does_not_keep_a_gateway_from_its_directory(full_disk: Path)
                 pass
     with directory.locked():
         assert directory.owner() == os.getpid()
-        directory.tell_admin("http://[::1]:80")
+        directory.publish_admin("http://[::1]:80")
         assert directory.admin.read_text() == "http://[::1]:80\n"
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from nodegate.common.model import Instant, Snapshot
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
-from nodegate.gateway.daemon.watch import SAMPLE, LogTail, Watch
-from nodegate.monitoring.alerting.facts import Facts
+from nodegate.gateway.daemon.watch import MAX_SAMPLE_BYTES, LogTail, Watch
+from nodegate.monitoring.alerting.facts import AlertFacts
 from support.daemon_double import T0, DaemonDouble, running
 
 
@@ -68,18 +68,18 @@ def test_a_log_that_was_put_aside_begins_anew_and_much_traffic_costs_no_more(tmp
     assert latencies(tail) == (0.005,)
     with log.open("a") as file:
         file.write(line(8) * 5000)
-    assert 100 < len(latencies(tail)) < SAMPLE / len(line(8)) + 1
+    assert 100 < len(latencies(tail)) < MAX_SAMPLE_BYTES / len(line(8)) + 1
 
 
 class Alerts:
     """What alerting hears: facts that are new, and how requests ended."""
 
     def __init__(self) -> None:
-        self.facts = Facts()
+        self.facts = AlertFacts()
         self.ended: list[Counter[str]] = []
         self.outcomes = self
 
-    def update_facts(self, facts: Facts) -> None:
+    def update_facts(self, facts: AlertFacts) -> None:
         self.facts = facts
 
     def add(self, ended: Counter[str], failed: Counter[str], now: Instant) -> None:

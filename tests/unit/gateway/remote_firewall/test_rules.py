@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Refused
-from nodegate.common.model import Inventory, Judgement, Snapshot
+from nodegate.common.model import FleetHealth, Inventory, Snapshot
 from nodegate.common.settings import RemoteFirewallSettings
 from nodegate.gateway.remote_firewall.rules import Exempt, sender
 from nodegate.haproxy.runtime.tables import client_key
@@ -26,7 +26,7 @@ SNAPSHOT = Snapshot(
     at=T0,
     started_at=T0,
     inventory=Inventory(nodes=NODES, index=1, read_at=T0),
-    judgement=Judgement(verdicts={"named": a_verdict("named", address="10.0.0.6")}),
+    judgement=FleetHealth(verdicts={"named": a_verdict("named", address="10.0.0.6")}),
 )
 EXEMPT = Exempt(
     gateways={"10.0.0.1", "gateway.example", ""},

@@ -59,7 +59,7 @@ class Driver:
 async def test_a_bad_certificate_is_told_once_and_again_after_a_good_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(jobs, "CERTIFICATE_EVERY", 0.0)
+    monkeypatch.setattr(jobs, "CERTIFICATE_CHECK_INTERVAL", 0.0)
     bad, events = BadDocument.at("c.pem", "no key"), NoEvents()
     driver = Driver(bad, Unavailable("HAProxy is away"), bad, True, bad)
     async with running(watch_certificate(driver, events, SetClock())):
@@ -78,9 +78,9 @@ async def test_a_writer_of_the_access_log_that_was_gone_is_told_as_a_failure(
             self.looks += 1
             return self.looks > 2
 
-    monkeypatch.setattr(jobs, "ACCESS_LOG_EVERY", 0.0)
+    monkeypatch.setattr(jobs, "ACCESS_LOG_CHECK_INTERVAL", 0.0)
     log = Log()
-    with pytest.raises(Unavailable, match="was started again"):
+    with pytest.raises(Unavailable, match="was restarted"):
         await watch_access_log(log)
     assert log.looks == 3
 

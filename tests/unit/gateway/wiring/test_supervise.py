@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from nodegate.common.errors import Unavailable
-from nodegate.gateway.wiring.jobs import FIRST_DELAY, keep_running, run_all
+from nodegate.gateway.wiring.jobs import MIN_RESTART_DELAY, keep_running, run_all
 from support import PATIENCE, until
 
 
@@ -69,15 +69,15 @@ async def test_a_job_that_ends_early_is_started_again_and_said(caplog: pytest.Lo
     short = Runs(None)
     with caplog.at_level(logging.ERROR, logger="nodegate.daemon"):
         assert await supervised(lambda: len(short.began) == 2, ("short", short.run)) == ["short"]
-    assert "short ended although it should run for ever" in caplog.text
+    assert "short exited unexpectedly" in caplog.text
 
 
 async def test_each_failure_in_a_row_is_waited_for_longer() -> None:
     failing = Runs(OSError(), OSError())
     await supervised(lambda: len(failing.began) == 3, ("failing", failing.run))
     first, second, third = failing.began
-    assert second - first >= FIRST_DELAY
-    assert third - second >= 2 * FIRST_DELAY
+    assert second - first >= MIN_RESTART_DELAY
+    assert third - second >= 2 * MIN_RESTART_DELAY
 
 
 async def test_the_end_cancels_every_job_and_waits_for_it() -> None:

@@ -11,12 +11,12 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.model import Server, ServerState, Traffic
 from nodegate.common.settings import GatewaySettings, Settings
 from nodegate.haproxy.config import rendering
-from nodegate.haproxy.config.backend.backends import authorities
-from nodegate.haproxy.config.backend.servers import Authorities, Transport
+from nodegate.haproxy.config.backend.backends import pool_ca_bundle
+from nodegate.haproxy.config.backend.servers import CaBundle, Transport
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.language.syntax import skeleton_digest, split_servers, to_text
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.syntax import hash_config, split_servers, to_text
 from nodegate.haproxy.config.paths import Paths
 from nodegate.nodes.kinds import adapters
 from support.guarded import guarded, policy
@@ -29,7 +29,7 @@ EVM = adapters()["evm"].traffic
 def text_of(document: dict[str, Any] | None = None, traffic: Traffic = IRI) -> str:
     settings = Settings.model_validate(document or {})
     names = list(settings.pools) or ["main"]
-    return to_text(build(Gateway(settings, names, dict.fromkeys(names, traffic), PATHS)))
+    return to_text(build(GatewaySpec(settings, names, dict.fromkeys(names, traffic), PATHS)))
 
 
 def block(text: str, header: str) -> list[str]:
@@ -74,7 +74,7 @@ def test_all_addresses_are_bound_with_tls_and_http2_when_there_is_a_certificate(
     assert plain[:3] == ["bind 127.0.0.1:1", "bind [::1]:2", "bind *:3"]
     tls = block(text_of({"gateway": {"listen": listen, "tls_certificate": "/x y.pem"}}), "frontend clients")
     assert tls[0] == "bind 127.0.0.1:1 ssl crt certificate.pem alpn h2,http/1.1"
-    assert rendering.listen_in(text_of({"gateway": {"listen": listen}})) == tuple(listen)
+    assert rendering.parse_binds(text_of({"gateway": {"listen": listen}})) == tuple(listen)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +83,7 @@ def test_all_addresses_are_bound_with_tls_and_http2_when_there_is_a_certificate(
 def test_what_haproxy_would_not_take_as_an_address_is_refused(place: str) -> None:
     unchecked = Settings(gateway=GatewaySettings().model_copy(update={"listen": (place,)}))
     with pytest.raises(Unsafe, match=r"gateway\.listen"):
-        build(Gateway(unchecked, ["main"], {}, PATHS))
+        build(GatewaySpec(unchecked, ["main"], {}, PATHS))
 
 
 def test_neither_a_time_out_nor_a_500_is_tried_again() -> None:
@@ -97,7 +97,7 @@ def test_only_kinds_with_json_methods_wait_for_the_body() -> None:
 
 
 def test_a_json_member_that_is_no_plain_name_is_refused() -> None:
-    with pytest.raises(Unsafe, match="JSON member"):
+    with pytest.raises(Unsafe, match="JSON field"):
         text_of(traffic=Traffic(method_key="a') -m found"))
 
 
@@ -109,9 +109,9 @@ def test_a_body_of_the_allowed_size_fits_into_a_buffer() -> None:
 
 
 def test_websockets_are_refused_only_where_the_pool_says_so() -> None:
-    assert not any("no WebSocket" in line for line in block(text_of(), "backend pool_main"))
+    assert not any("does not allow WebSockets" in line for line in block(text_of(), "backend pool_main"))
     closed = block(text_of({"pools": {"main": {"websocket": False}}}), "backend pool_main")
-    assert any("no WebSocket" in line for line in closed)
+    assert any("does not allow WebSockets" in line for line in closed)
 
 
 def test_a_percent_in_the_upstream_path_stays_one() -> None:
@@ -168,31 +168,33 @@ def test_a_source_balance_uses_a_hash_that_lets_servers_come_and_go() -> None:
         ({"health": {"rise": 9}}, False),
     ],
 )
-def test_only_what_a_reload_must_change_is_in_the_skeleton(change: dict[str, Any], differs: bool) -> None:
+def test_only_what_a_reload_must_change_is_in_the_static_config(
+    change: dict[str, Any], differs: bool
+) -> None:
     def digest(document: dict[str, Any]) -> str:
         settings = Settings.model_validate(document)
-        return skeleton_digest(build(Gateway(settings, ["main"], {"main": IRI}, PATHS)))
+        return hash_config(build(GatewaySpec(settings, ["main"], {"main": IRI}, PATHS)))
 
     assert (digest(change) != digest({})) is differs
 
 
 def test_servers_do_not_change_the_digest_that_the_file_carries() -> None:
-    config = build(Gateway(Settings(), ["main"], {"main": IRI}, PATHS))
-    trust = {"pool_main": Transport(authorities=Authorities(file="/ca.pem", private=True))}
+    config = build(GatewaySpec(Settings(), ["main"], {"main": IRI}, PATHS))
+    trust = {"pool_main": Transport(ca_bundle=CaBundle(file="/ca.pem", private=True))}
     empty = rendering.render(config, [], trust)
     full = rendering.render(config, [a_server(sessions=3, marked_down=True)], trust)
-    assert rendering.digest_in(empty) == rendering.digest_in(full) == skeleton_digest(config)
+    assert rendering.parse_config_hash(empty) == rendering.parse_config_hash(full) == hash_config(config)
     assert split_servers(full)[0] == empty
-    assert f"description nodegate:{skeleton_digest(config)}\n" in empty
+    assert f"description nodegate:{hash_config(config)}\n" in empty
 
 
 @pytest.mark.parametrize("text", ["", "nodegate:", "nodegate:xyz", "nodegate:0123", f"nodegate:{'a' * 25}"])
 def test_a_foreign_description_has_no_digest(text: str) -> None:
-    assert rendering.digest_in(text) == ""
+    assert rendering.parse_config_hash(text) == ""
 
 
 def test_a_server_that_is_not_ready_is_written_as_disabled() -> None:
-    config = build(Gateway(Settings(), ["main"], {}, PATHS))
+    config = build(GatewaySpec(Settings(), ["main"], {}, PATHS))
     servers = [a_server(name=state.value, state=state) for state in ServerState]
     lines = split_servers(rendering.render(config, servers, {}))[1]["pool_main"]
     assert {re.split(" +", line)[2]: " disabled " in line for line in lines} == {
@@ -202,9 +204,9 @@ def test_a_server_that_is_not_ready_is_written_as_disabled() -> None:
 
 def test_authorities_are_the_pools_own_else_the_systems_else_none() -> None:
     settings = Settings.model_validate({"pools": {"own": {"tls_ca": "/own.pem"}}})
-    assert authorities(settings, "own", PATHS) == Authorities(file="/own.pem", private=True)
-    assert authorities(settings, "main", PATHS) == Authorities(file="/etc/ca.pem", private=False)
-    assert authorities(settings, "main", Paths(directory=Path("/state"))) is None
+    assert pool_ca_bundle(settings, "own", PATHS) == CaBundle(file="/own.pem", private=True)
+    assert pool_ca_bundle(settings, "main", PATHS) == CaBundle(file="/etc/ca.pem", private=False)
+    assert pool_ca_bundle(settings, "main", Paths(directory=Path("/state"))) is None
 
 
 def test_a_server_that_cannot_be_written_is_known_beforehand() -> None:
@@ -263,8 +265,8 @@ def test_the_pool_of_a_request_is_looked_up_only_where_there_are_several() -> No
 def test_clients_are_counted_by_network_only_under_a_policy() -> None:
     settings = Settings()
     plain, under = (
-        to_text(build(Gateway(settings, ["main"], {"main": IRI}, PATHS, found)))
-        for found in (Guarded(), guarded(policy("iri")))
+        to_text(build(GatewaySpec(settings, ["main"], {"main": IRI}, PATHS, found)))
+        for found in (GuardedPools(), guarded(policy("iri")))
     )
     assert "ipmask(32,64)" in under
     assert "ipmask(32,64)" not in plain
@@ -272,7 +274,7 @@ def test_clients_are_counted_by_network_only_under_a_policy() -> None:
 
 def test_only_a_call_that_must_not_be_sent_twice_has_a_connection_of_its_own() -> None:
     """One that a node closes in the same moment would cost its answer."""
-    text = to_text(build(Gateway(Settings(), ["main"], {"main": IRI}, PATHS, guarded(policy("iri")))))
+    text = to_text(build(GatewaySpec(Settings(), ["main"], {"main": IRI}, PATHS, guarded(policy("iri")))))
     once, others = (
         block(text, f"backend pool_main{lane}") for lane in (":getTransactionsToApprove", ":write")
     )
@@ -283,7 +285,7 @@ def test_only_a_call_that_must_not_be_sent_twice_has_a_connection_of_its_own() -
 
 def test_no_rule_stands_behind_a_choice_that_haproxy_makes_after_all_rules() -> None:
     """It would warn at each start."""
-    text = to_text(build(Gateway(Settings(), ["main"], {"main": EVM}, PATHS, guarded(policy("evm")))))
+    text = to_text(build(GatewaySpec(Settings(), ["main"], {"main": EVM}, PATHS, guarded(policy("evm")))))
     for section in text.split("\n\n"):
         words = [line.split()[0] for line in section.splitlines()[1:]]
         for choice in ("use-server", "use_backend"):

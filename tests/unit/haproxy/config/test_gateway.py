@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.language.variables import Var
 from support.guarded import gateway, guarded, policy
 
@@ -15,9 +15,9 @@ IRI, EVM = policy("iri"), policy("evm")
 
 def test_a_gateway_is_uniform_when_one_policy_holds_for_all_its_pools() -> None:
     def found(*pools: str, **names: str) -> tuple[bool, bool]:
-        policies = Guarded(names=names, policies={"iri": IRI, "evm": EVM})
+        policies = GuardedPools(names=names, policies={"iri": IRI, "evm": EVM})
         made = replace(gateway(policies), others=pools)
-        return made.everywhere, made.uniform
+        return made.all_guarded, made.uniform
 
     assert found("a", "b", a="iri", b="iri") == (True, True)
     assert found("a", "b", a="iri", b="evm") == (True, False)
@@ -27,8 +27,8 @@ def test_a_gateway_is_uniform_when_one_policy_holds_for_all_its_pools() -> None:
 
 def test_clients_behind_trusted_proxies_are_counted_by_what_these_say() -> None:
     direct, behind = gateway(guarded(IRI)), gateway(guarded(replace(IRI, proxied=True)))
-    assert (direct.client, direct.who) == (Var.SESS_CLIENT, Var.SESS_WHO)
-    assert (behind.client, behind.who) == (Var.CLIENT, Var.WHO)
+    assert (direct.client, direct.client_key) == (Var.SESS_CLIENT, Var.SESS_KEY)
+    assert (behind.client, behind.client_key) == (Var.CLIENT, Var.CLIENT_KEY)
 
 
 @pytest.mark.parametrize(
@@ -43,4 +43,4 @@ def test_clients_behind_trusted_proxies_are_counted_by_what_these_say() -> None:
 def test_the_one_pool_takes_every_request_unless_it_has_hosts_or_paths(
     pools: dict[str, object], sole: str
 ) -> None:
-    assert gateway(Guarded(), pools=pools).sole == sole
+    assert gateway(GuardedPools(), pools=pools).sole_pool == sole

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from nodegate.common.model import Traffic
 from nodegate.common.settings import Settings, routes_of
 from nodegate.haproxy.config import maps
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.protocol.wire import map_lines
 
@@ -20,7 +20,7 @@ def parsed(**pools: Any) -> Settings:
 
 
 def route_entries(settings: Settings, *pools: str) -> dict[str, str]:
-    return maps.route_entries(Gateway(settings, pools, {}, Paths(directory=Path("/state"))))
+    return maps.route_entries(GatewaySpec(settings, pools, {}, Paths(directory=Path("/state"))))
 
 
 def test_routes_say_pool_and_how_much_is_cut() -> None:
@@ -46,7 +46,7 @@ def test_a_pool_of_the_file_keeps_a_route_that_another_would_get_by_default() ->
 
 
 def map_entries(pools: Sequence[str], traffic: dict[str, Traffic]) -> dict[str, dict[str, str]]:
-    return maps.map_entries(Gateway(Settings(), pools, traffic, Paths(directory=Path("/state"))))
+    return maps.map_entries(GatewaySpec(Settings(), pools, traffic, Paths(directory=Path("/state"))))
 
 
 def test_methods_are_listed_for_pools_that_have_some() -> None:

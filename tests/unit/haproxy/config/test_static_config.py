@@ -6,11 +6,11 @@ from typing import Any
 from nodegate.common.model import Server, ServerState, Traffic
 from nodegate.common.routes import PlacedRoute, Variant
 from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import enforce
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.rendering import digest_in
-from nodegate.haproxy.config.static_config import Shaper, make_shape
+from nodegate.haproxy.config.rendering import parse_config_hash
+from nodegate.haproxy.config.static_config import StaticConfigBuilder, build_static_config
 from nodegate.nodes.kinds.policies import load_policy
 
 IRI = Traffic(method_key="command")
@@ -26,48 +26,48 @@ def a_server(name: str, **more: Any) -> Server:
 
 
 def test_a_shape_is_the_same_for_the_same_pools() -> None:
-    one = make_shape(Settings(), ["main", "b"], {"main": Traffic(method_key="x")}, PATHS)
-    two = make_shape(Settings(), ["b", "main"], {"main": Traffic(method_key="x")}, PATHS)
+    one = build_static_config(Settings(), ["main", "b"], {"main": Traffic(method_key="x")}, PATHS)
+    two = build_static_config(Settings(), ["b", "main"], {"main": Traffic(method_key="x")}, PATHS)
     assert one == two
-    assert one.skeleton == digest_in(one.text())
+    assert one.config_hash == parse_config_hash(one.text())
     assert one.pools == ("b", "main")
 
 
 def test_who_asks_for_a_shape_changes_no_other_answer() -> None:
-    shaper = Shaper(Settings(), PATHS, ())
+    shaper = StaticConfigBuilder(Settings(), PATHS, ())
     routes = (PlacedRoute(host="", path="/x", variants=(Variant(pool="web"),)),)
-    first = shaper.shape(["main"], {"main": IRI})
-    assert shaper.shape(["main"], {"main": IRI}) is first
-    with_routes = shaper.shape(["web"], {}, routes=routes)
+    first = shaper.get(["main"], {"main": IRI})
+    assert shaper.get(["main"], {"main": IRI}) is first
+    with_routes = shaper.get(["web"], {}, routes=routes)
     assert with_routes.services is not None
     assert with_routes.services.rest is False
-    assert shaper.shape(["main"], {"main": IRI}) == first
-    assert shaper.shape(["web"], {}, routes=routes) == with_routes
+    assert shaper.get(["main"], {"main": IRI}) == first
+    assert shaper.get(["web"], {}, routes=routes) == with_routes
 
 
 def test_new_policies_leave_the_rest_of_a_shape_as_it_is() -> None:
-    policies = {kind: enforce(load_policy(kind).policy) for kind in ("iri", "evm")}
-    shaper = Shaper(Settings(), PATHS, ())
-    guarded = Guarded(names={"main": "iri"}, policies=policies, plain=frozenset({"web"}))
-    shape = shaper.shape(["main", "web"], {"main": IRI}, guarded)
-    assert shaper.under(Guarded(names={"main": "iri"}, policies=policies), shape) == shape
-    assert shaper.under(Guarded(names={"main": "evm"}, policies=policies), shape) != shape
+    policies = {kind: compile_policy(load_policy(kind).policy) for kind in ("iri", "evm")}
+    shaper = StaticConfigBuilder(Settings(), PATHS, ())
+    guarded = GuardedPools(names={"main": "iri"}, policies=policies, plain=frozenset({"web"}))
+    shape = shaper.get(["main", "web"], {"main": IRI}, guarded)
+    assert shaper.with_policies(GuardedPools(names={"main": "iri"}, policies=policies), shape) == shape
+    assert shaper.with_policies(GuardedPools(names={"main": "evm"}, policies=policies), shape) != shape
 
 
 def test_a_gateway_may_have_hundreds_of_pools_beside_plain_ones() -> None:
     names = [f"p{number}" for number in range(200)]
-    guarded = Guarded(
+    guarded = GuardedPools(
         names=dict.fromkeys(names, "iri"),
-        policies={"iri": enforce(load_policy("iri").policy)},
+        policies={"iri": compile_policy(load_policy("iri").policy)},
         plain=frozenset({"web"}),
     )
-    text = make_shape(Settings(), [*names, "web"], dict.fromkeys(names, IRI), PATHS, guarded).text()
+    text = build_static_config(Settings(), [*names, "web"], dict.fromkeys(names, IRI), PATHS, guarded).text()
     assert "\nbackend pool_p199\n" in text
     assert "\nbackend pool_web:once\n" in text
 
 
 def test_a_server_that_cannot_be_written_does_not_spoil_the_others() -> None:
-    shape = make_shape(Settings(), ["main"], {}, PATHS)
+    shape = build_static_config(Settings(), ["main"], {}, PATHS)
     text = shape.text([a_server("good"), a_server("bad", tls=True), a_server("odd", address="x y")])
     assert "server good " in text
     assert "server bad " not in text

@@ -36,12 +36,12 @@ BACKEND = "pool_main,BACKEND,5,4000,9,0,0,0,1,,0,,http,\n"
 
 
 def servers(state: str, stat: str) -> dict[str, Server]:
-    found, _ = reports.read_servers(STATE_HEAD + state, STAT_HEAD + FRONTEND + stat + BACKEND)
+    found, _ = reports.parse_servers(STATE_HEAD + state, STAT_HEAD + FRONTEND + stat + BACKEND)
     return {name: server for (_, name), server in found.items()}
 
 
 def test_a_server_is_put_together_from_both_reports() -> None:
-    found, traffic = reports.read_servers(STATE_HEAD + state_row(), STAT_HEAD + stat_row(limit="5"))
+    found, traffic = reports.parse_servers(STATE_HEAD + state_row(), STAT_HEAD + stat_row(limit="5"))
     assert found == {
         ("pool_main", "n"): Server(
             backend="pool_main", name="n", address="192.0.2.1", port=14265, weight=7,
@@ -57,15 +57,15 @@ def test_ids_are_read_with_their_servers() -> None:
         state_row("b").replace(" 1 b ", " 17 b "),
         state_row("c").replace(" 1 c ", " 5 c "),
     ]
-    known, _ = reports.read_servers(
+    known, _ = reports.parse_servers(
         STATE_HEAD + "".join(rows),
         STAT_HEAD + stat_row("a") + stat_row("b") + stat_row("c", cookie="plain//d"),
     )
-    found = reports.read_ids(STATE_HEAD + "".join(rows), known)
+    found = reports.parse_server_ids(STATE_HEAD + "".join(rows), known)
     assert {number: (server.name, server.host) for number, server in found.items()} == {
         1: ("a", None), 17: ("b", None), 5: ("d", "c"),
     }  # fmt: skip
-    assert reports.read_ids(STATE_HEAD, known) == {}
+    assert reports.parse_server_ids(STATE_HEAD, known) == {}
 
 
 @pytest.mark.parametrize(
@@ -122,26 +122,26 @@ def test_a_server_in_one_report_only_is_left_for_the_next_look() -> None:
 )
 def test_odd_reports_are_malformed(state: str, stat: str) -> None:
     with pytest.raises(Malformed):
-        reports.read_servers(state, stat)
+        reports.parse_servers(state, stat)
 
 
 def test_an_error_instead_of_a_report_is_a_refusal() -> None:
     with pytest.raises(Refused, match="Permission denied"):
-        reports.read_servers("[3]: Permission denied\n", STAT_HEAD)
+        reports.parse_servers("[3]: Permission denied\n", STAT_HEAD)
 
 
 def test_sessions_of_servers_are_summed_without_those_of_frontends() -> None:
-    assert reports.read_sessions(STAT_HEAD + FRONTEND + stat_row("a") + stat_row("b") + BACKEND) == 4
+    assert reports.parse_sessions(STAT_HEAD + FRONTEND + stat_row("a") + stat_row("b") + BACKEND) == 4
 
 
 def test_info_is_read() -> None:
-    assert reports.read_info(INFO) == reports.Info(
+    assert reports.parse_info(INFO) == reports.Info(
         pid=42, uptime=7.0, version="2.8.25-5cf", description="nodegate:abc: d", stopping=False
     )
     with pytest.raises(Malformed):
-        reports.read_info(INFO.replace("Pid: 42", "Pid: x"))
+        reports.parse_info(INFO.replace("Pid: 42", "Pid: x"))
     with pytest.raises(Malformed):
-        reports.read_info("")
+        reports.parse_info("")
 
 
 PROCESSES = (
@@ -157,40 +157,40 @@ PROCESSES = (
 
 
 def test_processes_are_read() -> None:
-    assert reports.read_processes(PROCESSES) == reports.Processes(
+    assert reports.parse_processes(PROCESSES) == reports.Processes(
         master=7666, workers=(7669,), old_workers=(7000, 7001)
     )
     with pytest.raises(Malformed, match="no master"):
-        reports.read_processes("# workers\n")
+        reports.parse_processes("# workers\n")
 
 
 def test_a_reload_says_whether_it_worked() -> None:
-    assert reports.read_reload("Success=1\n--\n[NOTICE] Loading success.\n\n") == "[NOTICE] Loading success."
+    assert reports.parse_reload("Success=1\n--\n[NOTICE] Loading success.\n\n") == "[NOTICE] Loading success."
     with pytest.raises(Refused, match="unknown keyword"):
-        reports.read_reload("Success=0\n--\n[ALERT] unknown keyword\n\n")
+        reports.parse_reload("Success=0\n--\n[ALERT] unknown keyword\n\n")
     with pytest.raises(Malformed):
-        reports.read_reload("")
+        reports.parse_reload("")
 
 
 def test_a_map_is_read() -> None:
-    assert reports.read_map("0x1f /evm/ evm/1\n0x2f / main/0\n\n") == {"/evm/": "evm/1", "/": "main/0"}
+    assert reports.parse_map("0x1f /evm/ evm/1\n0x2f / main/0\n\n") == {"/evm/": "evm/1", "/": "main/0"}
     with pytest.raises(Malformed):
-        reports.read_map("nonsense\n")
+        reports.parse_map("nonsense\n")
     with pytest.raises(Refused):
-        reports.read_map("[3]: Unknown map identifier. Please use #<id> or <file>.\n")
+        reports.parse_map("[3]: Unknown map identifier. Please use #<id> or <file>.\n")
 
 
 READERS: tuple[Callable[[str], object], ...] = (
-    reports.read_info,
-    reports.read_processes,
-    reports.read_reload,
-    reports.read_map,
-    reports.read_sessions,
-    lambda text: reports.read_servers(text, STAT_HEAD + stat_row()),
-    lambda text: reports.read_servers(STATE_HEAD + state_row(), text),
-    lambda text: reports.read_servers(STATE_HEAD + text, STAT_HEAD + stat_row()),
-    lambda text: reports.read_servers(STATE_HEAD + state_row(), STAT_HEAD + text),
-    lambda text: reports.read_ids(text, {}),
+    reports.parse_info,
+    reports.parse_processes,
+    reports.parse_reload,
+    reports.parse_map,
+    reports.parse_sessions,
+    lambda text: reports.parse_servers(text, STAT_HEAD + stat_row()),
+    lambda text: reports.parse_servers(STATE_HEAD + state_row(), text),
+    lambda text: reports.parse_servers(STATE_HEAD + text, STAT_HEAD + stat_row()),
+    lambda text: reports.parse_servers(STATE_HEAD + state_row(), STAT_HEAD + text),
+    lambda text: reports.parse_server_ids(text, {}),
 )
 
 

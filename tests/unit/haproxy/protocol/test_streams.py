@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.haproxy.protocol.streams import read_streams
+from nodegate.haproxy.protocol.streams import parse_streams
 
 
 def shown(
@@ -28,7 +28,7 @@ def shown(
 
 
 @pytest.mark.parametrize(
-    ("stream", "lasting", "movable"),
+    ("stream", "long_lived", "movable"),
     [
         (shown("0x1", "a", "0x80000", "MSG_RPBEFORE"), False, True),
         (shown("0x1", "a", "0x80000", "MSG_RPBEFORE", tries=1), False, False),
@@ -41,15 +41,15 @@ def shown(
     ],
 )
 def test_a_request_can_be_moved_once_if_it_may_be_repeated_and_has_no_answer_yet(
-    stream: str, *, lasting: bool, movable: bool
+    stream: str, *, long_lived: bool, movable: bool
 ) -> None:
-    (found,) = read_streams(stream, {("pool_main", "a")})
-    assert (found.id, found.server, found.lasting, found.movable) == ("0x1", "a", lasting, movable)
+    (found,) = parse_streams(stream, {("pool_main", "a")})
+    assert (found.id, found.server, found.long_lived, found.movable) == ("0x1", "a", long_lived, movable)
 
 
 def test_the_websockets_of_the_service_for_subscriptions_are_nodegates_own() -> None:
     reply = "".join(shown("0x1", "a", "0x8000", "MSG_TUNNEL", frontend=name) for name in ("clients", "reads"))
-    assert [stream.own for stream in read_streams(reply, {("pool_main", "a")})] == [False, True]
+    assert [stream.internal for stream in parse_streams(reply, {("pool_main", "a")})] == [False, True]
 
 
 def test_only_streams_of_the_named_servers_are_read() -> None:
@@ -58,11 +58,11 @@ def test_only_streams_of_the_named_servers_are_read() -> None:
         + "0x2: proto=unix_stream\n"
         + shown("0x3", "b", "0x0", "MSG_DATA")
     )
-    assert [stream.id for stream in read_streams(reply, {("pool_main", "b")})] == ["0x3"]
+    assert [stream.id for stream in parse_streams(reply, {("pool_main", "b")})] == ["0x3"]
 
 
 @pytest.mark.parametrize("unread", [" conn_retries=0,", " flags=0x80000 "])
 def test_a_stream_that_cannot_be_understood_is_left_alone(unread: str) -> None:
     stream = shown("0x1", "a", "0x80000", "MSG_RPBEFORE")
-    assert len(read_streams(stream, {("pool_main", "a")})) == 1
-    assert read_streams(stream.replace(unread, " "), {("pool_main", "a")}) == ()
+    assert len(parse_streams(stream, {("pool_main", "a")})) == 1
+    assert parse_streams(stream.replace(unread, " "), {("pool_main", "a")}) == ()

@@ -80,7 +80,7 @@ def test_a_map_is_filled_in_pieces_that_fit_into_a_buffer(entries: dict[str, str
     for add in adds:
         first, *rest = add.split("\n")
         assert first == "add map @3 maps/routes.map <<"
-        assert len(add) < wire.PAYLOAD_CHUNK + 200
+        assert len(add) < wire.MAX_PAYLOAD_BYTES + 200
         assert rest.pop() == ""
         assert all(rest)  # an empty line would end the payload
         lines += rest
@@ -126,7 +126,7 @@ def test_any_bytes_are_replies_or_malformed(data: bytes, count: int) -> None:
 @given(st.text())
 @settings(max_examples=200)
 def test_any_reply_is_accepted_refused_or_malformed(reply: str) -> None:
-    for read in (wire.accepted, wire.map_version):
+    for read in (wire.check_reply, wire.map_version):
         try:
             read(reply)
         except (Refused, Malformed):
@@ -134,14 +134,14 @@ def test_any_reply_is_accepted_refused_or_malformed(reply: str) -> None:
 
 
 def test_severity_tells_a_refusal_from_a_success() -> None:
-    assert wire.accepted("[6]: New server registered.\n") == "New server registered."
-    assert wire.accepted("[4]: IP changed from 'a' to 'b'\n") == "IP changed from 'a' to 'b'"
-    assert wire.accepted("+ + \n") == ""
-    assert wire.accepted("") == ""
+    assert wire.check_reply("[6]: New server registered.\n") == "New server registered."
+    assert wire.check_reply("[4]: IP changed from 'a' to 'b'\n") == "IP changed from 'a' to 'b'"
+    assert wire.check_reply("+ + \n") == ""
+    assert wire.check_reply("") == ""
     with pytest.raises(Refused, match="Already exists"):
-        wire.accepted("[3]: Already exists a server with the same name in backend.\n")
+        wire.check_reply("[3]: Already exists a server with the same name in backend.\n")
     with pytest.raises(Refused, match="Unknown command"):
-        wire.accepted("[6]: Unknown command: 'foo', but maybe one of the following ones is better:\n  x\n")
+        wire.check_reply("[6]: Unknown command: 'foo', but maybe one of the following ones is better:\n  x\n")
     assert wire.is_refusal("[3]: no")
     assert not wire.is_refusal("")
 

@@ -19,7 +19,7 @@ async def test_free_addresses_pass() -> None:
 
 
 async def test_an_address_in_use_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listeners, "PORT_PATIENCE", 0.05)
+    monkeypatch.setattr(listeners, "BIND_TIMEOUT", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         place = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(Conflict, match=f"{place} is in use by another program"):
@@ -27,7 +27,7 @@ async def test_an_address_in_use_is_named(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 async def test_an_address_that_becomes_free_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listeners, "PORT_PATIENCE", PATIENCE)
+    monkeypatch.setattr(listeners, "BIND_TIMEOUT", PATIENCE)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         waiting = asyncio.create_task(wait_for_addresses([f"127.0.0.1:{taken.getsockname()[1]}"]))
         await asyncio.wait([waiting], timeout=0.1)
@@ -52,4 +52,4 @@ async def test_a_port_that_needs_rights_is_left_to_a_haproxy_that_has_more(
     monkeypatch.setattr(listeners, "_bind_error", lambda *_: PermissionError(errno.EACCES, "no"))
     with pytest.raises(Conflict, match="needs privileges"):
         await wait_for_addresses(["*:443"])
-    await wait_for_addresses(["*:443"], with_its_rights=False)
+    await wait_for_addresses(["*:443"], same_privileges=False)

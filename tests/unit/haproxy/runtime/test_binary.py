@@ -66,7 +66,7 @@ def test_one_that_was_built_without_what_is_needed_is_refused(
 
 
 def test_what_is_no_haproxy_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(Unsafe, match="does not say which version"):
+    with pytest.raises(Unsafe, match="does not report an HAProxy version"):
         find_haproxy(script(tmp_path / "other", "nginx version: nginx/1.22"))
     with pytest.raises(Unsafe, match=r"gateway\.haproxy"):
         find_haproxy(tmp_path / "missing")
@@ -130,9 +130,9 @@ def test_a_service_that_may_not_compile_keeps_the_bundled_haproxy(tmp_path: Path
 def test_an_old_release_says_its_age_and_where_its_bugs_are_listed(tmp_path: Path) -> None:
     said = GOOD.replace("Feature", "Known bugs: http://www.haproxy.org/bugs/bugs-2.8.1.html\nFeature")
     binary = find_haproxy(script(tmp_path / "haproxy", said))
-    assert binary.age_fault(date(2023, 3, 1)) is None
-    assert binary.age_fault(date(2023, 5, 1)) == (
-        "HAProxy 2.8.1-dev is of 2023-01-01, 120 days old, and lacks all fixes since "
+    assert binary.age_warning(date(2023, 3, 1)) is None
+    assert binary.age_warning(date(2023, 5, 1)) == (
+        "HAProxy 2.8.1-dev was released on 2023-01-01, is 120 days old, and lacks all fixes since "
         f"(http://www.haproxy.org/bugs/bugs-2.8.1.html). Upgrade {binary.path}; then restart HAProxy"
     )
-    assert "apt install haproxy" in str(replace(binary, bundled=True).age_fault(date(2023, 5, 1)))
+    assert "apt install haproxy" in str(replace(binary, bundled=True).age_warning(date(2023, 5, 1)))

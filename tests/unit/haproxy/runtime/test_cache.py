@@ -6,8 +6,8 @@ import pytest
 
 from nodegate.common.errors import Refused
 from nodegate.common.model import PoolView
-from nodegate.haproxy.config.firewall.generations import SeenPool
-from nodegate.haproxy.runtime.cache import Cache, StoredAnswer
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.runtime.cache import Cache, CacheEntry
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.haproxy_double import HaproxyDouble
 
@@ -17,8 +17,8 @@ def cache(haproxy: HaproxyDouble) -> Cache:
     return Cache(RuntimeSocket(haproxy.paths.runtime_socket))
 
 
-def at(height: int) -> dict[str, SeenPool]:
-    return {"main": SeenPool(view=PoolView(pool="main", height=height, step=1.0, chain="c"), level=True)}
+def at(height: int) -> dict[str, PoolSnapshot]:
+    return {"main": PoolSnapshot(view=PoolView(pool="main", height=height, step=1.0, chain="c"), level=True)}
 
 
 async def test_what_has_not_changed_is_told_again_to_another_process_only(
@@ -45,8 +45,8 @@ async def test_answers_are_listed_and_purged_by_method_and_by_what_was_asked(
 ) -> None:
     haproxy.replies["nodegate answers"] = "main eth_a 12\nother get info 7\n"
     assert await cache.stored() == (
-        StoredAnswer(pool="main", method="eth_a", size=12),
-        StoredAnswer(pool="other", method="get info", size=7),
+        CacheEntry(pool="main", method="eth_a", size=12),
+        CacheEntry(pool="other", method="get info", size=7),
     )
     haproxy.replies["nodegate forget"] = "3\n"
     assert await cache.purge("eth_a", "0xä;") == 3

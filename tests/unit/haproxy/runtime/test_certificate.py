@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import BadDocument
-from nodegate.haproxy.runtime.certificate import read_certificate, system_authorities
+from nodegate.haproxy.runtime.certificate import read_certificate, system_ca_bundle
 from support.certificates import Authority
 
 
@@ -39,7 +39,7 @@ def test_what_haproxy_could_not_serve_with_is_a_fault_of_the_setting(tmp_path: P
 
 
 def test_the_systems_authorities_are_a_file_that_can_be_loaded() -> None:
-    found = system_authorities()
+    found = system_ca_bundle()
     if found is None:
         assert not ssl.get_default_verify_paths().cafile
     else:

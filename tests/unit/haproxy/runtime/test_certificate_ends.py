@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.haproxy.runtime.certificate import certificate_ends
+from nodegate.haproxy.runtime.certificate import certificate_expiry
 
 NAME = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "gateway.example.org")])
 KEYS = {"ec": ec.generate_private_key(ec.SECP256R1()), "rsa": rsa.generate_private_key(65537, 2048)}
@@ -36,19 +36,19 @@ MOMENTS = st.integers(978_307_200, 7_258_118_400).map(
 @given(ends=MOMENTS, key=st.sampled_from(sorted(KEYS)))
 def test_the_end_is_that_of_the_certificate_before_and_after_2050(ends: datetime.datetime, key: str) -> None:
     whole = ends.replace(microsecond=0)
-    assert certificate_ends(pem(whole, key)) == whole.timestamp()
+    assert certificate_expiry(pem(whole, key)) == whole.timestamp()
 
 
 def test_of_a_chain_the_first_end_counts() -> None:
     soon, late = (datetime.datetime(year, 1, 1, tzinfo=datetime.UTC) for year in (2030, 2040))
-    assert certificate_ends(pem(late) + "text between\n" + pem(soon)) == soon.timestamp()
+    assert certificate_expiry(pem(late) + "text between\n" + pem(soon)) == soon.timestamp()
 
 
 @pytest.mark.parametrize(
     "text", ["", "no certificate", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----"]
 )
 def test_a_text_without_a_certificate_ends_never(text: str) -> None:
-    assert certificate_ends(text) is None
+    assert certificate_expiry(text) is None
 
 
 @settings(max_examples=100)
@@ -56,4 +56,4 @@ def test_a_text_without_a_certificate_ends_never(text: str) -> None:
 def test_no_bytes_do_more_than_say_nothing(data: bytes) -> None:
     import ssl
 
-    assert certificate_ends(ssl.DER_cert_to_PEM_cert(data)) is None
+    assert certificate_expiry(ssl.DER_cert_to_PEM_cert(data)) is None

@@ -21,9 +21,9 @@ from nodegate.common.model import (
     Traffic,
 )
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.firewall.generations import SeenPool
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.static_config import Shape
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from support.guarded import guarded, policy
@@ -47,14 +47,14 @@ class Rig:
         haproxy.maps["routes"] = {"/": "main/0"}
         state, refusing = haproxy.paths.directory.parent, Binary(path=Path("/bin/false"), version="2.8.25")
         self.driver = HaproxyDriver(Settings(), state, refusing)
-        self.shape = self.driver.shape(["main"], {})
+        self.shape = self.driver.static_config(["main"], {})
 
-    async def apply(self, *changes: Change, shape: Shape | None = None) -> tuple[str, ...]:
+    async def apply(self, *changes: Change, static: StaticConfig | None = None) -> tuple[str, ...]:
         """The servers that are wanted are those of the changes."""
         self.haproxy.said.clear()
         servers = {(each.server.backend, each.server.name): each.server for each in changes if each.server}
-        wanted = Routing(skeleton="", servers=servers, maps={"routes": {"/": "new/0"}})
-        return await self.driver.apply(Plan(changes=changes), wanted, shape or self.shape)
+        wanted = Routing(config_hash="", servers=servers, maps={"routes": {"/": "new/0"}})
+        return await self.driver.apply(Plan(changes=changes), wanted, static or self.shape)
 
     def written(self) -> str | None:
         """The configuration for HAProxy's next start, once."""
@@ -79,7 +79,7 @@ async def test_what_runs_is_written_down_for_the_next_start_when_it_has_changed(
     assert "server b " not in text
     assert await rig.apply() == ()
     assert rig.written() is None
-    await rig.apply(shape=rig.driver.shape(["main", "more"], {}))
+    await rig.apply(static=rig.driver.static_config(["main", "more"], {}))
     assert "pool_more" in (rig.written() or "")
 
 
@@ -91,7 +91,7 @@ async def test_after_a_refused_reload_the_old_configuration_gets_what_it_has_roo
         a_change(ChangeKind.DELETE, A), a_change(ChangeKind.ADD, replace(A, backend="pool_new")), a_change(ChangeKind.DELETE, B),
     )  # fmt: skip
     reload, add = await rig.apply(*changes)
-    assert reload.endswith("the last good configuration stays in force")
+    assert reload.endswith("the last good configuration stays active")
     assert add == "add pool_new/a: No such backend."
     assert (rig.haproxy.maps["routes"], rig.haproxy.maps["guard"]) == ({"/": "new/0"}, {})
     assert rig.haproxy.heard("del server") == ["del server pool_main/b"]  # `a` has no other place yet
@@ -105,14 +105,14 @@ async def test_a_refused_configuration_is_offered_again_only_after_a_while(
 ) -> None:
     caplog.set_level("INFO")
 
-    async def offers(shape: Shape | None = None) -> int:
+    async def offers(shape: StaticConfig | None = None) -> int:
         caplog.clear()
-        assert len(await rig.apply(RELOAD, shape=shape)) == 1
+        assert len(await rig.apply(RELOAD, static=shape)) == 1
         return caplog.text.count("reloading HAProxy: a new pool")
 
     assert [await offers() for _ in range(2)] == [1, 0]
-    monkeypatch.setattr("nodegate.haproxy.runtime.driver.REJECTED_FOR", 0.0)
-    other = rig.driver.shape(["main", "more"], {})
+    monkeypatch.setattr("nodegate.haproxy.runtime.driver.RELOAD_RETRY_DELAY", 0.0)
+    other = rig.driver.static_config(["main", "more"], {})
     assert [await offers(other) for _ in range(2)] == [1, 1]
 
 
@@ -129,7 +129,9 @@ async def test_connections_are_told_without_those_that_are_reserved_and_missing_
 
 async def test_a_changed_policy_is_put_in_force_without_a_reload_and_the_guard_last(rig: Rig) -> None:
     iri = guarded(policy())
-    await rig.apply(shape=(shape := rig.driver.shape(["main"], {"main": Traffic(method_key="command")}, iri)))
+    await rig.apply(
+        static=(shape := rig.driver.static_config(["main"], {"main": Traffic(method_key="command")}, iri))
+    )
     rig.haproxy.maps = {name: dict(entries) for name, entries in shape.maps.items()}
     assert await rig.driver.set_policies(iri) == ""
     assert rig.haproxy.heard("prepare map") == []
@@ -143,21 +145,21 @@ async def test_a_changed_policy_is_put_in_force_without_a_reload_and_the_guard_l
     rig.haproxy.replies["commit map"] = "[3]: no.\n"
     with pytest.raises(Refused, match="set map guard: no"):
         await rig.driver.set_policies(iri)
-    assert await rig.driver.set_policies(Guarded()) == "the shape of the gateway changes"
+    assert await rig.driver.set_policies(GuardedPools()) == "the static config changes"
 
 
 async def test_only_a_gateway_with_policies_is_told_how_far_its_pools_are(rig: Rig) -> None:
-    seen = {"main": SeenPool(view=PoolView(pool="main", height=5), level=True)}
+    seen = {"main": PoolSnapshot(view=PoolView(pool="main", height=5), level=True)}
 
-    async def told(shape: Shape) -> set[str]:
+    async def told(shape: StaticConfig) -> set[str]:
         rig.haproxy.maps = {"guard": {}}
-        await rig.apply(shape=shape)
+        await rig.apply(static=shape)
         await rig.driver.set_heights({"main": Heights(head=5)})
         await rig.driver.set_pools(seen)
         return {command.split()[1] for command in rig.haproxy.heard("nodegate")}
 
     assert await told(rig.shape) == set()
-    assert await told(rig.driver.shape(["main"], {}, guarded(policy()))) == {"heights", "seen"}
+    assert await told(rig.driver.static_config(["main"], {}, guarded(policy()))) == {"heights", "seen"}
 
 
 async def test_a_haproxy_that_answers_is_adopted(rig: Rig) -> None:

@@ -79,13 +79,13 @@ async def test_an_exporter_that_answers_with_an_error_or_not_at_all_is_unavailab
         with pytest.raises(Unavailable, match="status 503"):
             await found.metrics([])
         assert await found.obeys("iri", "") is False
-    with pytest.raises(Unavailable, match=r"does not answer: .*connect"):
+    with pytest.raises(Unavailable, match=r"does not respond: .*connect"):
         await found.metrics([])
     assert await found.obeys("iri", "v1") is False
 
 
 async def test_a_policy_is_in_force_once_every_thread_that_is_asked_says_so(haproxy: HaproxyDouble) -> None:
-    answers = itertools.chain(["v2"] * exporter.ASKED_THREADS, ["v2", "v1"])
+    answers = itertools.chain(["v2"] * exporter.VERSION_CHECKS, ["v2", "v1"])
     async with http(haproxy.paths.exporter_socket, lambda _: web.Response(text=next(answers))) as found:
         assert await found.obeys("iri", "v2") is True
         assert await found.obeys("iri", "v2") is False

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from nodegate.common.errors import Refused
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -33,7 +33,7 @@ class Runtime(RuntimeSocket):
         return replies
 
 
-def a_firewall(haproxy: HaproxyDouble, guarded: Guarded = GUARDED) -> HaproxyFirewall:
+def a_firewall(haproxy: HaproxyDouble, guarded: GuardedPools = GUARDED) -> HaproxyFirewall:
     """That of a nodegate that has just started."""
     return HaproxyFirewall(
         Runtime(haproxy.paths.runtime_socket), lambda: guarded, BanFile(haproxy.paths.bans)
@@ -41,10 +41,10 @@ def a_firewall(haproxy: HaproxyDouble, guarded: Guarded = GUARDED) -> HaproxyFir
 
 
 async def test_without_a_policy_nobody_can_be_banned_and_haproxy_is_not_asked(haproxy: HaproxyDouble) -> None:
-    firewall = a_firewall(haproxy, Guarded())
+    firewall = a_firewall(haproxy, GuardedPools())
     with pytest.raises(Refused, match="no pool has a policy"):
         await firewall.ban(CLIENT, 60)
-    await firewall.uphold(7)
+    await firewall.restore_bans(7)
     assert await firewall.tables() == Tables()
     assert haproxy.said == []
 
@@ -53,13 +53,13 @@ async def test_a_new_process_refuses_whom_the_last_one_refused(haproxy: HaproxyD
     await a_firewall(haproxy).ban(CLIENT, 60, node="n")
     before, haproxy.tables = haproxy.tables["st_bans"], {"st_bans": {"192.0.2.2": {"gpt0": 1, "gpc0": 1}}}
     firewall = a_firewall(haproxy)
-    await firewall.uphold(8)
+    await firewall.restore_bans(8)
     assert haproxy.tables["st_bans"].items() >= before.items()
     assert [(ban.client, ban.node) for ban in (await firewall.tables()).bans] == [(CLIENT, "n")]
     haproxy.said.clear()
-    await firewall.uphold(8)
+    await firewall.restore_bans(8)
     assert haproxy.said == []
-    await firewall.uphold(9)  # a reload hands the tables over
+    await firewall.restore_bans(9)  # a reload hands the tables over
     assert haproxy.heard("set table") == []
 
 
@@ -74,7 +74,7 @@ async def test_bans_of_operators_that_are_kept_elsewhere_do_not_come_back_from_t
     haproxy.tables = {}
     later = a_firewall(haproxy)
     later.shared = True
-    await later.uphold(8)
+    await later.restore_bans(8)
     assert haproxy.tables["st_bans"].keys() == {"192.0.2.2"}
 
 
@@ -90,7 +90,7 @@ async def test_a_lifted_ban_is_forgotten_with_the_refusals_that_would_bring_it_b
     assert haproxy.tables["st_bans"].keys() == {"192.0.2.2"}
     assert f"clear table st_clients_1m key iri|{CLIENT}" in haproxy.said
     haproxy.tables = {}
-    await a_firewall(haproxy).uphold(8)
+    await a_firewall(haproxy).restore_bans(8)
     assert haproxy.tables["st_bans"].keys() == {"192.0.2.2"}
 
 
@@ -110,5 +110,5 @@ async def test_a_look_from_before_a_ban_was_lifted_does_not_bring_it_back(haprox
     assert len((await firewall.refusals()).bans) == 1
     await firewall.ban("192.0.2.2", 60)  # writes the file
     haproxy.tables = {}
-    await a_firewall(haproxy).uphold(8)
+    await a_firewall(haproxy).restore_bans(8)
     assert haproxy.tables["st_bans"].keys() == {"192.0.2.2"}

@@ -12,8 +12,8 @@ import pytest
 from nodegate.common.errors import BadDocument, Conflict, Refused, Unavailable, Unsafe
 from nodegate.common.model import Routing, Server, ServerState
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.static_config import Shape, make_shape
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.protocol.reports import Info, Processes
 from nodegate.haproxy.runtime import lifecycle
 from nodegate.haproxy.runtime.binary import Binary
@@ -79,7 +79,7 @@ class Rig:
         self.process = Process(binary, paths)
         self.process.listeners = self.listeners = HeldListeners(paths.runtime_socket, paths.listeners_socket)
         self.store = Store(paths)
-        self.firewall = HaproxyFirewall(self.process.runtime, Guarded, BanFile(paths.bans))
+        self.firewall = HaproxyFirewall(self.process.runtime, GuardedPools, BanFile(paths.bans))
         self.life = self.lifecycle(self.store)
         self.shape = self.a_shape("main")
 
@@ -87,10 +87,10 @@ class Rig:
         return Lifecycle(self.process, store, self.firewall, self.settings.gateway)
 
     async def start(self) -> str:
-        return await self.life.start(self.shape, as_it_was=False)
+        return await self.life.start(self.shape, unchanged=False)
 
-    def a_shape(self, *pools: str) -> Shape:
-        return make_shape(self.settings, pools, {}, self.process.paths)
+    def a_shape(self, *pools: str) -> StaticConfig:
+        return build_static_config(self.settings, pools, {}, self.process.paths)
 
     def had(self, text: str | None = None) -> str:
         """The configuration that HAProxy had last, and took."""
@@ -132,7 +132,7 @@ async def test_a_haproxy_that_still_carries_requests_is_not_ended_for_a_new_one(
     rig: Rig, workers: tuple[tuple[int, ...], tuple[int, ...]]
 ) -> None:
     rig.process.found = Processes(master=10, workers=workers[0], old_workers=workers[1])
-    with pytest.raises(Unavailable, match=r"HAProxy \(process 10\) does not answer"):
+    with pytest.raises(Unavailable, match=r"HAProxy \(process 10\) does not respond"):
         await rig.start()
     assert rig.process.found is not None
     rig.process.found = Processes(master=10, workers=(), old_workers=())
@@ -151,9 +151,9 @@ async def test_another_service_has_a_while_to_start_its_haproxy_before_clients_a
         return rig.listeners.released
 
     assert await is_missing() == 0
-    monkeypatch.setattr(lifecycle, "HELD_FOR", 0.0)
+    monkeypatch.setattr(lifecycle, "LISTENER_HOLD_TIMEOUT", 0.0)
     assert await is_missing() == 1
-    await rig.life.meet(await rig.life.info())
+    await rig.life.init_process(await rig.life.info())
     assert await is_missing() == 1  # the time begins anew
     rig.process.found = Processes(master=10, workers=(12,), old_workers=())
     assert await rig.life.stop(0) is False
@@ -165,7 +165,7 @@ async def test_listeners_are_taken_once_from_each_process_that_had_time_to_give_
 ) -> None:
     async def met(pid: int) -> int:
         info = Info(pid=pid, uptime=1, version="", description="", stopping=False)
-        await rig.life.meet(info)
+        await rig.life.init_process(info)
         return rig.listeners.taken
 
     assert [await met(7), await met(7), await met(8)] == [1, 1, 2]
@@ -179,7 +179,7 @@ async def test_a_haproxy_without_tables_is_met_all_the_same(
     async def refuse(pid: int) -> None:
         raise Refused("no such table")
 
-    monkeypatch.setattr(rig.firewall, "uphold", refuse)
+    monkeypatch.setattr(rig.firewall, "restore_bans", refuse)
     await rig.start()
 
 
@@ -197,7 +197,7 @@ async def test_what_haproxy_lacks_is_said_once(
 
 async def test_a_haproxy_that_died_starts_with_its_servers_in_the_present_shape(rig: Rig) -> None:
     rig.had()
-    await rig.life.start(rig.a_shape("main", "new"), as_it_was=False)
+    await rig.life.start(rig.a_shape("main", "new"), unchanged=False)
     text = read_text(rig.process.paths.good_config) or ""
     assert "server old " in text
     assert "backend pool_new" in text
@@ -206,11 +206,11 @@ async def test_a_haproxy_that_died_starts_with_its_servers_in_the_present_shape(
 
 async def test_as_it_was_means_the_last_configuration_with_its_maps_if_there_is_one(rig: Rig) -> None:
     before = rig.had()
-    await rig.life.start(rig.a_shape("main", "new"), as_it_was=True)
+    await rig.life.start(rig.a_shape("main", "new"), unchanged=True)
     assert rig.store.config() == before
     assert "before" in rig.process.paths.map_file("routes").read_text()
     rig.store.forget()
-    await rig.life.start(shape := rig.a_shape("main", "new"), as_it_was=True)
+    await rig.life.start(shape := rig.a_shape("main", "new"), unchanged=True)
     assert rig.store.config() == shape.text()
     assert "main" in rig.process.paths.map_file("routes").read_text()
 
@@ -218,15 +218,15 @@ async def test_as_it_was_means_the_last_configuration_with_its_maps_if_there_is_
 async def test_what_haproxy_does_not_take_is_left_out_step_by_step(rig: Rig) -> None:
     before, shape = rig.had(), rig.a_shape("main", "new")
     rig.process.refused = ("server old",)
-    await rig.life.start(shape, as_it_was=False)
+    await rig.life.start(shape, unchanged=False)
     assert rig.store.config() == shape.text()
     before = rig.had()
     rig.process.refused = ("pool_new",)
-    await rig.life.start(shape, as_it_was=False)
+    await rig.life.start(shape, unchanged=False)
     assert rig.store.config() == before
     rig.process.refused = ("pool_new", "pool_main")
     with pytest.raises(Unsafe, match="no pool_new"):
-        await rig.life.start(shape, as_it_was=False)
+        await rig.life.start(shape, unchanged=False)
 
 
 async def test_a_service_finds_a_checked_configuration_with_free_addresses(
@@ -235,7 +235,7 @@ async def test_a_service_finds_a_checked_configuration_with_free_addresses(
     before = rig.had()
     await rig.life.prepare(rig.a_shape("main", "new"))
     assert rig.store.config() == before
-    monkeypatch.setattr("nodegate.haproxy.runtime.listeners.PORT_PATIENCE", 0.0)
+    monkeypatch.setattr("nodegate.haproxy.runtime.listeners.BIND_TIMEOUT", 0.0)
     with socket.create_server(("127.0.0.1", int(rig.place.rpartition(":")[2]))), pytest.raises(Conflict):
         await rig.life.prepare(rig.shape)
 
@@ -256,7 +256,7 @@ async def test_a_service_does_not_start_a_second_haproxy(rig: Rig) -> None:
 async def test_a_reload_that_is_refused_leaves_all_files_as_they_were(rig: Rig) -> None:
     before, maps = rig.had(), {"routes": {"/": "before/0"}}
     wanted = Routing(
-        skeleton="", servers={("pool_main", "new"): a_server("new")}, maps={"routes": {"/": "new/0"}}
+        config_hash="", servers={("pool_main", "new"): a_server("new")}, maps={"routes": {"/": "new/0"}}
     )
     rig.process.refused = ("server new",)
     with pytest.raises(Unsafe):
@@ -272,13 +272,13 @@ async def test_a_reload_that_is_refused_leaves_all_files_as_they_were(rig: Rig) 
 async def test_a_reload_asks_only_for_addresses_that_haproxy_does_not_have_yet(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nodegate.haproxy.runtime.listeners.PORT_PATIENCE", 0.0)
+    monkeypatch.setattr("nodegate.haproxy.runtime.listeners.BIND_TIMEOUT", 0.0)
     with socket.create_server(("127.0.0.1", int(rig.place.rpartition(":")[2]))):
         rig.had()
-        await rig.life.reload(rig.shape, Routing(skeleton=""), {})
+        await rig.life.reload(rig.shape, Routing(config_hash=""), {})
         rig.store.forget()
         with pytest.raises(Conflict):
-            await rig.life.reload(rig.shape, Routing(skeleton=""), {})
+            await rig.life.reload(rig.shape, Routing(config_hash=""), {})
 
 
 async def test_a_new_certificate_is_served_and_one_that_haproxy_refuses_is_forgotten(
@@ -288,7 +288,7 @@ async def test_a_new_certificate_is_served_and_one_that_haproxy_refuses_is_forgo
     first, second = (Authority().issue("a.example") for _ in range(2))
     file.write_text(first)
     life = Rig(haproxy, tls_certificate=str(file)).life
-    life.take_certificate()
+    life.copy_certificate()
     assert await life.refresh_certificate() is False
     assert haproxy.said == []
     file.write_text(second)
@@ -309,25 +309,25 @@ async def test_a_bad_certificate_file_leaves_the_last_good_one_in_use(
     file.write_text("odd")
     life = Rig(haproxy, tls_certificate=str(file)).life
     with pytest.raises(BadDocument):
-        life.take_certificate()
+        life.copy_certificate()
     file.write_text(good := Authority().issue("a.example"))
-    life.take_certificate()
+    life.copy_certificate()
     file.write_text("odd")
-    life.take_certificate()
+    life.copy_certificate()
     assert haproxy.paths.certificate.read_text() == good
 
 
 async def test_only_where_an_acme_server_gives_certificates_the_first_one_may_be_missing(
     haproxy: HaproxyDouble, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lifecycle, "make_stand_in", lambda: f"{lifecycle.STANDS_IN}x")
+    monkeypatch.setattr(lifecycle, "make_placeholder", lambda: f"{lifecycle.PLACEHOLDER_HEADER}x")
     file = tmp_path / "c.pem"
     with pytest.raises(BadDocument):
-        Rig(haproxy, tls_certificate=str(file)).life.take_certificate()
+        Rig(haproxy, tls_certificate=str(file)).life.copy_certificate()
     life = Rig(haproxy, tls_certificate=str(file), acme="127.0.0.1:80").life
     for _ in range(2):
-        life.take_certificate()
-        assert haproxy.paths.certificate.read_text() == f"{lifecycle.STANDS_IN}x"
+        life.copy_certificate()
+        assert haproxy.paths.certificate.read_text() == f"{lifecycle.PLACEHOLDER_HEADER}x"
         assert await life.refresh_certificate() is False
     file.write_text(Authority().issue("a.example"))
     assert await life.refresh_certificate() is True

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from nodegate.haproxy.runtime.listeners import Listeners, offered, taken
+from nodegate.haproxy.runtime.listeners import Listeners, fetch_listeners, offered_addresses
 from support import until
 
 
@@ -54,12 +54,12 @@ async def test_clients_can_wait_on_what_is_held_and_the_next_haproxy_gets_it(tmp
         address = four.getsockname()
         stack.enter_context(haproxy(runtime, four, six))
         await listeners.hold()
-    assert listeners.places == places
+    assert listeners.addresses == places
     with socket.create_connection(address, timeout=20):
         await until(offer.exists)
-        assert await asyncio.to_thread(offered, offer) == places
+        assert await asyncio.to_thread(offered_addresses, offer) == places
     listeners.release()
-    assert await asyncio.to_thread(offered, offer) == frozenset()
+    assert await asyncio.to_thread(offered_addresses, offer) == frozenset()
     with socket.socket() as late:
         assert late.connect_ex(address) != 0
 
@@ -71,13 +71,13 @@ async def test_what_a_new_haproxy_would_not_take_up_is_not_held(tmp_path: Path) 
     own.bind(str(tmp_path / "own"))
     with own, listening(socket.AF_INET6, "::1") as six, haproxy(tmp_path / "runtime", six, own):
         await listeners.hold()
-    assert listeners.places == frozenset()
+    assert listeners.addresses == frozenset()
 
 
 async def test_programs_that_nodegate_starts_do_not_hold_the_listeners_too(tmp_path: Path) -> None:
     """They outlive it, and would keep the next HAProxy from its addresses."""
     with listening(socket.AF_INET, "127.0.0.1") as four, haproxy(tmp_path / "runtime", four):
-        (held,) = await asyncio.to_thread(taken, tmp_path / "runtime")
+        (held,) = await asyncio.to_thread(fetch_listeners, tmp_path / "runtime")
     with held:
         assert held.get_inheritable() is False
 
@@ -85,6 +85,6 @@ async def test_programs_that_nodegate_starts_do_not_hold_the_listeners_too(tmp_p
 async def test_where_nobody_gives_any_there_is_nothing_to_hold(tmp_path: Path) -> None:
     listeners = Listeners(tmp_path / "runtime", tmp_path / "offer")
     await listeners.hold()
-    assert listeners.places == frozenset()
+    assert listeners.addresses == frozenset()
     assert not (tmp_path / "offer").exists()
     listeners.release()

@@ -56,7 +56,7 @@ def test_a_disk_without_room_for_a_copy_leaves_all_logs_as_they_were(
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(shutil, "copyfile", full)
-    with pytest.raises(Unavailable, match=r"cannot be put aside: No space left"):
+    with pytest.raises(Unavailable, match=r"cannot be rotated: No space left"):
         rotate(log, 5, tmp_path / "lost")
     assert (log.read_bytes(), older(log)) == (LINE, [b"older"])
 
@@ -75,7 +75,7 @@ def test_lost_lines_are_told_for_a_while(tmp_path: Path, paths: Paths) -> None:
     log.look()
     assert log.lost_lines() == 7
     (fault,) = log.faults
-    assert fault == f"lines of {tmp_path / 'access.log'} are lost: the disk does not take them"
+    assert fault == f"lines of {tmp_path / 'access.log'} are lost: writing to the disk fails"
     os.utime(lost, (0, 0))
     log.look()
     assert log.faults == ()
@@ -95,7 +95,7 @@ def test_lines_for_which_the_pipe_had_no_room_are_lost_too(paths: Paths) -> None
 
 def test_a_writer_that_was_killed_is_replaced_and_no_line_is_lost(paths: Paths) -> None:
     log = AccessLog(paths, 1_000_000)
-    lines, writer = logpipe.attached(paths)  # `lines` is HAProxy's end
+    lines, writer = logpipe.start_child_writer(paths)  # `lines` is HAProxy's end
     assert is_held(paths.lost_lines), "it is known from its first moment on"
     assert not log.look()
     os.kill(writer, signal.SIGKILL)
@@ -111,7 +111,7 @@ def test_a_writer_that_was_killed_is_replaced_and_no_line_is_lost(paths: Paths) 
 
 def test_a_frozen_writer_is_replaced_once_lines_wait_for_it(paths: Paths) -> None:
     log = AccessLog(paths, 1_000_000)
-    lines, writer = logpipe.attached(paths)
+    lines, writer = logpipe.start_child_writer(paths)
     freeze(writer)
     assert not any(log.look() for _ in range(20))
     assert alive(writer), "an idle writer looks the same"

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Change, ChangeKind, Heights, Past
+from nodegate.common.model import Change, ChangeKind, Heights, Retention
 from nodegate.haproxy.runtime.changes import MapChanges
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.haproxy_double import HaproxyDouble
@@ -38,14 +38,14 @@ def test_what_cannot_be_read_is_said_each_time(changes: MapChanges) -> None:
 
 
 async def test_each_map_is_changed_as_a_whole(haproxy: HaproxyDouble, changes: MapChanges) -> None:
-    assert await changes.carry_out([A_CHANGE, replace(A_CHANGE, map_name="keys")]) == []
+    assert await changes.apply([A_CHANGE, replace(A_CHANGE, map_name="keys")]) == []
     assert haproxy.maps == {"guard": {"iri": "1"}, "keys": {"iri": "1"}}
 
 
 async def test_a_map_that_haproxy_does_not_have_is_a_refusal_and_no_other_change_waits_for_it(
     haproxy: HaproxyDouble, changes: MapChanges
 ) -> None:
-    refused = await changes.carry_out(
+    refused = await changes.apply(
         [replace(A_CHANGE, map_name="odd"), replace(A_CHANGE, entries=None), A_CHANGE]
     )
     assert refused == ["set map odd: Unknown map identifier."]
@@ -55,13 +55,13 @@ async def test_a_map_that_haproxy_does_not_have_is_a_refusal_and_no_other_change
 async def test_heights_are_told_now_and_then_and_to_a_new_process_at_once(
     haproxy: HaproxyDouble, changes: MapChanges, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    heights = {"main": Heights(head=5), "b": Heights(head=1, blocks=Past(old=3))}
+    heights = {"main": Heights(head=5), "b": Heights(head=1, blocks=Retention(old=3))}
     both = ["nodegate heights main 5|0|0|0|0|0|0|-1", "nodegate heights b 1|0|0|3|0|0|0|-1"]
     await changes.set_heights(heights, 7)
     assert haproxy.heard("nodegate") == both
     await changes.set_heights(heights | {"main": Heights(head=6)}, 7)
     assert haproxy.said == []
-    monkeypatch.setattr("nodegate.haproxy.runtime.changes.HEIGHTS_EVERY", 0.0)
+    monkeypatch.setattr("nodegate.haproxy.runtime.changes.HEIGHTS_INTERVAL", 0.0)
     await changes.set_heights(heights, 8)
     assert haproxy.heard("nodegate") == both
     await changes.set_heights(heights | {"main": Heights(head=6)}, 8)
@@ -73,7 +73,7 @@ async def test_heights_are_told_now_and_then_and_to_a_new_process_at_once(
 async def test_a_height_that_changes_after_a_quiet_time_is_told_at_once(
     haproxy: HaproxyDouble, changes: MapChanges, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nodegate.haproxy.runtime.changes.HEIGHTS_EVERY", 0.0)
+    monkeypatch.setattr("nodegate.haproxy.runtime.changes.HEIGHTS_INTERVAL", 0.0)
     await changes.set_heights({"main": Heights(head=5)}, 7)
     monkeypatch.undo()
     await changes.set_heights({"main": Heights(head=5)}, 7)

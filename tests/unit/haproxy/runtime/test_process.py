@@ -11,7 +11,7 @@ from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime import process
 from nodegate.haproxy.runtime.alive import alive
 from nodegate.haproxy.runtime.binary import find_haproxy
-from nodegate.haproxy.runtime.process import HaproxyProcess, in_words
+from nodegate.haproxy.runtime.process import HaproxyProcess, summarize_errors
 from support import free_port
 
 OUTPUT = """[NOTICE]   (1) : haproxy version is 2.8.25
@@ -33,9 +33,9 @@ MASTER = b"""\
 
 
 def test_only_the_faults_of_haproxys_output_are_repeated() -> None:
-    assert in_words(OUTPUT) == "config : parsing [h.cfg:3] : unknown keyword 'x' in 'backend' section"
-    assert in_words("free\ntext") == "free text"
-    assert in_words("") == "it said nothing"
+    assert summarize_errors(OUTPUT) == "config : parsing [h.cfg:3] : unknown keyword 'x' in 'backend' section"
+    assert summarize_errors("free\ntext") == "free text"
+    assert summarize_errors("") == "no output"
 
 
 async def test_a_state_directory_that_is_too_deep_for_sockets_is_refused(tmp_path: Path) -> None:
@@ -78,11 +78,11 @@ async def test_a_haproxy_is_started_reloaded_and_stopped_with_all_its_processes(
         before = await haproxy.processes()
         assert before is not None
         assert (before.master, len(before.workers)) == (master, 1)
-        assert await haproxy.answers()
+        assert await haproxy.responds()
         configure("    odd\n")
         with pytest.raises(Refused, match=r"unknown keyword 'odd'"):
             await haproxy.reload()
-        assert await haproxy.answers()
+        assert await haproxy.responds()
         configure()
         await haproxy.reload()
         after = await haproxy.processes()
@@ -91,7 +91,7 @@ async def test_a_haproxy_is_started_reloaded_and_stopped_with_all_its_processes(
     finally:
         assert await haproxy.stop(grace=20)
     assert not any(map(alive, (master, *before.workers, *after.workers)))
-    assert not await haproxy.answers()
+    assert not await haproxy.responds()
 
 
 async def test_an_address_that_somebody_takes_at_the_last_moment_is_named(tmp_path: Path) -> None:
@@ -110,7 +110,7 @@ async def test_an_address_that_somebody_takes_at_the_last_moment_is_named(tmp_pa
 async def test_without_a_master_there_are_no_processes(tmp_path: Path) -> None:
     haproxy = HaproxyProcess(find_haproxy(), Paths(directory=tmp_path))
     assert await haproxy.processes() is None
-    assert not await haproxy.answers()
+    assert not await haproxy.responds()
     assert await haproxy.stop(grace=0) is False
 
 
@@ -118,7 +118,7 @@ async def test_a_busy_master_that_cuts_a_conversation_is_asked_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It cuts them when it starts itself anew, however long it took to get there."""
-    monkeypatch.setattr(process, "NEW_SELF", 0.5)
+    monkeypatch.setattr(process, "REEXEC_TIMEOUT", 0.5)
     asked = 0
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -126,7 +126,7 @@ async def test_a_busy_master_that_cuts_a_conversation_is_asked_again(
         asked += 1
         await reader.readline()
         if asked == 1:
-            await asyncio.sleep(2 * process.NEW_SELF)
+            await asyncio.sleep(2 * process.REEXEC_TIMEOUT)
             writer.transport.abort()
         else:
             writer.write(MASTER)
@@ -142,9 +142,9 @@ async def test_a_busy_master_that_cuts_a_conversation_is_asked_again(
 async def test_a_log_that_grew_large_is_put_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process, "LOG_LIMIT", 10)
     log = tmp_path / "haproxy.log"
-    assert process._put_aside(log) == 0
+    assert process._rotate(log) == 0
     log.write_text("0123456789")
-    assert process._put_aside(log) == 10
+    assert process._rotate(log) == 10
     log.write_text("0123456789a")
-    assert process._put_aside(log) == 0
+    assert process._rotate(log) == 0
     assert (tmp_path / "haproxy.log.1").read_text() == "0123456789a"

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Counted
-from nodegate.haproxy.config.providers.quotas import CALLS, METHODS, RESTS
+from nodegate.common.model import CallCounts
+from nodegate.haproxy.config.providers.quotas import CALLS, COOLDOWNS, METHODS
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.haproxy_double import HaproxyDouble
@@ -19,18 +19,18 @@ async def test_calls_are_read_with_those_refused_and_only_nodes_that_rest_have_a
 ) -> None:
     haproxy.tables = {
         CALLS: {"a|7": {"gpc0": 9, "gpc1": 2}},
-        RESTS: {"a": {"gpt0": int(time.time()) + 100}, "b": {"gpt0": 0}},
+        COOLDOWNS: {"a": {"gpt0": int(time.time()) + 100}, "b": {"gpt0": 0}},
         METHODS: {"a|7|eth_call": {"gpc0": 4}},
     }
     counted, rests = await ProviderCounters(
         RuntimeSocket(haproxy.paths.runtime_socket), haproxy.paths.quotas
     ).read()
-    assert counted == {"a|7": Counted(calls=9, refused=2), "a|7|eth_call": Counted(calls=4)}
+    assert counted == {"a|7": CallCounts(calls=9, refused=2), "a|7|eth_call": CallCounts(calls=4)}
     assert list(rests) == ["a"]
     assert 90 < rests["a"] <= 100
 
 
-@pytest.mark.parametrize("table", [CALLS, RESTS])
+@pytest.mark.parametrize("table", [CALLS, COOLDOWNS])
 async def test_a_haproxy_of_an_older_nodegate_counts_nothing(haproxy: HaproxyDouble, table: str) -> None:
     haproxy.replies[f"show table {table}"] = "[3]: No such table\n"
     assert await ProviderCounters(

@@ -8,16 +8,16 @@ import pytest
 
 from nodegate.common.model import (
     FailureKind,
+    FleetHealth,
     Instant,
-    Judgement,
+    NodeHealth,
     Routing,
     Server,
     ServerState,
     Status,
-    Verdict,
 )
 from nodegate.common.settings import Settings
-from nodegate.haproxy.runtime.release import Release
+from nodegate.haproxy.runtime.release import StreamReleaser
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.haproxy_double import HaproxyDouble
 
@@ -42,13 +42,13 @@ def stream(number: int, server: str, answer: str, pool: str = "main", frontend: 
     )
 
 
-def judged(*rules: str, status: Status = Status.DOWN) -> Judgement:
+def judged(*rules: str, status: Status = Status.DOWN) -> FleetHealth:
     """The node `a` is out by these rules."""
-    return Judgement(verdicts={"a": Verdict(node_id="a", status=status, since=T0, rules=rules)})
+    return FleetHealth(verdicts={"a": NodeHealth(node_id="a", status=status, since=T0, rules=rules)})
 
 
 def routing(*servers: Server) -> Routing:
-    return Routing(skeleton="", servers={(each.backend, each.name): each for each in servers})
+    return Routing(config_hash="", servers={(each.backend, each.name): each for each in servers})
 
 
 class Rig:
@@ -57,9 +57,9 @@ class Rig:
     def __init__(self, haproxy: HaproxyDouble) -> None:
         self.haproxy = haproxy
         haproxy.maps["silent"] = {}
-        self.release = Release(RuntimeSocket(haproxy.paths.runtime_socket), SETTINGS)
+        self.release = StreamReleaser(RuntimeSocket(haproxy.paths.runtime_socket), SETTINGS)
 
-    async def ended(self, at: Routing, judgement: Judgement, now: float = T0) -> list[str]:
+    async def ended(self, at: Routing, judgement: FleetHealth, now: float = T0) -> list[str]:
         self.haproxy.said.clear()
         self.sockets = await self.release.run(at, judgement, Instant(now))
         return [command.rpartition(" ")[2] for command in self.haproxy.heard("shutdown session")]

@@ -26,7 +26,7 @@ class Rig:
 
     async def do(self, *changes: tuple[ChangeKind, Server]) -> list[str]:
         self.haproxy.said.clear()
-        return await self.changes.carry_out(
+        return await self.changes.apply(
             [Change(kind=kind, why="test", server=server) for kind, server in changes], {}, self.failed
         )
 
@@ -92,7 +92,7 @@ async def test_a_server_whose_connections_failed_lately_is_only_taken_out(
     assert await rig.do((ChangeKind.DELETE, A), (ChangeKind.DELETE, B)) == []
     assert "set server pool_main/a state maint" in rig.haproxy.said
     assert rig.haproxy.heard("del server") == ["del server pool_main/b"]
-    monkeypatch.setattr("nodegate.haproxy.runtime.changes.REFUSED_FOR", 0.0)
+    monkeypatch.setattr("nodegate.haproxy.runtime.changes.DELETE_DELAY", 0.0)
     await rig.do((ChangeKind.DELETE, A))
     assert rig.haproxy.heard("del server") == ["del server pool_main/a"]
     await rig.do((ChangeKind.SET_WEIGHT, A))

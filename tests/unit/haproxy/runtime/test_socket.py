@@ -82,7 +82,7 @@ async def test_a_silent_haproxy_is_unavailable_in_time() -> None:
         await reader.read()
 
     async with fake(silent) as path:
-        with pytest.raises(Unavailable, match="does not answer"):
+        with pytest.raises(Unavailable, match="does not respond"):
             await RuntimeSocket(path, timeout=0.05).send(["x"])
 
 
@@ -127,11 +127,11 @@ async def test_a_flood_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_nobody_there_is_said_so(tmp_path: Path) -> None:
-    with pytest.raises(Unavailable, match="does not run"):
+    with pytest.raises(Unavailable, match="is not running"):
         await RuntimeSocket(tmp_path / "missing").send(["x"])
     async with fake(echoing) as path:
         left = path
-    with pytest.raises(Unavailable, match="does not run"):
+    with pytest.raises(Unavailable, match="is not running"):
         await RuntimeSocket(left).ask("x")
 
 

@@ -40,7 +40,7 @@ def test_a_disk_that_fails_is_unavailable_and_keeps_the_old_file(tmp_path: Path)
         write_text(tmp_path / "missing" / "x", "text")
     with pytest.raises(Unavailable, match="cannot be read"):
         read_text(tmp_path)
-    with pytest.raises(Unavailable, match="cannot be made"):
+    with pytest.raises(Unavailable, match="cannot be created"):
         make_private(tmp_path / "file" / "x")
     assert read_text(tmp_path / "missing") is None
 
@@ -109,12 +109,12 @@ def test_the_key_of_aliases_is_made_once_and_outlives_nodegate(store: Store) -> 
 
 def test_a_start_tries_the_present_servers_then_none_then_what_haproxy_took_last(store: Store) -> None:
     old, server = SKELETON.replace("first", "random"), "    server n 192.0.2.1:1\n"
-    assert list(store.candidates(SKELETON, {}, as_it_was=True)) == [SKELETON]
+    assert list(store.candidates(SKELETON, {}, unchanged=True)) == [SKELETON]
     store.put(old)
     store.approve()
     store.put(old + server)
     maps = {"routes": {"/": "main/0"}}
-    assert list(store.candidates(SKELETON, maps, as_it_was=True)) == [old + server, SKELETON, old]
+    assert list(store.candidates(SKELETON, maps, unchanged=True)) == [old + server, SKELETON, old]
     assert store.paths.map_file("routes").read_text() == ""
-    assert list(store.candidates(SKELETON, maps, as_it_was=False)) == [SKELETON + server, SKELETON, old]
+    assert list(store.candidates(SKELETON, maps, unchanged=False)) == [SKELETON + server, SKELETON, old]
     assert store.paths.map_file("routes").read_text() == "/ main/0\n"

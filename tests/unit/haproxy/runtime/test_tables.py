@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Instant
 from nodegate.haproxy.config.firewall import counters
-from nodegate.haproxy.config.firewall.policies import OWN
+from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
 from nodegate.haproxy.runtime.tables import client_key, read_tables
 
 HEAD = "# table: st_x, type: string, size:1048576, used:1\n"
@@ -54,7 +54,7 @@ def test_each_table_becomes_its_values() -> None:
 
 
 def test_what_pools_with_policies_of_their_own_count_belongs_to_their_kind() -> None:
-    of_pools = "".join(METHODS.replace("key=iri/", f"key=iri{OWN}{pool}/") for pool in ("a", "b"))
+    of_pools = "".join(METHODS.replace("key=iri/", f"key=iri{POOL_SEPARATOR}{pool}/") for pool in ("a", "b"))
     (method,) = read_tables({**REPLIES, counters.METHODS: HEAD + METHODS + of_pools}, Instant(1500)).methods
     assert (method.kind, method.method, method.requests, method.bytes_out) == ("iri", "getNodeInfo", 27, 648)
 

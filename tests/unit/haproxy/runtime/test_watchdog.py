@@ -17,10 +17,10 @@ from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime import watchdog
 from nodegate.haproxy.runtime.watchdog import (
     FROZEN_SAMPLES,
-    LONGEST_COMPUTATION,
     MAX_BUSY_CPU,
+    MAX_SPIN_SECONDS,
     HangDetector,
-    Response,
+    Liveness,
     Thread,
     Watched,
     count_misses,
@@ -72,49 +72,49 @@ def serve(place: Path) -> Iterator[Serve]:
 
 
 def test_one_that_answers_is_well(place: Path, serve: Serve) -> None:
-    assert Watched(place, serve("idle").pid).check(20) is Response.ANSWERED
+    assert Watched(place, serve("idle").pid).check(20) is Liveness.RESPONDED
 
 
 def test_one_that_works_and_does_not_answer_is_late_however_much_cpu_it_takes(
     place: Path, serve: Serve
 ) -> None:
     watched = Watched(place, serve("busy").pid)
-    until_sync(lambda: cpu_of(watched.pid) > 2 * LONGEST_COMPUTATION)
-    assert {watched.check(0.3) for _ in range(5)} == {Response.LATE}
+    until_sync(lambda: cpu_of(watched.pid) > 2 * MAX_SPIN_SECONDS)
+    assert {watched.check(0.3) for _ in range(5)} == {Liveness.LATE}
 
 
 def test_one_that_is_caught_in_a_loop_spins_when_it_has_computed_for_long_enough(
     place: Path, serve: Serve
 ) -> None:
     watched = Watched(place, serve("spinning").pid)
-    assert watched.check(0.1) is Response.LATE
-    until_sync(lambda: watched.check(0.3) is Response.SPINNING)
-    assert cpu_of(watched.pid) >= LONGEST_COMPUTATION
+    assert watched.check(0.1) is Liveness.LATE
+    until_sync(lambda: watched.check(0.3) is Liveness.SPINNING)
+    assert cpu_of(watched.pid) >= MAX_SPIN_SECONDS
 
 
 def cpu_of(pid: int) -> float:
     """Seconds of CPU that the process has had."""
-    return sum(thread.own + thread.kernel for thread in threads_of(pid).values()) / os.sysconf("SC_CLK_TCK")
+    return sum(thread.user + thread.kernel for thread in threads_of(pid).values()) / os.sysconf("SC_CLK_TCK")
 
 
 def test_one_that_was_stopped_is_motionless(place: Path, serve: Serve) -> None:
     process = serve("idle")
     freeze(process.pid)
-    assert Watched(place, process.pid).check(0.3) is Response.MOTIONLESS
+    assert Watched(place, process.pid).check(0.3) is Liveness.FROZEN
 
 
 def test_one_that_sleeps_over_its_requests_is_motionless_from_the_second_on(
     place: Path, serve: Serve
 ) -> None:
     process = serve("stuck")
-    until_sync(lambda: Watched(place, process.pid).check(0.3) is Response.MOTIONLESS)
+    until_sync(lambda: Watched(place, process.pid).check(0.3) is Liveness.FROZEN)
 
 
 def test_one_that_died_is_gone(place: Path, serve: Serve) -> None:
     process = serve("idle")
     process.kill()
     process.wait()
-    assert Watched(place, process.pid).check(0.3) is Response.GONE
+    assert Watched(place, process.pid).check(0.3) is Liveness.GONE
 
 
 def test_a_parent_that_is_no_master_of_this_haproxy_is_spared(tmp_path: Path, serve: Serve) -> None:
@@ -134,23 +134,23 @@ def test_the_master_of_this_haproxy_ends_with_its_worker(tmp_path: Path) -> None
 
 
 def test_haproxy_is_replaced_after_two_requests_without_an_answer_if_it_hangs() -> None:
-    def fate(*found: Response) -> list[bool]:
+    def fate(*found: Liveness) -> list[bool]:
         misses, hung = 0, []
         for each in found:
             misses, now = count_misses(misses, each)
             hung.append(now)
         return hung
 
-    late, stuck, loops = Response.LATE, Response.MOTIONLESS, Response.SPINNING
+    late, stuck, loops = Liveness.LATE, Liveness.FROZEN, Liveness.SPINNING
     assert fate(stuck, stuck, stuck, loops) == [False, True, False, True]
     assert fate(late, late, late, stuck) == [False, False, False, True]
-    assert fate(stuck, Response.ANSWERED, stuck, Response.GONE, stuck) == [False] * 5
+    assert fate(stuck, Liveness.RESPONDED, stuck, Liveness.GONE, stuck) == [False] * 5
 
 
 async def test_haproxy_is_asked_once_its_process_is_known(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watchdog, "EVERY", 0.0)
+    monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.0)
     asked: list[int | None] = []
     gone: asyncio.Queue[int] = asyncio.Queue()
 
@@ -168,8 +168,8 @@ async def test_haproxy_is_asked_once_its_process_is_known(
 async def test_a_haproxy_that_hangs_is_ended_with_the_reason_and_a_new_one_starts_without_misses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watchdog, "EVERY", 0.0)
-    found = {1: [Response.MOTIONLESS], 2: [Response.SPINNING, Response.SPINNING], 3: [Response.GONE]}
+    monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.0)
+    found = {1: [Liveness.FROZEN], 2: [Liveness.SPINNING, Liveness.SPINNING], 3: [Liveness.GONE]}
     killed: list[tuple[int, Path]] = []
     told: list[str] = []
     monkeypatch.setattr(Watched, "check", lambda watched: found[watched.pid].pop(0))
@@ -184,10 +184,10 @@ async def test_a_haproxy_that_hangs_is_ended_with_the_reason_and_a_new_one_start
         await gone.wait()
     watching.cancel()
     assert killed == [(2, paths.config)]
-    assert told == ["process 2 hangs: it answers nothing and turns in a loop; it is replaced"]
+    assert told == ["process 2 hangs: it does not respond and is stuck in a loop; replacing it"]
 
 
-ASLEEP = Thread(own=10**6, kernel=5, rests=7, interruptions=3, runnable=False)
+ASLEEP = Thread(user=10**6, kernel=5, sleeps=7, interruptions=3, runnable=False)
 BUSY = replace(ASLEEP, runnable=True)
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -195,20 +195,20 @@ TICKS = os.sysconf("SC_CLK_TCK")
 @pytest.mark.parametrize(
     ("samples", "found"),
     [
-        pytest.param([ASLEEP] * (FROZEN_SAMPLES + 1), Response.MOTIONLESS, id="frozen"),
+        pytest.param([ASLEEP] * (FROZEN_SAMPLES + 1), Liveness.FROZEN, id="frozen"),
         pytest.param([*[ASLEEP] * FROZEN_SAMPLES, BUSY] * 9, None, id="pauses"),
         pytest.param([BUSY] * 999, None, id="gets no CPU"),
         pytest.param([replace(ASLEEP, waits_for_disk=True)] * 999, None, id="waits for the disk"),
-        pytest.param([replace(ASLEEP, rests=n) for n in range(999)], None, id="runs between samples"),
+        pytest.param([replace(ASLEEP, sleeps=n) for n in range(999)], None, id="runs between samples"),
         pytest.param(
-            [replace(BUSY, own=BUSY.own + n * TICKS) for n in range(int(MAX_BUSY_CPU) + 1)],
-            Response.SPINNING,
+            [replace(BUSY, user=BUSY.user + n * TICKS) for n in range(int(MAX_BUSY_CPU) + 1)],
+            Liveness.SPINNING,
             id="loops",
         ),
     ],
 )
 def test_a_helper_process_hangs_only_if_it_is_frozen_or_loops(
-    samples: list[Thread], found: Response | None
+    samples: list[Thread], found: Liveness | None
 ) -> None:
     detector = HangDetector([1])
     *earlier, last = (detector.observe({"1": thread}) for thread in samples)

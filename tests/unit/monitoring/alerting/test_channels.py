@@ -166,7 +166,7 @@ async def test_a_receiver_may_say_how_long_it_wants_to_be_left_alone(serve: Serv
 
     with pytest.raises(TryLater, match="answered 429: ratelimited") as caught:
         await hook(await serve(busy), kind=kind).deliver(document(alert()), "1")
-    assert caught.value.rest == 30
+    assert caught.value.retry_after == 30
 
 
 @pytest.mark.parametrize(

@@ -13,12 +13,13 @@ from hypothesis import strategies as st
 from nodegate.common.model import (
     Change,
     ChangeKind,
+    FleetHealth,
     Instant,
     Intent,
     Inventory,
-    Judgement,
     Loss,
     Node,
+    NodeHealth,
     Observation,
     Plan,
     PoolView,
@@ -30,36 +31,35 @@ from nodegate.common.model import (
     SourceState,
     Status,
     Usage,
-    Verdict,
     Withheld,
 )
 from nodegate.common.settings import AlertsSettings
 from nodegate.monitoring.alerting.condition import (
-    CHEAP,
+    CACHE_THRESHOLD_SECONDS,
     Condition,
-    Conditions,
+    ConditionCache,
     State,
     condition_of,
-    standing_rules,
+    fault_rules,
 )
 from nodegate.monitoring.alerting.defaults import DEFAULT_RULES, rules_of
-from nodegate.monitoring.alerting.facts import DAY, Facts
+from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.rules import Alert, Key, Rule, update_alerts
 from nodegate.monitoring.alerting.signals import signals
 from nodegate.monitoring.telemetry.events import Severity
 from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
-RULES = standing_rules(AlertsSettings())
+RULES = fault_rules(AlertsSettings())
 NOW = Instant(T0 + 100)
 LONG = 10_000.0
 """Seconds after which every rule has had its time."""
 
 
-def asked(node_id: str, status: Status = Status.UP, **fields: Any) -> Verdict:
+def asked(node_id: str, status: Status = Status.UP, **fields: Any) -> NodeHealth:
     return a_verdict(node_id, status, **{"observed_at": T0} | fields)
 
 
-def fleet(*verdicts: Verdict, out: tuple[str, ...] = (), **fields: Any) -> Snapshot:
+def fleet(*verdicts: NodeHealth, out: tuple[str, ...] = (), **fields: Any) -> Snapshot:
     """Nodes of pool main, all in HAProxy; those in `out` get no requests."""
     names = [verdict.node_id for verdict in verdicts]
     servers = (
@@ -68,18 +68,18 @@ def fleet(*verdicts: Verdict, out: tuple[str, ...] = (), **fields: Any) -> Snaps
     given: dict[str, Any] = {
         "at": T0, "started_at": T0, "ready": True,
         "inventory": Inventory(nodes=tuple(map(an_iri, names)), index=1, read_at=T0),
-        "judgement": Judgement(verdicts={one.node_id: one for one in verdicts}),
+        "judgement": FleetHealth(verdicts={one.node_id: one for one in verdicts}),
         "running": running(*servers),
     }  # fmt: skip
     return Snapshot(**given | fields)
 
 
-def condition(snapshot: Snapshot, facts: Facts | None = None, at: float = NOW) -> Condition:
-    return condition_of(snapshot, facts or Facts(), Instant(at), RULES)
+def condition(snapshot: Snapshot, facts: AlertFacts | None = None, at: float = NOW) -> Condition:
+    return condition_of(snapshot, facts or AlertFacts(), Instant(at), RULES)
 
 
 def firing(
-    snapshot: Snapshot, facts: Facts, since: float, rules: tuple[Rule, ...] = DEFAULT_RULES
+    snapshot: Snapshot, facts: AlertFacts, since: float, rules: tuple[Rule, ...] = DEFAULT_RULES
 ) -> set[str]:
     """The default alerts of at least a warning that fire once this state has lasted for long."""
     wanted = frozenset(name for rule in rules for name in rule.on)
@@ -103,34 +103,34 @@ MUTE = replace(BEHIND, outcome=Reading())
 PAID = an_iri("a", provider=Provider(requests_per_month=100))
 SPENT = {"a": Usage(day=int(T0 // DAY), this_month=95)}
 AWAY = SourceState(url="dns://x:1", nodes=2, read_at=T0, error="no answer")
-WRONG: dict[str, tuple[Snapshot, Facts]] = {
-    "node-down": (fleet(asked("a", Status.DOWN, reasons=("connection refused",)), asked("b")), Facts()),
-    "node-lag": (replace(UP, observations={"a": replace(BEHIND, outcome=Reading(height=1, claimed_tip=8))}), Facts()),
-    "node-lag-critical": (replace(UP, observations={"a": BEHIND}), Facts()),
-    "few-neighbours": (fleet(asked("a", peers=1)), Facts()),
-    "many-neighbours": (fleet(asked("a", peers=12)), Facts()),
-    "many-neighbours-critical": (fleet(asked("a", peers=16)), Facts()),
-    "node-still": (fleet(asked("a", height=9, height_at=Instant(T0 - 1900))), Facts()),
-    "node-no-height": (replace(UP, observations={"a": MUTE}), Facts()),
-    "node-quota": (replace(UP, inventory=replace(UP.inventory, nodes=(PAID,)), usage=SPENT), Facts()),
-    "pool-empty": (fleet(asked("a", Status.DOWN), out=("a",)), Facts()),
-    "pool-still": (replace(UP, judgement=replace(UP.judgement, pools={"main": STANDING})), Facts()),
-    "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), Facts()),
-    "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), Facts()),
-    "registry-lost": (replace(UP, registry_error="locked"), Facts()),
-    "registry-stale": (replace(UP, registry_error="locked", inventory=replace(UP.inventory, read_at=Instant(T0 - 400))), Facts()),
-    "source-lost": (replace(UP, inventory=replace(UP.inventory, sources=(AWAY,))), Facts()),
+WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
+    "node-down": (fleet(asked("a", Status.DOWN, reasons=("connection refused",)), asked("b")), AlertFacts()),
+    "node-lag": (replace(UP, observations={"a": replace(BEHIND, outcome=Reading(height=1, claimed_tip=8))}), AlertFacts()),
+    "node-lag-critical": (replace(UP, observations={"a": BEHIND}), AlertFacts()),
+    "few-neighbours": (fleet(asked("a", peers=1)), AlertFacts()),
+    "many-neighbours": (fleet(asked("a", peers=12)), AlertFacts()),
+    "many-neighbours-critical": (fleet(asked("a", peers=16)), AlertFacts()),
+    "node-still": (fleet(asked("a", height=9, height_at=Instant(T0 - 1900))), AlertFacts()),
+    "node-no-height": (replace(UP, observations={"a": MUTE}), AlertFacts()),
+    "node-quota": (replace(UP, inventory=replace(UP.inventory, nodes=(PAID,)), usage=SPENT), AlertFacts()),
+    "pool-empty": (fleet(asked("a", Status.DOWN), out=("a",)), AlertFacts()),
+    "pool-still": (replace(UP, judgement=replace(UP.judgement, pools={"main": STANDING})), AlertFacts()),
+    "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), AlertFacts()),
+    "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), AlertFacts()),
+    "registry-lost": (replace(UP, registry_error="locked"), AlertFacts()),
+    "registry-stale": (replace(UP, registry_error="locked", inventory=replace(UP.inventory, read_at=Instant(T0 - 400))), AlertFacts()),
+    "source-lost": (replace(UP, inventory=replace(UP.inventory, sources=(AWAY,))), AlertFacts()),
     "nodes-lost": (
         replace(UP, inventory=replace(UP.inventory, loss=Loss(nodes=("x",), text="x is lost"))),
-        Facts(),
+        AlertFacts(),
     ),
-    "haproxy-lost": (replace(UP, haproxy_error="no answer"), Facts()),
-    "connections": (replace(UP, running=replace(UP.running, connections=95, max_connections=100)), Facts()),
-    "certificate": (UP, Facts(certificate_ends=Instant(NOW + 13 * DAY))),
-    "certificate-critical": (UP, Facts(certificate_ends=Instant(NOW + 2 * DAY))),
-    "policy-faults": (UP, Facts(policy_faults=("iri.toml:3: no such key",))),
-    "peer-lost": (UP, Facts(gateways={"gw2": False})),
-    "channel-failed": (UP, Facts(failing={"ops": (T0, "connection refused")})),
+    "haproxy-lost": (replace(UP, haproxy_error="no answer"), AlertFacts()),
+    "connections": (replace(UP, running=replace(UP.running, connections=95, max_connections=100)), AlertFacts()),
+    "certificate": (UP, AlertFacts(certificate_ends=Instant(NOW + 13 * DAY))),
+    "certificate-critical": (UP, AlertFacts(certificate_ends=Instant(NOW + 2 * DAY))),
+    "policy-faults": (UP, AlertFacts(policy_faults=("iri.toml:3: no such key",))),
+    "peer-lost": (UP, AlertFacts(gateways={"gw2": False})),
+    "channel-failed": (UP, AlertFacts(failing={"ops": (T0, "connection refused")})),
 }  # fmt: skip
 """A state for each default rule that looks at states."""
 
@@ -152,7 +152,7 @@ def test_whenever_a_default_alert_fires_the_gateway_is_not_ok(rule: str) -> None
 
 def test_a_healthy_gateway_is_ok_and_no_alert_fires() -> None:
     assert condition(UP) == Condition(state=State.OK)
-    assert firing(UP, Facts(), NOW) == set()
+    assert firing(UP, AlertFacts(), NOW) == set()
 
 
 A_FEW = st.none() | st.integers(0, 20)
@@ -179,7 +179,7 @@ STATES = st.builds(
     plan=st.sampled_from([Plan(), Plan(withheld=(HELD,))]),
 )
 FACTS = st.builds(
-    Facts,
+    AlertFacts,
     certificate_ends=st.none() | st.integers(0, 40).map(lambda days: Instant(NOW + days * DAY)),
     policy_faults=st.sampled_from([(), ("x",)]),
     gateways=st.none() | st.dictionaries(st.sampled_from(["b", "c"]), st.booleans()),
@@ -197,7 +197,7 @@ def _wanting(snapshot: Snapshot, intents: dict[str, Intent]) -> Snapshot:
 
 @settings(max_examples=300)
 @given(snapshot=STATES, facts=FACTS)
-def test_no_default_alert_fires_for_a_state_that_is_called_ok(snapshot: Snapshot, facts: Facts) -> None:
+def test_no_default_alert_fires_for_a_state_that_is_called_ok(snapshot: Snapshot, facts: AlertFacts) -> None:
     later = NOW + LONG
     if condition(snapshot, facts, at=later).state is State.OK:
         assert firing(snapshot, facts, NOW) == set()
@@ -205,15 +205,15 @@ def test_no_default_alert_fires_for_a_state_that_is_called_ok(snapshot: Snapshot
 
 def test_what_an_operator_wants_is_not_wrong() -> None:
     empty = replace(
-        UP, inventory=Inventory(nodes=(), index=1, read_at=T0), judgement=Judgement(), running=running()
+        UP, inventory=Inventory(nodes=(), index=1, read_at=T0), judgement=FleetHealth(), running=running()
     )
     assert condition(empty).state is State.OK
-    named = replace(empty, judgement=Judgement(pools={"later": PoolView(pool="later")}))
+    named = replace(empty, judgement=FleetHealth(pools={"later": PoolView(pool="later")}))
     assert condition(named).state is State.OK
     out = fleet(asked("a", Status.DOWN), asked("b"), out=("a", "b"))
     drained = _wanting(out, {"a": Intent.DRAIN, "b": Intent.REMOVE})
     assert condition(drained).state is State.OK
-    assert firing(drained, Facts(), NOW) == set()
+    assert firing(drained, AlertFacts(), NOW) == set()
     assert condition(_wanting(out, {"a": Intent.DRAIN})).faults == ("no node of pool main gets requests",)
 
 
@@ -245,7 +245,7 @@ def test_the_summary_has_neither_names_of_nodes_nor_quoted_answers() -> None:
     assert shown.inventory is not None
     lost = replace(shown.inventory, faults=(secret,), loss=Loss(nodes=("hidden",), text=secret))
     shown = replace(shown, inventory=lost)
-    facts = Facts(policy_faults=(secret,), gateways={"hidden": False}, failing={"hidden": (T0, secret)})
+    facts = AlertFacts(policy_faults=(secret,), gateways={"hidden": False}, failing={"hidden": (T0, secret)})
     found = condition_of(shown, facts, NOW, RULES, cluster=(secret,))
     assert len(found.summary) == 12
     assert "hidden" not in " ".join(found.summary)
@@ -263,8 +263,8 @@ def test_the_operators_rules_decide_what_is_wrong_and_the_shipped_ones_where_non
     many = fleet(asked("a", peers=13))
 
     def state(**own: Any) -> State:
-        rules = standing_rules(AlertsSettings.model_validate(own))
-        return condition_of(many, Facts(), NOW, rules).state
+        rules = fault_rules(AlertsSettings.model_validate(own))
+        return condition_of(many, AlertFacts(), NOW, rules).state
 
     assert state() is State.IMPAIRED
     assert state(default_rules=False) is State.IMPAIRED
@@ -276,11 +276,11 @@ def test_the_operators_rules_decide_what_is_wrong_and_the_shipped_ones_where_non
 def test_a_registry_that_is_back_counts_at_once_where_the_condition_is_slow_to_find() -> None:
     def slowly(snapshot: Snapshot) -> Condition:
         began = time.thread_time()
-        while time.thread_time() - began < 2 * CHEAP:
+        while time.thread_time() - began < 2 * CACHE_THRESHOLD_SECONDS:
             pass
         return condition(snapshot)
 
-    conditions = Conditions()
+    conditions = ConditionCache()
     healthy = fleet(asked("iri-1"))
     lost = replace(healthy, registry_error="connection refused")
     assert conditions.now(lost, lambda: slowly(lost)).faults == ("registry: connection refused",)

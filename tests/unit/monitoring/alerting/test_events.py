@@ -8,36 +8,36 @@ import pytest
 from nodegate.common.model import (
     Change,
     ChangeKind,
+    FleetHealth,
     Instant,
     Intent,
     Inventory,
-    Judgement,
     Node,
+    NodeHealth,
     Plan,
     PoolView,
     Seconds,
     ServerState,
     Snapshot,
     Status,
-    Verdict,
     Withheld,
 )
-from nodegate.common.settings.alerts import OCCURRENCES, SIGNALS
+from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
 from nodegate.haproxy.runtime.tables import Ban
 from nodegate.monitoring.alerting.evaluation import alert_changes
 from nodegate.monitoring.alerting.events import apply_changes, detect_changes
-from nodegate.monitoring.alerting.facts import DAY, Facts
+from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
 from nodegate.nodes.registry.embedded.losses import loss_of
 from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 
-def snapshot(*nodes: Node, verdicts: tuple[Verdict, ...] = (), **fields: Any) -> Snapshot:
+def snapshot(*nodes: Node, verdicts: tuple[NodeHealth, ...] = (), **fields: Any) -> Snapshot:
     given: dict[str, Any] = {
         "at": T0, "started_at": T0, "ready": True,
         "inventory": Inventory(nodes=nodes, index=1, read_at=T0),
-        "judgement": Judgement(verdicts={one.node_id: one for one in verdicts}),
+        "judgement": FleetHealth(verdicts={one.node_id: one for one in verdicts}),
         "running": running(*(a_server(node.id) for node in nodes)),
     }  # fmt: skip
     return Snapshot(**given | fields)
@@ -49,16 +49,16 @@ class Log:
     def __init__(self) -> None:
         self.reported: dict[tuple[str, str], str] = {}
 
-    def see(self, shown: Snapshot, facts: Facts | None = None, at: float = 0.0) -> list[Event]:
-        news = detect_changes(self.reported, shown, facts or Facts(), Instant(T0 + at))
+    def see(self, shown: Snapshot, facts: AlertFacts | None = None, at: float = 0.0) -> list[Event]:
+        news = detect_changes(self.reported, shown, facts or AlertFacts(), Instant(T0 + at))
         self.reported = apply_changes(self.reported, news)
         return [item.event for item in news if item.event is not None]
 
-    def kinds(self, shown: Snapshot, facts: Facts | None = None, at: float = 0.0) -> list[str]:
+    def kinds(self, shown: Snapshot, facts: AlertFacts | None = None, at: float = 0.0) -> list[str]:
         return [event.kind.value for event in self.see(shown, facts, at)]
 
 
-def probed(node_id: str, status: Status = Status.UP, **fields: Any) -> Verdict:
+def probed(node_id: str, status: Status = Status.UP, **fields: Any) -> NodeHealth:
     return a_verdict(node_id, status, observed_at=T0, **fields)
 
 
@@ -197,31 +197,31 @@ def test_what_safety_holds_back_is_told_once_for_a_pool() -> None:
     held = replace(UP, plan=Plan(withheld=(Withheld(change=change, rule="last server", why="1 of 1"),)))
     log = Log()
     [event] = log.see(held)
-    assert (event.subject, event.text) == ("pool/main", "1 change held back: a: last server: 1 of 1")
+    assert (event.subject, event.text) == ("pool/main", "1 change withheld: a: last server: 1 of 1")
     assert [log.kinds(held), log.kinds(UP), log.kinds(UP)] == [[], ["released"], []]
     log.reported["safety", "pool/main"] = "released"  # as earlier releases kept it
     assert [log.kinds(UP), log.kinds(held), log.kinds(UP)] == [[], ["withheld"], ["released"]]
 
 
 def test_bans_are_told_when_made_and_when_over_but_not_while_nobody_can_know() -> None:
-    banned = Facts(bans=(Ban(client="192.0.2.1", until=Instant(T0 + 600), automatic=True),))
+    banned = AlertFacts(bans=(Ban(client="192.0.2.1", until=Instant(T0 + 600), automatic=True),))
     log = Log()
     [event] = log.see(UP, banned)
     assert (event.subject, event.data["by"]) == ("client/192.0.2.1", "policy")
-    assert log.kinds(UP, Facts(bans=None)) == []
-    assert log.kinds(UP, Facts(bans=())) == ["unbanned"]
+    assert log.kinds(UP, AlertFacts(bans=None)) == []
+    assert log.kinds(UP, AlertFacts(bans=())) == ["unbanned"]
 
 
 def test_a_certificate_is_told_two_weeks_before_its_end() -> None:
     log = Log()
-    ends = [Facts(certificate_ends=Instant(T0 + days * DAY)) for days in (20, 13, 2, 90)]
+    ends = [AlertFacts(certificate_ends=Instant(T0 + days * DAY)) for days in (20, 13, 2, 90)]
     assert [log.kinds(UP, one) for one in ends] == [[], ["certificate-ending"], [], ["certificate-good"]]
 
 
 def test_policies_peers_channels_and_faults_are_told() -> None:
     log = Log()
-    log.see(UP, Facts(policies={"iri": "1"}, gateways={"gw2": True}))
-    bad = Facts(
+    log.see(UP, AlertFacts(policies={"iri": "1"}, gateways={"gw2": True}))
+    bad = AlertFacts(
         policies={"iri": "2"},
         policy_faults=("iri.toml: no",),
         gateways={"gw2": False},
@@ -230,7 +230,7 @@ def test_policies_peers_channels_and_faults_are_told() -> None:
     expected = ["policy-applied", "policy-fault", "peer-lost", "channel-failed"]
     assert log.kinds(UP, bad) == expected
     assert log.kinds(UP, bad) == []
-    assert log.kinds(UP, Facts(policies={"iri": "2"}, gateways={"gw2": True})) == [
+    assert log.kinds(UP, AlertFacts(policies={"iri": "2"}, gateways={"gw2": True})) == [
         "peer-back",
         "channel-back",
     ]
@@ -250,9 +250,9 @@ def test_what_haproxy_refuses_is_told_once_until_it_is_gone() -> None:
 
 def test_rules_can_name_every_kind_that_just_happens() -> None:
     momentary = {kind.value for kind in Kind if not kind.topic}
-    assert momentary - {"alert-firing", "alert-resolved"} <= set(OCCURRENCES)
-    assert set(OCCURRENCES) <= {kind.value for kind in Kind}
-    assert not set(OCCURRENCES) & set(SIGNALS)
+    assert momentary - {"alert-firing", "alert-resolved"} <= set(ALERT_EVENTS)
+    assert set(ALERT_EVENTS) <= {kind.value for kind in Kind}
+    assert not set(ALERT_EVENTS) & set(SIGNALS)
 
 
 def test_an_alert_is_an_event_when_it_begins_to_fire_and_when_it_is_over() -> None:
@@ -272,7 +272,10 @@ def test_an_alert_is_an_event_when_it_begins_to_fire_and_when_it_is_over() -> No
         old, new = ({one.key: one} if one else {} for one in (before, after))
         return [(each.kind, each.text) for each in alert_changes(old, new, old.keys() - new.keys(), T0)]
 
-    begins, over = (Kind.ALERT_FIRING, "alert down: a is down"), (Kind.ALERT_RESOLVED, "alert down is over")
+    begins, over = (
+        (Kind.ALERT_FIRING, "alert down: a is down"),
+        (Kind.ALERT_RESOLVED, "alert down is resolved"),
+    )
     assert told(None, firing) == told(pending, firing) == told(ended, firing) == [begins]
     assert told(firing, ended) == told(firing, None) == [over]
     for before, after in ((None, pending), (firing, firing), (ended, ended), (pending, None), (ended, None)):

@@ -15,7 +15,7 @@ from nodegate.monitoring.alerting.events import StateChange
 from nodegate.monitoring.alerting.notices import Document
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.alerting.store import EventStore
-from nodegate.monitoring.outbox import LONGEST_DELAY, POLL_EVERY, TryLater
+from nodegate.monitoring.outbox import MAX_RETRY_DELAY, POLL_INTERVAL, TryLater
 from support.daemon_double import SetClock
 
 
@@ -50,9 +50,9 @@ class Rig:
 
     async def put(self, *numbers: int) -> None:
         deliveries = self.outboxes.put(("ops", json.dumps({"n": number})) for number in numbers)
-        await self.store.keep({}, deliveries)
+        await self.store.save({}, deliveries)
 
-    async def rounds(self, count: int, step: float = LONGEST_DELAY) -> None:
+    async def rounds(self, count: int, step: float = MAX_RETRY_DELAY) -> None:
         for _ in range(count):
             await self.outbox.deliver()
             self.clock.forward(step)
@@ -67,7 +67,7 @@ async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
 
 async def test_what_waits_goes_out_in_order_and_once(rig: Rig) -> None:
     await rig.put(1, 2, 3)
-    assert await rig.outbox.deliver() == POLL_EVERY
+    assert await rig.outbox.deliver() == POLL_INTERVAL
     await rig.rounds(2)
     assert rig.receiver.taken == [1, 2, 3]
     assert (rig.outbox.waiting, rig.outbox.delivered) == (0, 3)
@@ -82,10 +82,10 @@ async def test_what_was_given_before_has_left_also_while_something_new_waits(rig
     await rig.put(2)
     rig.receiver.error = Unavailable("away")
     await rig.rounds(1)
-    assert [rig.outboxes.has_left("ops", at) for at in (first, second)] == [True, False]
+    assert [rig.outboxes.is_delivered("ops", at) for at in (first, second)] == [True, False]
     rig.receiver.error = None
     await rig.rounds(1)
-    assert rig.outboxes.has_left("ops", second)
+    assert rig.outboxes.is_delivered("ops", second)
 
 
 @pytest.mark.parametrize("error", [Unavailable("away"), RuntimeError("a bug")])
@@ -99,7 +99,7 @@ async def test_a_receiver_that_fails_is_asked_ever_less_often_and_gets_all_when_
         delays.append(await rig.outbox.deliver())
         rig.clock.forward(1)
     assert rig.receiver.tries < 12
-    assert max(delays) <= LONGEST_DELAY
+    assert max(delays) <= MAX_RETRY_DELAY
     [(since, why)] = rig.outboxes.failing().values()
     assert since == pytest.approx(rig.clock.time - 12)
     assert why
@@ -117,7 +117,7 @@ async def test_a_channel_that_failed_still_does_after_a_restart(rig: Rig) -> Non
     await again.resume()
     assert again.failing() == rig.outboxes.failing() == {"ops": (rig.clock.time - 1, "away")}
     rig.receiver.error = None
-    rig.clock.forward(LONGEST_DELAY)
+    rig.clock.forward(MAX_RETRY_DELAY)
     await again.by_channel["ops"].deliver()
     assert (rig.receiver.taken, again.failing()) == ([1], {})
 
@@ -138,7 +138,7 @@ async def test_the_end_of_an_alert_does_not_overtake_its_beginning(rig: Rig, err
         return "ops", json.dumps({"n": number, "rule": "node-down", "alerts": [{"subject": subject}]})
 
     async def put(*deliveries: tuple[str, str]) -> None:
-        await rig.store.keep({}, rig.outboxes.put(deliveries))
+        await rig.store.save({}, rig.outboxes.put(deliveries))
 
     rig.receiver.error = error
     await put(about(1, "node/a"))
@@ -153,7 +153,7 @@ async def test_the_end_of_an_alert_does_not_overtake_its_beginning(rig: Rig, err
 
 async def test_a_receiver_that_asks_to_be_left_alone_is_for_as_long_as_it_says(rig: Rig) -> None:
     await rig.put(1, 2)
-    rig.receiver.error = TryLater("slow down", rest=3600.0)
+    rig.receiver.error = TryLater("slow down", retry_after=3600.0)
     assert await rig.outbox.deliver() == 3600.0
     assert rig.receiver.tries == 1
     rig.receiver.error = None
@@ -166,7 +166,7 @@ async def test_one_recipient_that_is_refused_delays_no_alert_for_the_others(rig:
     rig.receiver.error = TryLater("relay access denied", partly_delivered=True)
     for number in range(1, 9):
         await rig.put(number)
-        assert await rig.outbox.deliver() == POLL_EVERY
+        assert await rig.outbox.deliver() == POLL_INTERVAL
         assert rig.receiver.tries >= number
         rig.clock.forward(1)
     [(_, why)] = rig.outboxes.failing().values()
@@ -214,12 +214,12 @@ async def test_a_full_disk_holds_up_no_alert_and_sends_none_twice(rig: Rig) -> N
             await rig.store.append([], [StateChange("topic", str(number), "x" * 200, None)])
     deliveries = rig.outboxes.put(("ops", json.dumps({"n": n, "text": "x" * 9000})) for n in (2, 3))
     with pytest.raises(Unavailable, match="full"):
-        await rig.store.keep({}, deliveries)
+        await rig.store.save({}, deliveries)
     rig.receiver.poison = 3
     await rig.rounds(2)
     assert rig.receiver.taken == [1, 2]
     await rig.store.transact(lambda db: db.execute("PRAGMA max_page_count = 10000"))
-    await rig.store.keep({}, {})
+    await rig.store.save({}, {})
     [waiting] = await rig.store.deliveries("ops")
     assert (json.loads(waiting.payload)["n"], waiting.tries) == (3, 2)
 

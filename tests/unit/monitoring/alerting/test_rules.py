@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from nodegate.common.model import Instant, Seconds
 from nodegate.monitoring.alerting.rules import (
     MAX_FAULT_TEXT_CHARS,
-    REPEAT,
+    REPEAT_INTERVAL,
     Alert,
     Key,
     Notice,
@@ -251,7 +251,7 @@ def test_an_occurrence_fires_at_once_and_nobody_is_told_of_its_end() -> None:
 )
 def test_a_rule_meets_what_it_asks_for(fields: dict[str, Any], meets: bool) -> None:
     signal = down(value=3.0, pool="main", node_kind="iri")
-    assert rule(**fields).meets(signal) is meets
+    assert rule(**fields).matches(signal) is meets
 
 
 STEPS = st.lists(st.tuples(st.floats(0.1, 120), st.sets(st.sampled_from("abc"))), min_size=1, max_size=60)
@@ -360,10 +360,10 @@ def test_a_clock_that_was_ahead_before_a_restart_silences_no_alert() -> None:
     rules.at(1e9, down())
     now = Instant(T0)
     rules.alerts = {key: resumed(alert, now) for key, alert in rules.alerts.items()}
-    assert rules.at(REPEAT - 1, down()) == ()
-    [again] = rules.at(REPEAT, down())
+    assert rules.at(REPEAT_INTERVAL - 1, down()) == ()
+    [again] = rules.at(REPEAT_INTERVAL, down())
     assert subjects(again.firing) == ["node/a"]
-    end = int(REPEAT)
+    end = int(REPEAT_INTERVAL)
     assert rules.between(end + 1, end + 29) == []
     [over] = rules.between(end + 29, end + 40)
     assert subjects(over.ended) == ["node/a"]

@@ -14,11 +14,11 @@ from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Instant, Seconds, Status
 from nodegate.common.settings import Settings
 from nodegate.monitoring.alerting.channels import Channel, channels_of
-from nodegate.monitoring.alerting.evaluation import Memory
+from nodegate.monitoring.alerting.evaluation import EvaluationState
 from nodegate.monitoring.alerting.notices import Document
 from nodegate.monitoring.alerting.rules import Silence
 from nodegate.monitoring.alerting.service import Alerting
-from nodegate.monitoring.alerting.sharing import Others
+from nodegate.monitoring.alerting.sharing import PeerAlerts
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 from support import until
@@ -99,7 +99,7 @@ async def test_the_first_channel_that_takes_an_alert_gets_what_fires_already(tmp
         settings = Settings.model_validate({"alerts": alerts})
         store = EventStore(tmp_path / "events.db", keep_events=1000, keep=Seconds(1e9))
         alerting = Alerting(settings, store, channels_of(settings), daemon.clock, gateway="gw1")
-        alerting._memory = Memory(alerts=await store.alerts())
+        alerting._memory = EvaluationState(alerts=await store.alerts())
         alerting.update_snapshot(daemon.snapshot)
         await alerting._evaluate_rules()
         [row] = (await alerting.document()).alerts
@@ -144,12 +144,12 @@ async def test_a_silenced_alert_fires_unheard_until_the_silence_ends(tmp_path: P
             ("new disk", "")
         ]
         elsewhere = Silence("down", "*", Instant(daemon.clock.now() + 9), id=made.id + 1)
-        alerting.others = lambda: Others(silences={"gw2": [elsewhere]})
+        alerting.others = lambda: PeerAlerts(silences={"gw2": [elsewhere]})
         with pytest.raises(NotFound, match=f"silence {made.id + 1} was made on gateway gw2: end it there"):
             await alerting.unsilence(made.id + 1)
         with pytest.raises(NotFound, match="there is no silence 99"):
             await alerting.unsilence(99)
-        alerting.others = Others
+        alerting.others = PeerAlerts
         await alerting.unsilence(made.id)
         await alerting._evaluate_rules()
         assert alerting.waiting() == {"mail": 1}
@@ -185,7 +185,7 @@ async def test_a_channel_is_tried_out_by_its_name_or_all_are(tmp_path: Path) -> 
 async def test_more_events_at_once_than_may_wait_for_the_disk_are_all_stored_and_none_comes_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nodegate.monitoring.alerting.service.MOST_WAITING", 2)
+    monkeypatch.setattr("nodegate.monitoring.alerting.service.MAX_PENDING_EVENTS", 2)
 
     async def stored_kinds(*happened: Event) -> list[Kind]:
         """After a start with these events."""

@@ -9,7 +9,7 @@ import pytest
 
 from nodegate.common.model import Instant, Seconds
 from nodegate.monitoring.alerting import sharing
-from nodegate.monitoring.alerting.evaluation import Memory, evaluate
+from nodegate.monitoring.alerting.evaluation import EvaluationState, evaluate
 from nodegate.monitoring.alerting.rules import (
     Alert,
     Notice,
@@ -17,11 +17,11 @@ from nodegate.monitoring.alerting.rules import (
     Silence,
 )
 from nodegate.monitoring.alerting.sharing import (
-    KEEP_ENDS,
-    others_of,
+    RESOLUTION_TTL,
+    peer_alerts_of,
     read_record,
     record_of,
-    with_ends,
+    with_resolutions,
     write_record,
 )
 from nodegate.monitoring.alerting.states import Signal
@@ -39,14 +39,14 @@ class Gateway:
 
     name: str
     channels: tuple[str, ...] = ("mail",)
-    memory: Memory = field(default_factory=Memory)
+    memory: EvaluationState = field(default_factory=EvaluationState)
     silences: tuple[Silence, ...] = ()
     told: list[Notice] = field(default_factory=list)
     delivers: bool = True
     broken: tuple[str, ...] = ()
 
     def at(self, now: Instant, signals: Iterable[Signal], records: Mapping[str, bytes], turn: int) -> None:
-        others = others_of(
+        others = peer_alerts_of(
             {name: text for name, text in records.items() if name != self.name}, now,
             me=self.name, living=records.keys(), turn=lambda rule: turn,
         )  # fmt: skip
@@ -71,7 +71,7 @@ class Gateway:
 
     def said_by(self, channel: str) -> tuple[int, int]:
         """The same for one channel."""
-        told = [notice.by(channel) for notice in self.told]
+        told = [notice.for_channel(channel) for notice in self.told]
         return sum(bool(one.firing) for one in told), sum(bool(one.ended) for one in told)
 
 
@@ -192,13 +192,13 @@ def test_a_record_that_cannot_be_understood_counts_for_nothing() -> None:
 
 
 def test_ends_are_published_for_a_day_and_only_the_newest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sharing, "MOST_ENDS", 2)
+    monkeypatch.setattr(sharing, "MAX_RESOLUTIONS", 2)
     rule, channels, ends = Rule(name="down", on=("node-down",)), {"down": ("mail",)}, {}
     for place, name in enumerate("abca"):
         alert = Alert(
             rule="down", subject=f"node/{name}", severity=rule.severity, text="", value=1, since=T0, seen_at=T0,
         )  # fmt: skip
-        ends = with_ends(ends, [Notice(rule=rule, ended=(alert,))], channels, Instant(T0 + place))
+        ends = with_resolutions(ends, [Notice(rule=rule, ended=(alert,))], channels, Instant(T0 + place))
     assert [key for (_, key), _ in ends] == ["node/c", "node/a"]
-    later = with_ends(ends, (), channels, Instant(T0 + 2 + KEEP_ENDS))
+    later = with_resolutions(ends, (), channels, Instant(T0 + 2 + RESOLUTION_TTL))
     assert [key for (_, key), _ in later] == ["node/a"]

@@ -7,11 +7,12 @@ import pytest
 
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import (
+    FleetHealth,
     Instant,
     Intent,
     Inventory,
-    Judgement,
     Loss,
+    NodeHealth,
     Observation,
     Provider,
     Reading,
@@ -19,12 +20,11 @@ from nodegate.common.model import (
     Snapshot,
     Status,
     Usage,
-    Verdict,
 )
 from nodegate.common.settings import AlertsSettings
 from nodegate.common.settings.alerts import SIGNALS
 from nodegate.monitoring.alerting.defaults import DEFAULT_RULES, rules_of
-from nodegate.monitoring.alerting.facts import DAY, Facts
+from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.signals import signal_of, signals, unknown, unmeasured
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
 from support.daemon_double import T0, a_server, a_verdict, an_iri, running
@@ -33,17 +33,17 @@ NOW = Instant(T0 + 100)
 ALL = frozenset(SIGNALS)
 
 
-def snapshot(verdict: Verdict, intent: Intent = Intent.SERVE, **fields: Any) -> Snapshot:
+def snapshot(verdict: NodeHealth, intent: Intent = Intent.SERVE, **fields: Any) -> Snapshot:
     given: dict[str, Any] = {
-        "at": T0, "started_at": T0, "ready": True, "judgement": Judgement(verdicts={"a": verdict}),
+        "at": T0, "started_at": T0, "ready": True, "judgement": FleetHealth(verdicts={"a": verdict}),
         "inventory": Inventory(nodes=(an_iri("a", intent=intent),), index=1, read_at=T0),
         "running": running(a_server("a")),
     }  # fmt: skip
     return Snapshot(**given | fields)
 
 
-def values(shown: Snapshot, facts: Facts | None = None) -> dict[str, float]:
-    return {one.name: one.value for one in signals(shown, facts or Facts(), NOW, ALL)}
+def values(shown: Snapshot, facts: AlertFacts | None = None) -> dict[str, float]:
+    return {one.name: one.value for one in signals(shown, facts or AlertFacts(), NOW, ALL)}
 
 
 def reading(**fields: Any) -> dict[str, Observation]:
@@ -68,7 +68,7 @@ def test_a_node_lags_behind_its_pool_or_behind_what_it_knows_of(
 
 def test_only_a_node_that_should_serve_and_is_not_judged_is_unknown() -> None:
     assert unknown(snapshot(a_verdict("a", Status.UNKNOWN))) == {"node/a"}
-    assert unknown(snapshot(a_verdict("a"), judgement=Judgement())) == {"node/a"}
+    assert unknown(snapshot(a_verdict("a"), judgement=FleetHealth())) == {"node/a"}
     assert unknown(snapshot(a_verdict("a", Status.DOWN))) == frozenset()
     assert unknown(snapshot(a_verdict("a", Status.UNKNOWN), Intent.DRAIN)) == frozenset()
 
@@ -111,7 +111,7 @@ def test_a_height_stands_only_for_as_long_as_somebody_looked() -> None:
 )
 def test_a_node_whose_last_answer_was_good_recovers(counts: dict[str, int], recovers: bool) -> None:
     shown = snapshot(a_verdict("a", Status.DEGRADED, **counts))
-    assert [one.recovers for one in signals(shown, Facts(), NOW, {"node-degraded"})] == [recovers]
+    assert [one.recovers for one in signals(shown, AlertFacts(), NOW, {"node-degraded"})] == [recovers]
 
 
 def test_a_pool_is_empty_as_soon_as_one_lane_finds_that_its_last_node_refuses() -> None:
@@ -149,7 +149,7 @@ def test_a_quota_that_is_spent_before_its_time_is_told(usage: dict[str, int], sp
 
 def test_the_gateways_own_troubles_are_told() -> None:
     lost = snapshot(a_verdict("a"), registry_error="gone", haproxy_error="away")
-    facts = Facts(
+    facts = AlertFacts(
         certificate_ends=Instant(NOW + 2 * DAY), policy_faults=("x",), gateways={"b": False, "c": True},
         failing={"ops": (T0, "away")},
     )  # fmt: skip
@@ -160,10 +160,10 @@ def test_the_gateways_own_troubles_are_told() -> None:
 
 
 @pytest.mark.parametrize(
-    ("days", "text"), [(9.9, "ends in 10 days"), (0.3, "ends in 7 h"), (-1, "has ended")]
+    ("days", "text"), [(9.9, "expires in 10 days"), (0.3, "expires in 7 h"), (-1, "has expired")]
 )
 def test_the_last_hours_of_a_certificate_are_hours(days: float, text: str) -> None:
-    facts = Facts(certificate_ends=Instant(NOW + days * DAY))
+    facts = AlertFacts(certificate_ends=Instant(NOW + days * DAY))
     [signal] = signals(snapshot(a_verdict("a")), facts, NOW, {"certificate-days"})
     assert signal.text == f"the listener's certificate {text}"
 
@@ -182,7 +182,7 @@ def test_lost_nodes_are_counted() -> None:
 
 def test_only_wanted_signals_are_made() -> None:
     assert [
-        one.name for one in signals(snapshot(a_verdict("a", Status.DOWN)), Facts(), NOW, {"node-down"})
+        one.name for one in signals(snapshot(a_verdict("a", Status.DOWN)), AlertFacts(), NOW, {"node-down"})
     ] == ["node-down"]
 
 

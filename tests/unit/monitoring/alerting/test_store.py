@@ -69,7 +69,7 @@ async def test_the_log_tells_since_when_each_node_is_as_it_is(store: EventStore)
     await store.append(
         [], [stands("a", Kind.NODE_DOWN), stands("b", Kind.NODE_UP), stands("always", Kind.NODE_UP)]
     )
-    assert await store.standing() == {
+    assert await store.last_statuses() == {
         "a": (Status.DOWN, T0 + 30),
         "b": (Status.UP, T0 + 20),
         "always": (Status.UP, T0 + 10),
@@ -145,22 +145,22 @@ async def test_a_file_that_cannot_be_made_is_unavailable_with_its_name(tmp_path:
 async def test_alerts_and_their_deliveries_are_kept_together(store: EventStore) -> None:
     alert = an_alert(fired_at=T0, told_at=T0)
     ops, hook = (Delivery(n, name, T0, "{}", T0) for n, name in enumerate(("ops", "hook"), 7))
-    await store.keep({alert.key: alert}, {7: ops, 8: hook})
+    await store.save({alert.key: alert}, {7: ops, 8: hook})
     assert await store.alerts() == {alert.key: alert}
     assert await store.deliveries("ops") == (ops,)
     later = replace(ops, tries=1, next_at=Instant(T0 + 5), error="away")
-    await store.keep({}, {7: later})
+    await store.save({}, {7: later})
     assert await store.deliveries("ops") == (later,)
-    await store.keep({}, {7: None})
+    await store.save({}, {7: None})
     assert await store.deliveries("ops") == ()
     assert await store.deliveries("hook") == (hook,)
-    await store.keep({alert.key: None}, {})
+    await store.save({alert.key: None}, {})
     assert await store.alerts() == {}
 
 
 async def test_an_alert_with_half_a_character_of_a_nodes_answer_is_kept(store: EventStore) -> None:
     alert = an_alert(text="a is down: \ud800")
-    await store.keep({alert.key: alert}, {})
+    await store.save({alert.key: alert}, {})
     assert await store.alerts() == {alert.key: replace(alert, text="a is down: ?")}
 
 

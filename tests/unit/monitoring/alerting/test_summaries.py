@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from nodegate.cli import load
-from nodegate.common.model import Instant, Inventory, Judgement, Snapshot, Status
-from nodegate.common.settings.alerts import OCCURRENCES, SIGNALS
+from nodegate.common.model import FleetHealth, Instant, Inventory, Snapshot, Status
+from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
 from nodegate.monitoring.alerting.defaults import DEFAULT_RULES
 from nodegate.monitoring.alerting.remedies import REMEDIES, remedy_of, silence_command
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.summaries import (
-    STEPS,
+    MAX_BUCKETS,
     PoolState,
     RequestCount,
     RequestCounts,
@@ -94,7 +94,7 @@ def test_the_first_line_says_what_is_wrong_and_how_bad_it_is(
 def test_a_dead_node_that_safety_keeps_in_service_does_not_count_as_serving() -> None:
     verdicts = {"a": a_verdict("a", Status.DOWN), "b": a_verdict("b")}
     shown = Snapshot(
-        at=T0, started_at=T0, judgement=Judgement(verdicts=verdicts),
+        at=T0, started_at=T0, judgement=FleetHealth(verdicts=verdicts),
         inventory=Inventory(nodes=(an_iri("a"), an_iri("b")), index=1, read_at=T0),
         running=running(a_server("a"), a_server("b")),
     )  # fmt: skip
@@ -103,7 +103,7 @@ def test_a_dead_node_that_safety_keeps_in_service_does_not_count_as_serving() ->
 
 def test_every_alert_has_a_next_command_that_nodegate_takes() -> None:
     shipped = {signal for rule in DEFAULT_RULES for signal in rule.on}
-    assert shipped <= REMEDIES.keys() <= {*SIGNALS, *OCCURRENCES}
+    assert shipped <= REMEDIES.keys() <= {*SIGNALS, *ALERT_EVENTS}
     for signal in [*REMEDIES, "started"]:
         for line in (remedy_of(signal, "node/eu-1").command, silence_command(alert(signal=signal))):
             _, name, *words = shlex.split(line)
@@ -126,6 +126,6 @@ def test_requests_are_counted_from_the_beginning_of_the_trouble() -> None:
     }
     # Of what was before, only failures are certain.
     assert outcomes.since(Instant(T0 - 60), pools) == {"main": RequestCount(105, 15)}
-    for step in range(2 * STEPS):
+    for step in range(2 * MAX_BUCKETS):
         outcomes.add({}, {}, Instant(T0 + 100 + 10 * step))
     assert outcomes.since(Instant(T0), pools) == {}

@@ -65,7 +65,7 @@ def test_wherever_the_pieces_are_cut_every_request_is_found(
     write(directory / "access.log", *(raw(i, id=f"r{i}", path="x" * size) for i, size in enumerate(sizes)))
     wanted = data.draw(st.integers(0, len(sizes) - 1))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(access_log, "CHUNK", chunk)
+        patch.setattr(access_log, "CHUNK_BYTES", chunk)
         assert len(find_lines(directory, f"r{wanted}")[0].path or "") == sizes[wanted]
         with pytest.raises(NotFound):
             find_lines(directory, f"r{len(sizes)}")
@@ -74,8 +74,8 @@ def test_wherever_the_pieces_are_cut_every_request_is_found(
 def test_a_line_without_end_does_not_fill_the_memory_and_costs_only_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(access_log, "MAX_LINE", 1000)
-    monkeypatch.setattr(access_log, "CHUNK", 500)
+    monkeypatch.setattr(access_log, "MAX_LINE_BYTES", 1000)
+    monkeypatch.setattr(access_log, "CHUNK_BYTES", 500)
     write(tmp_path / "access.log", raw(0, id="before"), b'"' * 20_000, raw(1, id="after"))
     assert find_lines(tmp_path, "before")[0].id == "before"
     assert find_lines(tmp_path, "after")[0].id == "after"

@@ -7,65 +7,68 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.nodes.consul.budget import BURST, CHEAPEST, LONGEST, SHARE, Budget
+from nodegate.nodes.consul.budget import BURST_SECONDS, CPU_SHARE, MAX_DELAY, MIN_COST_SECONDS, CpuBudget
 
 
 def test_a_first_change_is_read_at_once() -> None:
-    assert Budget().rest(Instant(0.0)) == 0
+    assert CpuBudget().delay(Instant(0.0)) == 0
 
 
 def test_changes_that_follow_each_other_after_a_quiet_time_do_not_wait_either() -> None:
-    budget, now = Budget(), 0.0
+    budget, now = CpuBudget(), 0.0
     for _ in range(15):
         now += 0.1
-        assert budget.rest(Instant(now)) == 0
+        assert budget.delay(Instant(now)) == 0
         budget.spend(Seconds(0.1), Instant(now))
 
 
 def test_an_index_that_never_settles_cannot_spin() -> None:
-    budget, now, reads = Budget(), 0.0, 0
+    budget, now, reads = CpuBudget(), 0.0, 0
     while now < 60:
-        now += budget.rest(Instant(now)) + 0.0001
+        now += budget.delay(Instant(now)) + 0.0001
         budget.spend(Seconds(0.0), Instant(now))
         reads += 1
-    assert reads <= 60 * SHARE / CHEAPEST + BURST / CHEAPEST + 1
+    assert reads <= 60 * CPU_SHARE / MIN_COST_SECONDS + BURST_SECONDS / MIN_COST_SECONDS + 1
 
 
 def test_after_quiet_the_whole_burst_is_there_again() -> None:
-    budget, now = Budget(), 0.0
+    budget, now = CpuBudget(), 0.0
     for _ in range(100):
-        now += budget.rest(Instant(now)) + 0.2
+        now += budget.delay(Instant(now)) + 0.2
         budget.spend(Seconds(0.2), Instant(now))
-    assert budget.rest(Instant(now)) > 0
-    now += BURST / SHARE + LONGEST
-    budget.spend(Seconds(BURST - 0.01), Instant(now))
-    assert budget.rest(Instant(now)) == 0
+    assert budget.delay(Instant(now)) > 0
+    now += BURST_SECONDS / CPU_SHARE + MAX_DELAY
+    budget.spend(Seconds(BURST_SECONDS - 0.01), Instant(now))
+    assert budget.delay(Instant(now)) == 0
 
 
-@given(st.lists(st.tuples(st.floats(0, 5), st.floats(0, LONGEST * SHARE)), min_size=1, max_size=50))
+@given(st.lists(st.tuples(st.floats(0, 5), st.floats(0, MAX_DELAY * CPU_SHARE)), min_size=1, max_size=50))
 @settings(max_examples=100)
 def test_work_takes_no_more_than_its_share_in_the_long_run(rounds: list[tuple[float, float]]) -> None:
-    budget, now, spent = Budget(), 0.0, 0.0
+    budget, now, spent = CpuBudget(), 0.0, 0.0
     for pause, cost in rounds:
         now += pause
-        now += budget.rest(Instant(now))
+        now += budget.delay(Instant(now))
         now += cost
-        spent += max(CHEAPEST, cost)
+        spent += max(MIN_COST_SECONDS, cost)
         budget.spend(Seconds(cost), Instant(now))
-    assert spent <= now * SHARE + BURST + max(max(CHEAPEST, cost) for _, cost in rounds) + 1e-6
+    assert (
+        spent
+        <= now * CPU_SHARE + BURST_SECONDS + max(max(MIN_COST_SECONDS, cost) for _, cost in rounds) + 1e-6
+    )
 
 
 @given(st.lists(st.floats(0, 100), max_size=30))
 @settings(max_examples=100)
 def test_however_dear_a_round_was_the_next_one_waits_no_longer_than_the_bound(costs: list[float]) -> None:
-    budget, now = Budget(), 0.0
+    budget, now = CpuBudget(), 0.0
     for cost in costs:
         now += cost
         budget.spend(Seconds(cost), Instant(now))
-        assert budget.rest(Instant(now)) <= LONGEST + 1e-9
+        assert budget.delay(Instant(now)) <= MAX_DELAY + 1e-9
 
 
 def test_a_share_of_its_own() -> None:
-    budget = Budget(share=0.5, burst=Seconds(0.0), longest=Seconds(4.0))
+    budget = CpuBudget(share=0.5, burst=Seconds(0.0), max_delay=Seconds(4.0))
     budget.spend(Seconds(1.0), Instant(10.0))
-    assert budget.rest(Instant(10.0)) == pytest.approx(2.0)
+    assert budget.delay(Instant(10.0)) == pytest.approx(2.0)

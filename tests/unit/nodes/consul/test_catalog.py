@@ -9,14 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.nodes.catalog import Check, Instance, Place
+from nodegate.nodes.catalog import CatalogKey, Check, Instance
 from nodegate.nodes.consul.catalog import (
-    checks_of,
-    composed,
-    instances_of_service,
-    instances_on_node,
-    service_names,
-    suspects,
+    attach_checks,
+    changed_services,
+    parse_checks,
+    parse_node_instances,
+    parse_service_instances,
+    parse_service_names,
 )
 from nodegate.nodes.memo import Memo
 
@@ -41,8 +41,8 @@ NODE = {
 
 
 def test_both_ways_to_ask_give_the_same_instance() -> None:
-    (one,) = instances_of_service([SERVICE])
-    assert instances_on_node(NODE) == (one,)
+    (one,) = parse_service_instances([SERVICE])
+    assert parse_node_instances(NODE) == (one,)
     assert (one.address, one.port, one.weights_passing, one.tags, one.datacenter) == (
         "10.0.0.9",
         7,
@@ -53,14 +53,16 @@ def test_both_ways_to_ask_give_the_same_instance() -> None:
 
 
 def test_absent_tags_and_meta_are_none() -> None:
-    (one,) = instances_of_service(
+    (one,) = parse_service_instances(
         [{**SERVICE, "ServiceTags": None, "ServiceMeta": None, "ServiceAddress": "::1"}]
     )
     assert (one.tags, one.meta, one.address) == ((), {}, "::1")
-    assert instances_on_node(None) == ()
+    assert parse_node_instances(None) == ()
 
 
-@pytest.mark.parametrize("read", [checks_of, instances_of_service, instances_on_node, service_names])
+@pytest.mark.parametrize(
+    "read", [parse_checks, parse_service_instances, parse_node_instances, parse_service_names]
+)
 @given(value=JSON)
 @settings(max_examples=100)
 def test_what_is_no_answer_of_consul_is_malformed_and_nothing_else(read: Any, value: Any) -> None:
@@ -73,17 +75,17 @@ def test_what_is_no_answer_of_consul_is_malformed_and_nothing_else(read: Any, va
 @pytest.mark.parametrize("value", [None, {}, "x", [1], [{"Node": "n"}]])
 def test_a_list_of_checks_that_is_none_is_never_empty(value: Any) -> None:
     with pytest.raises(Malformed):
-        checks_of(value)
+        parse_checks(value)
 
 
 def instance(name: str = "a", **changes: Any) -> Instance:
     return Instance(**{"service": "s", "id": name, "node": "n", "address": "10.0.0.1", "port": 1, **changes})
 
 
-def checks(**services: str) -> dict[Place, Check]:
+def checks(**services: str) -> dict[CatalogKey, Check]:
     """Checks of the instances at these names, as Consul tells them: `a` is one of service `s`, `b` of `other`."""
     names = {"b": "other"}
-    return checks_of([
+    return parse_checks([
         {"Node": "n", "CheckID": name, "Name": name, "Status": "passing", "Output": None, "ServiceID": instance,
          "ServiceName": names.get(instance, "s"), "ModifyIndex": 7}
         for name, instance in services.items()
@@ -110,27 +112,27 @@ def test_instances_get_their_own_checks_and_those_of_their_node() -> None:
         ("n", "serfHealth"): Check(id="serfHealth", name="serf", status="passing"),
         ("m", "serfHealth"): Check(id="serfHealth", name="serf", status="critical"),
     }
-    bare, memo = {("n", "a"): instance("a"), ("n", "b"): instance("b")}, Memo[Place, Instance]()
-    full = composed(bare, checks, memo)
+    bare, memo = {("n", "a"): instance("a"), ("n", "b"): instance("b")}, Memo[CatalogKey, Instance]()
+    full = attach_checks(bare, checks, memo)
     assert [check.id for check in full["n", "a"].checks] == ["c"]
     assert full["n", "b"].checks == ()
     assert [check.status for check in full["n", "b"].node_checks] == ["passing"]
-    again = composed({("n", "a"): instance("a"), ("n", "b"): instance("b", port=2)}, checks, memo)
+    again = attach_checks({("n", "a"): instance("a"), ("n", "b"): instance("b", port=2)}, checks, memo)
     assert again["n", "a"] is full["n", "a"]
     assert again["n", "b"].port == 2
 
 
 def test_changed_tags_new_names_unknown_instances_and_lost_checks_are_suspect() -> None:
-    bare = composed(
+    bare = attach_checks(
         {("n", "a"): instance("a")},
         {("n", "c"): Check(id="c", name="c", status="passing", service_id="a")},
         Memo(),
     )
     same = checks(c="a")
     names = {"s": ("t",)}
-    assert suspects(names, names, same, bare, everything) == set()
-    assert suspects({"s": ("u",)}, names, same, bare, everything) == {"s"}
-    assert suspects({"s": ("t",), "new": ()}, names, same, bare, everything) == {"new"}
-    assert suspects(names, names, checks(c="a", x="b"), bare, everything) == {"other"}
-    assert suspects(names, names, {}, bare, everything) == {"s"}
-    assert suspects({}, names, same, bare, everything) == {"s"}
+    assert changed_services(names, names, same, bare, everything) == set()
+    assert changed_services({"s": ("u",)}, names, same, bare, everything) == {"s"}
+    assert changed_services({"s": ("t",), "new": ()}, names, same, bare, everything) == {"new"}
+    assert changed_services(names, names, checks(c="a", x="b"), bare, everything) == {"other"}
+    assert changed_services(names, names, {}, bare, everything) == {"s"}
+    assert changed_services({}, names, same, bare, everything) == {"s"}

@@ -17,7 +17,7 @@ import pytest
 from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.systemfile.pem import client_context
-from nodegate.nodes.consul.client import Busy, ConsulClient, Unsent, failure_of, reason_of
+from nodegate.nodes.consul.client import ConsulClient, NotSent, RateLimited, describe_error, error_for_status
 from support import free_port, until
 from support.consul import ConsulAgent, ConsulError, certificates, consul_binary
 from support.consulservers import ConsulServers
@@ -127,7 +127,7 @@ async def test_after_a_failure_and_where_the_index_fell_a_leader_is_to_be_certai
         ((404, "", {}), NotFound, "404"),
         ((400, "Bad request", {}), Refused, "Bad request"),
         ((500, "Scripts are disabled on this agent from remote calls", {}), Refused, "Scripts"),
-        ((200, "<html>", {}), Malformed, "no JSON"),
+        ((200, "<html>", {}), Malformed, "not JSON"),
         ((301, "", {"Location": "/elsewhere"}), Refused, "301"),
     ],
 )
@@ -196,7 +196,7 @@ async def test_a_stale_answer_is_taken_only_where_it_is_allowed_and_nothing_bett
 async def test_a_consul_that_gets_too_many_requests_is_asked_the_same_again_after_a_pause(
     new: Callable[..., ConsulClient], monkeypatch: pytest.MonkeyPatch, busy: Reply
 ) -> None:
-    monkeypatch.setattr("nodegate.nodes.consul.client.PAUSES", (Seconds(0.2), Seconds(0.3)))
+    monkeypatch.setattr("nodegate.nodes.consul.client.RETRY_DELAYS", (Seconds(0.2), Seconds(0.3)))
     async with scripted(ok(), busy, busy, ok("[1]"), busy, ok("true"), busy) as server:
         client, clock = new(server.url), asyncio.get_running_loop()
         await client.get("/v1/x")
@@ -204,7 +204,7 @@ async def test_a_consul_that_gets_too_many_requests_is_asked_the_same_again_afte
         assert (await client.get("/v1/x", stale=True)).value == [1]
         assert clock.time() - began >= 0.5
         assert await client.put("/v1/y", b"1") is True
-        with pytest.raises(Unavailable, match="too many requests"):
+        with pytest.raises(Unavailable, match="is rate-limiting requests"):
             await client.get("/v1/x", stale=True)
     assert server.asked == [
         "GET /v1/x?consistent=",
@@ -220,7 +220,7 @@ async def test_a_write_is_sent_again_only_when_it_cannot_have_happened(
     async with scripted(LEADERLESS) as ill, scripted(ok("true")) as well:
         assert await new(f"http://127.0.0.1:{free_port()}", ill.url, well.url).put("/v1/kv/a", b"1") is True
     async with scripted(ok(), hang=True) as hanging, scripted(ok("true")) as other:
-        with pytest.raises(Unavailable, match="no answer"):
+        with pytest.raises(Unavailable, match="no response"):
             await new(hanging.url, other.url, timeout=Seconds(0.3)).put("/v1/kv/a", b"1")
     assert other.asked == []
 
@@ -271,11 +271,11 @@ async def test_a_blocking_read_wakes_for_a_change_and_otherwise_ends_by_itself(
 ) -> None:
     agent, _ = secure
     client = new(agent.url)
-    index = (await client.get("/v1/kv/blocking", params={"recurse": ""}, absent=True)).index
+    index = (await client.get("/v1/kv/blocking", params={"recurse": ""}, missing_ok=True)).index
     assert index >= 1
 
     async def asked(wait: float) -> object:
-        return (await client.get("/v1/kv/blocking", params={"recurse": ""}, index=index, wait=Seconds(wait), absent=True)).value  # fmt: skip
+        return (await client.get("/v1/kv/blocking", params={"recurse": ""}, index=index, wait=Seconds(wait), missing_ok=True)).value  # fmt: skip
 
     assert await asked(0.2) is None
     waiting: Awaitable[object] = asyncio.create_task(asked(60.0))
@@ -308,7 +308,7 @@ async def test_a_server_that_reads_its_log_again_is_not_believed_before_its_end(
 
         async def answered() -> bool:
             with suppress(Unavailable):
-                reply = await client.get("/v1/kv/counted", absent=True)
+                reply = await client.get("/v1/kv/counted", missing_ok=True)
                 seen.append(base64.b64decode(reply.value[0]["Value"]).decode() if reply.value else "nothing")
             return bool(seen)
 
@@ -362,9 +362,9 @@ async def test_without_a_quorum_stale_reads_go_on_and_writes_say_why_not(
         (499, "odd", Refused, "odd"),
         (500, "odd", Unavailable, "odd"),
         (500, "Invalid check", Refused, "Invalid check"),
-        (500, "No cluster leader", Unsent, "No cluster leader"),
+        (500, "No cluster leader", NotSent, "No cluster leader"),
         (502, "x", Unavailable, "status 502, x"),
-        (503, "rate limit exceeded", Busy, "gets too many requests"),
+        (503, "rate limit exceeded", RateLimited, "is rate-limiting requests"),
         (401, "who?", Refused, "who?"),
         (403, "no", Refused, 'the token needs key_prefix "nodegate/" { policy = "write" }'),
     ],
@@ -372,25 +372,25 @@ async def test_without_a_quorum_stale_reads_go_on_and_writes_say_why_not(
 def test_a_status_says_whose_fault_it_is_and_whether_to_ask_again(
     status: int, text: str, kind: type[Exception], words: str
 ) -> None:
-    error = failure_of("http://c", "PUT", "/v1/kv/nodegate/x", status, text)
+    error = error_for_status("http://c", "PUT", "/v1/kv/nodegate/x", status, text)
     assert type(error) is kind
     assert str(error).startswith("Consul at http://c")
     assert words in str(error)
 
 
 def test_a_right_that_is_not_known_is_not_named() -> None:
-    assert str(failure_of("c", "GET", "/v1/txn", 403, "no")).endswith("; the token does not allow it")
-    assert 'policy = "read"' in str(failure_of("c", "GET", "/v1/catalog/nodes", 403, "no"))
+    assert str(error_for_status("c", "GET", "/v1/txn", 403, "no")).endswith("; the token does not allow it")
+    assert 'policy = "read"' in str(error_for_status("c", "GET", "/v1/catalog/nodes", 403, "no"))
 
 
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
-        (TimeoutError(), "no answer in time"),
+        (TimeoutError(), "timed out"),
         (aiohttp.ServerDisconnectedError("gone"), "gone"),
         (ValueError(), "ValueError"),
         (OSError(errno.EIO, "Odd"), "[Errno 5] Odd"),
     ],
 )
 def test_why_an_api_does_not_answer_is_said_in_words(error: Exception, reason: str) -> None:
-    assert reason_of(error) == reason
+    assert describe_error(error) == reason

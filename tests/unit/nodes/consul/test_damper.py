@@ -16,14 +16,14 @@ from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.catalog import Check
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.damper import (
-    LONGEST,
-    TOGETHER,
+    GROUP_WINDOW,
+    MAX_GROUP_WAIT,
     Held,
     Restarts,
     hold_restarted,
     hold_vanished,
-    prove_sight,
-    refuse_blindness,
+    refuse_if_filtered,
+    verify_read_access,
 )
 from nodegate.nodes.consul.watch import CatalogWatch
 from support.consul import ConsulAgent, consul_binary
@@ -53,7 +53,7 @@ def without(things: Mapping[str, int], names: str) -> dict[str, int]:
 
 def test_one_of_four_goes_once_none_has_followed_for_a_second() -> None:
     shown, held = vanish(FOUR, without(FOUR, "d"))
-    assert (shown, held.next) == (FOUR, TOGETHER)
+    assert (shown, held.next_expiry) == (FOUR, GROUP_WINDOW)
     assert vanish(shown, without(FOUR, "d"), held, 0.9)[0] == FOUR
     assert vanish(shown, without(FOUR, "d"), held, 1.0) == (without(FOUR, "d"), Held())
 
@@ -94,7 +94,7 @@ def test_where_services_always_go_none_waits_for_the_others_for_ever() -> None:
         shown, held = vanish(shown, left, held, now)
         now += 0.5
     assert "0" not in shown
-    assert len(shown) <= len(left) + LONGEST / 0.5
+    assert len(shown) <= len(left) + MAX_GROUP_WAIT / 0.5
 
 
 def test_all_that_return_are_as_they_are_now() -> None:
@@ -123,7 +123,7 @@ def test_a_hold_of_zero_holds_nothing_but_what_was_lost() -> None:
 
 def test_what_was_lost_stays_until_it_returns_and_what_goes_later_goes() -> None:
     shown, held = vanish(FOUR, {"a": 1}, lost=True)
-    assert (shown, held.lost, held.next) == (FOUR, {"b", "c", "d"}, None)
+    assert (shown, held.lost, held.next_expiry) == (FOUR, {"b", "c", "d"}, None)
     shown, held = vanish(shown, {"a": 1, "b": 9}, held, 1e9)
     assert (shown, held.lost) == (FOUR | {"b": 9}, {"c", "d"})
     shown, held = vanish(shown, {"b": 9}, held, 2e9)
@@ -148,7 +148,7 @@ def test_what_is_there_is_shown_and_nothing_is_kept_longer_than_the_hold(
         shown, held = hold_vanished(before, after, held, Instant(now), share=0.5, hold=HOLD)
         assert present <= shown.keys()
         assert shown.keys() <= before.keys() | present
-        assert held.next is None or held.next > now
+        assert held.next_expiry is None or held.next_expiry > now
         for key in present:
             missing_since.pop(key, None)
         for key in shown.keys() - present:
@@ -257,11 +257,11 @@ def agent() -> Iterator[ConsulAgent]:
 )
 def test_a_catalogue_that_no_cluster_has_is_refused(checks: Any, services: Any) -> None:
     with pytest.raises(Refused, match="node_prefix"):
-        refuse_blindness(checks, services)
+        refuse_if_filtered(checks, services)
 
 
 def test_a_catalogue_with_consul_itself_is_believed() -> None:
-    refuse_blindness([1], {"consul": []})
+    refuse_if_filtered([1], {"consul": []})
 
 
 @pytest.mark.parametrize("token", [None, "3f1b6c1e-9f6e-4d53-8d0c-1f8f4b1f0a77"], ids=["none", "unknown"])
@@ -277,21 +277,21 @@ async def test_who_sees_what_everybody_with_the_right_sees_is_believed_whatever_
     agent: ConsulAgent,
 ) -> None:
     async with ConsulClient((agent.url,), agent.acl) as client:
-        await prove_sight(client)
+        await verify_read_access(client)
     async with ConsulClient((agent.url,)) as nobody, ConsulClient((agent.url,), str(uuid.uuid4())) as revoked:
         for client in (nobody, revoked):
             with pytest.raises(Refused, match="needs"):
-                await prove_sight(client)
+                await verify_read_access(client)
         agent.grant_everybody('service_prefix "" { policy = "read" }')
-        await prove_sight(nobody)
+        await verify_read_access(nobody)
         with pytest.raises(Refused):
-            await prove_sight(revoked)
+            await verify_read_access(revoked)
 
 
 async def test_without_access_control_there_is_nothing_to_prove() -> None:
     with ConsulAgent() as agent:
         async with ConsulClient((agent.url,)) as client:
-            await prove_sight(client)
+            await verify_read_access(client)
 
 
 @pytest.mark.parametrize(("gone", "kept"), [("abc", False), ("abcd", True), ("abcde", True)])

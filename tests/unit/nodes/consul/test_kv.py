@@ -12,7 +12,7 @@ from aiohttp import ClientSession, web
 
 from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unavailable
 from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.consul.kv import ATTEMPTS, KeyValues
+from nodegate.nodes.consul.kv import MAX_ATTEMPTS, KeyValues
 from support import until
 from support.consul import ConsulAgent, consul_binary
 from support.consulservers import ConsulServers
@@ -148,7 +148,7 @@ async def test_a_write_that_is_lost_each_time_is_told_and_not_sent_for_ever(
     between.losses = [("leadership", False)] * 10
     with pytest.raises(Unavailable, match="leadership lost"):
         await keys.put(f"{prefix}k", b"1", version=0)
-    assert between.writes == ATTEMPTS
+    assert between.writes == MAX_ATTEMPTS
     assert await keys.get(f"{prefix}k") is None
 
 
@@ -231,8 +231,8 @@ async def test_a_token_without_the_right_is_refused_a_write_and_shown_nothing(
 
 
 async def test_a_key_that_is_not_as_consul_writes_it_is_malformed() -> None:
-    from nodegate.nodes.consul.kv import _entries
+    from nodegate.nodes.consul.kv import _parse_entries
 
     for value in ([{"Key": "a"}], [{"Key": "a", "Value": "%%", "ModifyIndex": 1}], [1], {"a": 1}):
         with pytest.raises(Malformed):
-            _entries(value)
+            _parse_entries(value)

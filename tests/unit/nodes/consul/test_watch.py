@@ -18,7 +18,7 @@ from nodegate.common.model import Seconds
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.catalog import Catalog, Instance
 from nodegate.nodes.consul import damper
-from nodegate.nodes.consul.budget import BURST, CHEAPEST, SHARE
+from nodegate.nodes.consul.budget import BURST_SECONDS, CPU_SHARE, MIN_COST_SECONDS
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.damper import Damper
 from nodegate.nodes.consul.watch import CatalogWatch
@@ -122,7 +122,7 @@ async def test_hundreds_of_services_at_once_are_all_seen(agent: ConsulAgent, wat
 async def test_services_that_go_one_after_the_other_are_all_kept_with_their_checks_by_every_gateway(
     agent: ConsulAgent, watch: CatalogWatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("TOGETHER", "LONGEST"):  # a busy machine may take longer from one to the next
+    for name in ("GROUP_WINDOW", "LONGEST"):  # a busy machine may take longer from one to the next
         monkeypatch.setattr(damper, name, Seconds(PATIENCE))
     count = 30
     for number in range(count):
@@ -373,7 +373,7 @@ async def test_an_index_that_moves_without_a_change_does_not_spin(
 
     moves = 1500
     await until(moving, every=0.001, what=f"the index has moved {moves} times")
-    rounds = (BURST + SHARE * (time.monotonic() - began)) / CHEAPEST
+    rounds = (BURST_SECONDS + CPU_SHARE * (time.monotonic() - began)) / MIN_COST_SECONDS
     assert len(consul.asked) < 4 * rounds + 10  # two reads that wait, and two that look what has changed
     assert not waiting.done()
     waiting.cancel()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.fabio.commands import commands, rows
-from nodegate.nodes.fabio.nodes import nodes_of
+from nodegate.nodes.fabio.nodes import convert_instances
 from support.fabio_rig import instance
 
-FOUND = nodes_of(
+FOUND = convert_instances(
     [
         instance("web", "urlprefix-a.com/x weight=0.25 strip=/x", 'say "hi"', "blue", number=1, port=81),
         instance("web", "urlprefix-a.com/x proto=https", number=2, port=82),
@@ -26,7 +26,7 @@ def test_rows_stand_in_fabios_order_with_shares_of_those_who_serve() -> None:
     ]
     assert (listed[2].opts, listed[2].tags, listed[2].cmd) == ("strip=/x", ['say "hi"', "blue"], "route add")
     assert "tags" not in listed[0].model_dump(exclude_none=True)
-    alone = rows(FOUND.routes, out=["web-1"])
+    alone = rows(FOUND.routes, excluded=["web-1"])
     assert (alone[1].dst, alone[1].weight) == ("https://127.0.0.1:82", 1.0)
 
 
@@ -40,7 +40,7 @@ def test_commands_say_what_was_registered() -> None:
 
 
 def test_a_redirect_is_listed_by_where_it_leads() -> None:
-    found = nodes_of(
+    found = convert_instances(
         [instance("web", "urlprefix-a.com/ redirect=301,https://b.com$path strip=/x flag")], FabioSettings()
     )
     (row,) = rows(found.routes)
@@ -49,7 +49,7 @@ def test_a_redirect_is_listed_by_where_it_leads() -> None:
 
 def test_a_node_that_gets_no_requests_is_a_row_and_no_command() -> None:
     tags = ("urlprefix-/ weight=1", "urlprefix-/")
-    found = nodes_of(
+    found = convert_instances(
         [instance("web", tag, number=number) for number, tag in enumerate(tags)], FabioSettings()
     )
     assert sorted(row.weight for row in rows(found.routes)) == [0.0, 1.0]

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from nodegate.common.model import Intent, Node
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
-from nodegate.nodes.fabio.nodes import Earlier, nodes_of
-from nodegate.nodes.fabio.reading import concerns
+from nodegate.nodes.fabio.instance import is_relevant
+from nodegate.nodes.fabio.nodes import ConversionCache, convert_instances
 from nodegate.nodes.kinds import adapters
 from support.fabio_rig import instance
 
 
 def only(one: Instance, **options: Any) -> Node:
-    found = nodes_of([one], FabioSettings(**options))
+    found = convert_instances([one], FabioSettings(**options))
     assert len(found.nodes) == 1, found
     return found.nodes[0]
 
@@ -28,7 +28,7 @@ CRITICAL = (Check(id="own", name="own", status="critical", service_id="web-1"),)
 
 
 def test_a_service_with_only_a_tag_is_http_in_a_pool_of_its_name() -> None:
-    found = nodes_of([instance("web", "urlprefix-/x", "blue", port=81)], FabioSettings())
+    found = convert_instances([instance("web", "urlprefix-/x", "blue", port=81)], FabioSettings())
     (node,) = found.nodes
     assert (node.id, node.url, node.kind, node.pool) == ("web-1", "http://127.0.0.1:81", "http", "web")
     assert adapters()["http"].faults(node) == ()
@@ -56,14 +56,14 @@ def test_an_address_of_version_6_and_https() -> None:
 
 def test_tags_that_redirect_have_no_say_in_how_a_service_is_spoken_to() -> None:
     tags = ("urlprefix-a.com/ proto=https", "urlprefix-b.com/ redirect=301,https://a.com$path")
-    found = nodes_of([instance("web", *tags, port=443)], FabioSettings())
+    found = convert_instances([instance("web", *tags, port=443)], FabioSettings())
     assert (found.nodes[0].url, found.faults) == ("https://127.0.0.1:443", ())
 
 
 def test_failing_checks_stay_visible_and_strict_leaves_them_out() -> None:
     failing = instance("web", "urlprefix-/", checks=CRITICAL)
     assert only(failing).failing == "Consul check 'own' is critical"
-    strict = nodes_of([failing], FabioSettings(strict=True))
+    strict = convert_instances([failing], FabioSettings(strict=True))
     assert (strict.nodes, strict.routes) == ((), ())
 
 
@@ -77,7 +77,7 @@ def test_maintenance_drains() -> None:
 
 def test_an_instance_without_a_check_is_reported_and_routed_only_by_setting() -> None:
     bare = instance("web", "urlprefix-/", checks=())
-    found = nodes_of([bare], FabioSettings())
+    found = convert_instances([bare], FabioSettings())
     assert found.nodes == ()
     assert "no check of its own" in found.faults[0]
     assert only(bare, unchecked=True).id == "web-1"
@@ -88,9 +88,9 @@ def test_consuls_weights_count_unless_strict() -> None:
         instance("web", "urlprefix-/", number=1, weights_passing=9),
         instance("web", "urlprefix-/", number=2, weights_passing=1),
     ]
-    found = {node.id: node.weight for node in nodes_of(both, FabioSettings()).nodes}
+    found = {node.id: node.weight for node in convert_instances(both, FabioSettings()).nodes}
     assert found["web-1"] / found["web-2"] == pytest.approx(9, rel=0.05)
-    strict = {node.weight for node in nodes_of(both, FabioSettings(strict=True)).nodes}
+    strict = {node.weight for node in convert_instances(both, FabioSettings(strict=True)).nodes}
     assert strict == {100}
 
 
@@ -99,13 +99,13 @@ def test_instances_with_one_id_on_two_consul_nodes_are_two_nodes() -> None:
         Instance(service="web", id="web", node=node, address="10.0.0.1", port=80, tags=("urlprefix-/",), checks=CRITICAL)
         for node in ("c1", "c2")
     ]  # fmt: skip
-    found = nodes_of(twins, FabioSettings())
+    found = convert_instances(twins, FabioSettings())
     assert [node.id for node in found.nodes] == ["web", "web-c2"]
     assert [target.node_id for target in found.routes[0].targets] == ["web", "web-c2"]
 
 
 def test_a_pool_holds_one_kind() -> None:
-    found = nodes_of(
+    found = convert_instances(
         [instance("web", "urlprefix-/", number=1), instance("web", "urlprefix-/", number=2, meta={"nodegate-kind": "iri"})],
         FabioSettings(),
     )  # fmt: skip
@@ -114,7 +114,7 @@ def test_a_pool_holds_one_kind() -> None:
 
 def test_of_tags_for_one_route_all_count_that_differ_in_weight_or_in_where_they_lead() -> None:
     tags = ("urlprefix-/x", "urlprefix-/x weight=0.25", "urlprefix-/x redirect=301,http://b.com/")
-    found = nodes_of([instance("web", *tags)], FabioSettings())
+    found = convert_instances([instance("web", *tags)], FabioSettings())
     assert [(target.url, target.weight) for target in found.routes[0].targets] == [
         ("http://b.com/", 0.0), ("http://127.0.0.1:80/", 0.25), ("http://127.0.0.1:80/", 0.0),
     ]  # fmt: skip
@@ -122,22 +122,22 @@ def test_of_tags_for_one_route_all_count_that_differ_in_weight_or_in_where_they_
 
 
 def test_of_tags_that_differ_in_other_options_one_counts_as_in_fabio_and_it_is_said() -> None:
-    found = nodes_of(
+    found = convert_instances(
         [instance("web", "urlprefix-/x", "urlprefix-/x strip=/x register=a", "urlprefix-/x register=b")],
         FabioSettings(),
     )
     assert [target.options for target in found.routes[0].targets] == ["register=a strip=/x"]
-    assert "that one counts" in found.faults[0]
+    assert "that one is used" in found.faults[0]
     assert found.registers == ("a", "b")
 
 
 def test_an_unknown_scheme_is_reported() -> None:
-    found = nodes_of([instance("web", "urlprefix-/x auth=nobody")], FabioSettings())
+    found = convert_instances([instance("web", "urlprefix-/x auth=nobody")], FabioSettings())
     assert "there is no fabio.auth.nobody" in found.faults[0]
 
 
 def test_names_to_register_are_collected() -> None:
-    found = nodes_of(
+    found = convert_instances(
         [instance("web", "urlprefix-/x register=shop", "urlprefix-/y register=a_b")], FabioSettings()
     )
     assert found.registers == ("shop",)
@@ -145,7 +145,7 @@ def test_names_to_register_are_collected() -> None:
 
 
 def test_a_port_that_is_none_is_a_fault_of_that_instance_alone() -> None:
-    found = nodes_of(
+    found = convert_instances(
         [instance("web", "urlprefix-/", port=0), instance("good", "urlprefix-/g")], FabioSettings()
     )
     assert [node.id for node in found.nodes] == ["good-1"]
@@ -167,31 +167,35 @@ def test_the_predecessors_bound_on_proof_of_work_is_the_nodes_own_option() -> No
     node = only(instance("iri", "haproxy.pow=true", "haproxy.maxconnpow=2"))
     assert dict(node.options) == {"pow": True, "maxconn_pow": 2}
     assert adapters()["iri"].faults(node) == ()
-    web = nodes_of([instance("web", "haproxy.maxconnpow=2", meta={"nodegate-kind": "http"})], FabioSettings())
+    web = convert_instances(
+        [instance("web", "haproxy.maxconnpow=2", meta={"nodegate-kind": "http"})], FabioSettings()
+    )
     assert "maxconn_pow" not in web.nodes[0].options
     assert "haproxy.maxconnpow has no effect" in web.faults[0]
 
 
 def test_what_did_not_change_stays_the_same_object_and_what_did_is_found() -> None:
-    earlier = Earlier()
+    earlier = ConversionCache()
     both = [instance("a", "urlprefix-/a"), instance("b", "urlprefix-/b", "urlprefix-/both")]
-    first = nodes_of(both, FabioSettings(), earlier)
-    again = nodes_of(reversed(both), FabioSettings(), earlier)
+    first = convert_instances(both, FabioSettings(), earlier)
+    again = convert_instances(reversed(both), FabioSettings(), earlier)
     assert all(now is was for now, was in zip(again.nodes, first.nodes, strict=True))
     assert all(now is was for now, was in zip(again.routes, first.routes, strict=True))
     changed = [both[0], instance("b", "urlprefix-/b strip=/b", "urlprefix-/both", port=99)]
-    after = nodes_of(changed, FabioSettings(), earlier)
-    assert after == nodes_of(changed, FabioSettings())
+    after = convert_instances(changed, FabioSettings(), earlier)
+    assert after == convert_instances(changed, FabioSettings())
     assert after.nodes[0] is first.nodes[0]
     assert after.routes[0] is first.routes[0]
-    assert nodes_of(both[:1], FabioSettings(), earlier) == nodes_of(both[:1], FabioSettings())
+    assert convert_instances(both[:1], FabioSettings(), earlier) == convert_instances(
+        both[:1], FabioSettings()
+    )
 
 
 @settings(max_examples=100)
 @given(st.data())
 def test_working_on_from_what_was_known_gives_what_a_fresh_look_would(data: st.DataObject) -> None:
     """Services come, go and change in any order; ids collide, pools get nodes of another kind."""
-    earlier = Earlier()
+    earlier = ConversionCache()
     pool: dict[tuple[str, str], Instance] = {}
     for _ in range(data.draw(st.integers(1, 5))):
         for _ in range(data.draw(st.integers(0, 3))):
@@ -205,11 +209,13 @@ def test_working_on_from_what_was_known_gives_what_a_fresh_look_would(data: st.D
             pool[one.node, one.id] = one
         for place in data.draw(st.sets(st.sampled_from(sorted(pool)))) if pool else ():
             del pool[place]
-        assert nodes_of(pool.values(), FabioSettings(), earlier) == nodes_of(pool.values(), FabioSettings())
+        assert convert_instances(pool.values(), FabioSettings(), earlier) == convert_instances(
+            pool.values(), FabioSettings()
+        )
 
 
 def test_a_bad_tag_of_the_predecessor_has_its_default_and_is_said() -> None:
-    found = nodes_of(
+    found = convert_instances(
         [instance("iri", "haproxy.maxconn=lots", "haproxy.weight", "haproxy.maxconnpow=2", "haproxy.what=1")],
         FabioSettings(),
     )
@@ -219,9 +225,9 @@ def test_a_bad_tag_of_the_predecessor_has_its_default_and_is_said() -> None:
 
 def test_tags_can_be_switched_off() -> None:
     off = FabioSettings(enabled=False, predecessor=False)
-    assert not concerns(instance("web", "urlprefix-/", "haproxy.weight=1"), off)
-    assert concerns(instance("web", "route-/"), FabioSettings(tag_prefix="route-"))
-    assert nodes_of([instance("web", "plain")], FabioSettings()).nodes == ()
+    assert not is_relevant(instance("web", "urlprefix-/", "haproxy.weight=1"), off)
+    assert is_relevant(instance("web", "route-/"), FabioSettings(tag_prefix="route-"))
+    assert convert_instances([instance("web", "plain")], FabioSettings()).nodes == ()
 
 
 _tags = st.lists(
@@ -245,7 +251,10 @@ def test_whatever_is_registered_never_touches_another_service(
         )
         for name, tags, port in others
     ]  # fmt: skip
-    alone, together = nodes_of([mine], FabioSettings()), nodes_of([mine, *strangers], FabioSettings())
+    alone, together = (
+        convert_instances([mine], FabioSettings()),
+        convert_instances([mine, *strangers], FabioSettings()),
+    )
     assert alone.nodes[0] in together.nodes
     assert alone.routes[0] in together.routes
     assert len({node.id for node in together.nodes}) == len(together.nodes)
@@ -253,10 +262,20 @@ def test_whatever_is_registered_never_touches_another_service(
 
 def test_instances_of_one_name_are_told_apart_by_their_consul_nodes_and_then_by_number() -> None:
     same = [replace(instance("web", "urlprefix-/"), node=node) for node in ("a", "b", "b!", "b?")]
-    assert sorted(nodes_of(same, FabioSettings()).places) == ["web-1", "web-1-b", "web-1-b-", "web-1-b--2"]
+    assert sorted(convert_instances(same, FabioSettings()).instance_keys) == [
+        "web-1",
+        "web-1-b",
+        "web-1-b-",
+        "web-1-b--2",
+    ]
 
 
 def test_a_pattern_with_a_port_counts_only_where_nodegate_behaves_as_fabio() -> None:
-    found = nodes_of([instance("web", "urlprefix-*.a.com:8080/")], FabioSettings())
-    assert "counts only with fabio.strict" in found.faults[0]
-    assert len(nodes_of([instance("web", "urlprefix-*.a.com:8080/")], FabioSettings(strict=True)).routes) == 1
+    found = convert_instances([instance("web", "urlprefix-*.a.com:8080/")], FabioSettings())
+    assert "supported only with fabio.strict" in found.faults[0]
+    assert (
+        len(
+            convert_instances([instance("web", "urlprefix-*.a.com:8080/")], FabioSettings(strict=True)).routes
+        )
+        == 1
+    )

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.routes import Redirect, Treatment
+from nodegate.common.routes import Redirect, RouteActions
 from nodegate.nodes.fabio import options
-from nodegate.nodes.fabio.tags import Tag, is_routing, other_tags, parse, split
+from nodegate.nodes.fabio.tags import Tag, is_routing, other_tags, parse, split_options
 
 PREFIX = "urlprefix-"
 
@@ -73,7 +73,7 @@ def test_host_and_path(tag: str, host: str, path: str) -> None:
         ("urlprefix-/x weight=", "not a number"),
         ("urlprefix-/x proto=tcp", "not supported"),
         ("urlprefix-/x proto=grpcs", "not supported"),
-        ("urlprefix-/x proto=gopher", "not known"),
+        ("urlprefix-/x proto=gopher", "is unknown"),
         ("urlprefix-/x pxyproto=true", "not supported"),
         ("urlprefix-/x grpcservername=a", "not supported"),
         ("urlprefix-/x strip=foo", "begins with a slash"),
@@ -103,27 +103,27 @@ def test_what_cannot_be_used_says_why(tag: str, words: str) -> None:
     ],
 )
 def test_weights(value: str, weight: float) -> None:
-    assert good(f"urlprefix-/x weight={value}").meaning.weight == weight
+    assert good(f"urlprefix-/x weight={value}").options.weight == weight
 
 
 def test_options_are_split_at_white_space_and_the_last_one_counts() -> None:
     parsed = good("urlprefix-/x   strip=/a\tstrip=/b  prepend=/c flag")
     assert parsed.text == "strip=/a strip=/b prepend=/c flag"
-    assert parsed.meaning.treatment == Treatment(strip="/b", prepend="/c")
-    assert parsed.remarks == ("the option 'flag' is not known and has no effect",)
+    assert parsed.options.treatment == RouteActions(strip="/b", prepend="/c")
+    assert parsed.warnings == ("the option 'flag' is unknown and has no effect",)
 
 
 def test_each_option_means_what_the_table_says() -> None:
     meaning = good(
         "urlprefix-/x proto=https tlsskipverify=true host=in.example:8443 auth=staff register=alias deny=ip:10.0.0.1"
-    ).meaning
+    ).options
     assert (meaning.https, meaning.verify, meaning.registers) == (True, False, "alias")
-    assert meaning.treatment == Treatment(host="in.example:8443", auth="staff", deny=("10.0.0.1/32",))
-    assert good("urlprefix-/x host=dst").meaning.treatment.host == options.UPSTREAM
-    assert good("urlprefix-/x redirect=302,https://$host/a$path").meaning.treatment.redirect == Redirect(
+    assert meaning.treatment == RouteActions(host="in.example:8443", auth="staff", deny=("10.0.0.1/32",))
+    assert good("urlprefix-/x host=dst").options.treatment.host == options.UPSTREAM
+    assert good("urlprefix-/x redirect=302,https://$host/a$path").options.treatment.redirect == Redirect(
         code=302, url="https://$host/a$path"
     )
-    assert good("urlprefix-/x proto=http strip= prepend= host=").meaning == options.Meaning()
+    assert good("urlprefix-/x proto=http strip= prepend= host=").options == options.TagOptions()
 
 
 @pytest.mark.parametrize("strict", [True, False])
@@ -134,17 +134,17 @@ def test_each_option_means_what_the_table_says() -> None:
 )  # fmt: skip
 def test_a_wrong_access_rule_closes_the_route(rule: str, strict: bool) -> None:
     parsed = good(f"urlprefix-/x {rule}", strict=strict)
-    treatment = parsed.meaning.treatment
+    treatment = parsed.options.treatment
     assert treatment.closed
     assert (treatment.allow, treatment.deny) == ((), ())
-    assert any("closed for everybody" in remark for remark in parsed.remarks)
+    assert any("closed for everybody" in remark for remark in parsed.warnings)
 
 
 def test_a_redirect_that_cannot_be_understood_is_proxied_only_when_strict() -> None:
     assert "redirect" in bad("urlprefix-/x redirect=what")
     parsed = good("urlprefix-/x redirect=what strip=/x", strict=True)
-    assert parsed.meaning.treatment == Treatment(strip="/x")
-    assert "proxied" in parsed.remarks[0]
+    assert parsed.options.treatment == RouteActions(strip="/x")
+    assert "proxied" in parsed.warnings[0]
 
 
 def test_tags_are_told_apart_after_trimming() -> None:
@@ -173,12 +173,12 @@ def test_no_tag_whatever_it_is_raises_or_opens_what_it_wanted_closed(
     if isinstance(tag, str):
         assert tag
         return
-    options = split(tag.text.split())
-    treatment = tag.meaning.treatment
+    options = split_options(tag.text.split())
+    treatment = tag.options.treatment
     assert tag.path.startswith("/")
     assert tag.host == tag.host.lower()
     assert (tag.host + tag.path).isascii()
-    assert 0 <= tag.meaning.weight < math.inf
+    assert 0 <= tag.options.weight < math.inf
     if {"allow", "deny"} & options.keys():
         assert treatment.closed or treatment.allow or treatment.deny
     if "auth" in options:
@@ -186,17 +186,17 @@ def test_no_tag_whatever_it_is_raises_or_opens_what_it_wanted_closed(
 
 
 def test_a_path_that_is_cut_has_a_bound_and_a_redirect_names_path_and_host_once() -> None:
-    assert good(f"urlprefix-/ strip=/{'x' * 126}").meaning.treatment.strip == f"/{'x' * 126}"
+    assert good(f"urlprefix-/ strip=/{'x' * 126}").options.treatment.strip == f"/{'x' * 126}"
     assert "strip is longer than 127 characters" in bad(f"urlprefix-/ strip=/{'x' * 127}")
-    assert good("urlprefix-/ redirect=301,http://$host/$path").meaning.treatment.redirect is not None
+    assert good("urlprefix-/ redirect=301,http://$host/$path").options.treatment.redirect is not None
     for url in ("http://$host$host/", "/$path$path"):
         assert "more than once" in bad(f"urlprefix-/ redirect=301,{url}")
 
 
 def test_options_without_a_value_say_nothing_and_odd_ones_are_left_out_with_a_word() -> None:
-    assert good("urlprefix-/ proto= strip= prepend= host= tlsskipverify=").meaning == options.Meaning()
+    assert good("urlprefix-/ proto= strip= prepend= host= tlsskipverify=").options == options.TagOptions()
     odd = good("urlprefix-/ tlsskipverify=maybe register=a.b colour=red")
-    assert (odd.meaning, len(odd.remarks)) == (options.Meaning(), 3)
+    assert (odd.options, len(odd.warnings)) == (options.TagOptions(), 3)
 
 
 @pytest.mark.parametrize("host", ["#a.com", "!a.com", "~a.com", 'a".com'])

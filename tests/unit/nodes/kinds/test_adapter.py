@@ -6,7 +6,7 @@ import pytest
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Node, Question, Reading, Seconds
-from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, Told
+from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
 
 NODE = Node(id="n", url="http://192.0.2.1", kind="talker")
 FIRST, LEFT, RIGHT = (Question(method="GET", path=path) for path in ("/", "/left", "/right"))
@@ -15,12 +15,12 @@ FIRST, LEFT, RIGHT = (Question(method="GET", path=path) for path in ("/", "/left
 class Talker(KindAdapter):
     kind = "talker"
 
-    def conversation(self, node: Node) -> Conversation[Told]:
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
         (first,) = yield (FIRST,)
         if first.status != 200:
             raise Malformed("no")
         rest = yield (LEFT, RIGHT)
-        return Told(Reading(height=sum(len(answer.body) for answer in rest)))
+        return ProbeResult(Reading(height=sum(len(answer.body) for answer in rest)))
 
 
 def answered(*bodies: bytes, status: int = 200) -> tuple[Answer, ...]:
@@ -43,5 +43,5 @@ def test_a_node_that_cannot_be_read_is_asked_no_more() -> None:
 
 def test_what_did_not_come_counts_as_an_empty_answer_but_not_all_of_it() -> None:
     assert Talker().read(NODE, answered(b"x", b"yy")).height == 2
-    with pytest.raises(Malformed, match="no answer"):
+    with pytest.raises(Malformed, match="no response"):
         Talker().read(NODE, ())

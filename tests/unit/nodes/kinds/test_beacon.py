@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Instant, Node, Reading, Seconds, Status
 from nodegate.core.health.rules import assess
-from nodegate.enforcement.dry_run import GuardRequest, guard
-from nodegate.nodes.kinds.beacon import FURTHER, Beacon
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
+from nodegate.nodes.kinds.beacon import OPTIONAL_PATHS, Beacon
 from nodegate.nodes.kinds.policies import load_policy
 
 beacon = Beacon()
@@ -48,7 +48,7 @@ def test_a_node_tells_its_slot_and_then_what_it_likes_to() -> None:
     (question,) = beacon.ask(a_node(), ())
     assert (question.method, question.path, question.optional) == ("GET", "/eth/v1/node/syncing", False)
     further = beacon.ask(a_node(), (an_answer(STATE),))
-    assert [each.path for each in further] == list(FURTHER)
+    assert [each.path for each in further] == list(OPTIONAL_PATHS)
     assert all(each.optional and each.parallel for each in further)
     assert beacon.ask(a_node(), (an_answer(STATE), *map(an_answer, ANSWERS))) == ()
     assert read() == Reading(
@@ -128,7 +128,7 @@ def test_the_policy_is_for_validators_explorers_and_checkpoint_sync(request_line
     method, target = request_line.split(" ")
     body, headers = (b"[]", [("content-type", b"application/json")]) if method == "POST" else (b"", [])
     request = GuardRequest(method=method, target=target.encode(), headers=headers, body=body)
-    verdict = guard(load_policy("beacon").policy, request)
+    verdict = validate_request(load_policy("beacon").policy, request)
     assert (verdict.facts.method if verdict.facts else verdict.rule) == said
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
 
 POLICY = load_policy("beacon").policy
@@ -55,7 +55,7 @@ def test_anybody_reads_and_publishes_signed_messages_but_changes_no_node(
     verb: str, routes: str, rule: str
 ) -> None:
     rules = {
-        route: guard(
+        route: validate_request(
             POLICY, GuardRequest(method=verb, target=f"/eth/{route}".encode(), peer="192.0.2.1")
         ).rule
         for route in routes.split()

@@ -6,7 +6,7 @@ import pytest
 
 from nodegate.common.model import Failure, FailureKind, Node, Reading
 from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.detect import candidates, description, is_node, refusal
+from nodegate.nodes.kinds.detect import candidates, description, detection_failure, is_node
 
 
 def places(typed: str) -> dict[str, list[str]]:
@@ -47,21 +47,21 @@ def test_a_redirect_and_a_silent_host_are_said_once_and_wrong_answers_by_kind() 
     redirect = Failure(kind=FailureKind.REDIRECT, text="a redirect to there")
     silent = Failure(kind=FailureKind.REFUSED, text="connection refused (127.0.0.1:1)")
     lost = Failure(kind=FailureKind.STATUS, text="status 404")
-    assert refusal([("evm", silent), ("iri", redirect)]) == redirect
-    assert refusal([("evm", silent), ("iri", silent)]) == silent
+    assert detection_failure([("evm", silent), ("iri", redirect)]) == redirect
+    assert detection_failure([("evm", silent), ("iri", silent)]) == silent
     many = [("iri", Failure(kind=FailureKind.REFUSED, text=f"refused ({port})")) for port in range(5)]
-    assert refusal(many).text == "refused (0); refused (1); 3 other places do not answer either"
-    said = refusal([("evm", lost), ("hornet", silent), ("iri", lost)])
+    assert detection_failure(many).text == "refused (0); refused (1); 3 other addresses do not respond either"
+    said = detection_failure([("evm", lost), ("hornet", silent), ("iri", lost)])
     assert (said.kind, said.text) == (
         FailureKind.STATUS,
-        "it answers, but not as a node (evm, iri: status 404)",
+        "it responds, but not as a node (evm, iri: status 404)",
     )
 
 
 def test_an_address_with_a_slip_is_corrected_and_wrong_options_leave_nobody_to_ask() -> None:
-    with pytest.raises(ValueError, match=r"is no address; did you mean 'https://node\.example'"):
+    with pytest.raises(ValueError, match=r"is not a valid address; did you mean 'https://node\.example'"):
         candidates("https//node.example")
-    with pytest.raises(ValueError, match="no kind of node takes these options"):
+    with pytest.raises(ValueError, match="no kind of node accepts these options"):
         candidates("http://h:1", options=lambda kind: {"colour": "red"})
 
 
@@ -71,7 +71,7 @@ def test_what_was_found_is_said_with_its_software_and_a_mere_service_without_pol
         "http://h:1 is a node of kind iri: IRI 1.8.6"
     )
     assert description(node, Reading(height=1)) == "http://h:1 is a node of kind iri"
-    assert "taken for an HTTP service" in description(node, Reading())
+    assert "treated as an HTTP service" in description(node, Reading())
     assert [is_node(found) for found in (Reading(height=1), Reading(), Failure(kind=FailureKind.TLS, text=""))] == [
         True, False, False,
     ]  # fmt: skip

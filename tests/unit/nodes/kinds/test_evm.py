@@ -357,21 +357,21 @@ def test_a_provider_gets_no_longer_batch_than_it_allows(most: int | None, batche
 
 def test_an_answer_may_have_its_id_as_a_text_and_no_other_one() -> None:
     call = jsonrpc.Call(method="m")
-    for number, error in (("1", None), (1, None), (2, "the answer's id is the number 2, not 1")):
-        reply = jsonrpc.read_single(call, an_answer({"id": number, "result": 7}))
+    for number, error in (("1", None), (1, None), (2, "the response's id is the number 2, not 1")):
+        reply = jsonrpc.parse_single(call, an_answer({"id": number, "result": 7}))
         assert (reply.result, reply.error) == (None if error else 7, error)
-    assert jsonrpc.read_single(call, an_answer({"id": None, "error": "busy"})).error == 'error "busy"'
+    assert jsonrpc.parse_single(call, an_answer({"id": None, "error": "busy"})).error == 'error "busy"'
     for wrong in ({"id": 1}, {"id": 1, "result": 1, "error": {"code": 1}}):
-        assert "both or neither" in (jsonrpc.read_single(call, an_answer(wrong)).error or "")
+        assert "both or neither" in (jsonrpc.parse_single(call, an_answer(wrong)).error or "")
 
 
 def test_what_is_no_json_is_quoted_with_its_status_where_that_is_an_error() -> None:
     call = jsonrpc.Call(method="m")
-    said = {status: jsonrpc.read_single(call, an_answer(b"<html>", status)).error for status in (200, 503)}
+    said = {status: jsonrpc.parse_single(call, an_answer(b"<html>", status)).error for status in (200, 503)}
     assert said == {
-        200: 'the answer is not JSON: it begins "<html>"',
-        503: 'status 503, the answer is not JSON: it begins "<html>"',
+        200: 'the response is not JSON: it begins "<html>"',
+        503: 'status 503, the response is not JSON: it begins "<html>"',
     }
-    assert jsonrpc.read_single(call, an_answer({"id": 1, "result": 1}, 503)).error is not None
+    assert jsonrpc.parse_single(call, an_answer({"id": 1, "result": 1}, 503)).error is not None
     refused = an_answer({"id": 1, "error": {"code": -32000, "message": "no"}}, 400)
-    assert jsonrpc.read_single(call, refused).error == 'error -32000 "no"'
+    assert jsonrpc.parse_single(call, refused).error == 'error -32000 "no"'

@@ -47,14 +47,14 @@ def test_largest_quantity_is_64_bits() -> None:
 def test_texts_lists_and_numbers_may_be_as_long_as_they_are_allowed_and_no_longer() -> None:
     longest = {"text": "x" * 256, "items": ["x"] * 64, "number": 2**63 - 1}
     assert fields.text(longest, "text") == longest["text"]
-    assert fields.optional_texts(longest, "items") == ("x",) * 64
+    assert fields.optional_strings(longest, "items") == ("x",) * 64
     assert fields.integer(longest, "number") == longest["number"]
     assert fields.integer({"number": 0}, "number") == 0
     assert optional_quantity(2.0**53) == 2**53
     with pytest.raises(Malformed, match=r"text is .*, not 1 to 256 printable characters"):
         fields.text({"text": "x" * 257}, "text")
     with pytest.raises(Malformed, match="items has 65 entries, more than 64"):
-        fields.optional_texts({"items": ["x"] * 65}, "items")
+        fields.optional_strings({"items": ["x"] * 65}, "items")
     for number, words in ((2**63, "beyond 64 bits"), (-1, "-1")):
         with pytest.raises(Malformed, match=rf"number is {words}, not between 0 and 2\^63-1"):
             fields.integer({"number": number}, "number")

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from nodegate.common.model.lanes import LONGEST_HISTORY
 from nodegate.core.policy.check import check
 from nodegate.enforcement.compiler import lanes
-from nodegate.enforcement.dry_run import GuardRequest, GuardVerdict, guard
+from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
 
 LOADED = load_policy("hornet")
@@ -52,10 +52,10 @@ MANAGEMENT = [
 ]
 
 
-def judged(request: str, body: bytes = b'{"nonce":"7"}', kind: str = "application/json") -> GuardVerdict:
+def judged(request: str, body: bytes = b'{"nonce":"7"}', kind: str = "application/json") -> DryRunResult:
     method, _, target = request.partition(" ")
     headers = [("Content-Type", kind.encode())] if method == "POST" else []
-    return guard(
+    return validate_request(
         LOADED.policy,
         GuardRequest(
             method=method, target=target.encode(), headers=headers, body=body if method == "POST" else b""
@@ -97,7 +97,7 @@ def test_a_block_that_the_node_has_to_work_for_counts_as_such(body: bytes, kind:
 
 def test_only_the_brokers_path_takes_websockets() -> None:
     def lane(target: bytes, upgrade: bytes = b"websocket") -> str | None:
-        verdict = guard(
+        verdict = validate_request(
             LOADED.policy, GuardRequest(method="GET", target=target, headers=[("Upgrade", upgrade)])
         )
         return verdict.facts.lane if verdict.facts is not None else verdict.rule

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Node, Question, Reading, Scalar, Seconds
-from nodegate.nodes.kinds.http import Http, statuses
+from nodegate.nodes.kinds.http import Http, parse_statuses
 
 http = Http()
 
@@ -111,6 +111,6 @@ def test_any_answer_is_a_reading_or_malformed(status: int, body: bytes, expect: 
         reading = http.read(a_node(expect_status=expect, expect_body="ok"), (an_answer(status, body),))
     except Malformed:
         with pytest.raises(Malformed, match="is not a status"):
-            statuses(expect)
+            parse_statuses(expect)
         return
-    assert reading.expected is (any(status in part for part in statuses(expect)) and b"ok" in body)
+    assert reading.expected is (any(status in part for part in parse_statuses(expect)) and b"ok" in body)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Node, Reading, Seconds
-from nodegate.nodes.kinds.iri import LIMITED, Iri
+from nodegate.nodes.kinds.iri import RESTRICTED_COMMANDS, Iri
 from nodegate.nodes.kinds.policies import idempotent_methods
 
 iri = Iri()
@@ -162,7 +162,7 @@ def asked(node: Node, *answers: Answer) -> list[str]:
 
 def test_limited_commands_are_sent_bare_and_the_interrupt_last() -> None:
     node = a_node(check_exposed=True)
-    assert asked(node, an_answer()) == list(LIMITED)
+    assert asked(node, an_answer()) == list(RESTRICTED_COMMANDS)
     assert all(set(json.loads(q.body)) == {"command"} for q in iri.ask(node, (an_answer(),)))
     assert asked(node, an_answer(), *[REFUSED] * 4) == ["interruptAttachingToTangle"]
     assert asked(node, an_answer(), *[PROTECTED] * 5) == []

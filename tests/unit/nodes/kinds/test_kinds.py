@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, package_of, usual_question
+from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, package_of, typical_request
 from nodegate.tools.host.neighbours.values import NodeKind
 
 KINDS = [kind for kind in adapters() if package_of(kind) == PACKAGE and kind != "http"]
@@ -20,7 +20,7 @@ def test_a_kind_of_full_node_has_what_all_tools_need(kind: str) -> None:
         "a usual port": conventions.port is not None,
         "a policy in force": conventions.guarded and conventions.policy is not None,
         "a limit for lag": adapter_of(kind).criteria.max_lag is not None,
-        "a question for checks and trials": usual_question(kind),
+        "a question for checks and trials": typical_request(kind),
         "neighbours, or where they are": kind in set(NodeKind) or conventions.peers != "",
         "a name for owners": conventions.label != "",
         "a section in the manual": f"\n## {kind}\n" in (ROOT / "docs/node-kinds.md").read_text(),

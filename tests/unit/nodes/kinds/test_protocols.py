@@ -31,7 +31,7 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def forget() -> None:
-    kinds.claims.cache_clear()
+    kinds.installed_plugins.cache_clear()
     protocols.adapters.cache_clear()
 
 
@@ -48,7 +48,7 @@ def test_the_kinds_that_come_with_nodegate_are_found() -> None:
 
 def test_an_unknown_kind_names_the_known_ones() -> None:
     with pytest.raises(
-        NotFound, match="'btc' is no kind of node; known: beacon, evm, hornet, http, iri, rebased"
+        NotFound, match="'btc' is not a kind of node; known: beacon, evm, hornet, http, iri, rebased"
     ):
         protocols.adapter_of("btc")
 
@@ -82,9 +82,9 @@ class Fails:
 @pytest.mark.parametrize(
     ("part", "value", "complaint"),
     [
-        ("traffic", None, "cannot be used: its traffic is no Traffic"),
-        ("criteria", {"max_lag": 2}, "cannot be used: its criteria is no Criteria"),
-        ("conventions", {"port": 7000}, "cannot be used: its conventions is no Conventions"),
+        ("traffic", None, "cannot be used: its traffic is not a Traffic"),
+        ("criteria", {"max_lag": 2}, "cannot be used: its criteria is not a Criteria"),
+        ("conventions", {"port": 7000}, "cannot be used: its conventions is not a Conventions"),
         ("conventions", Fails(), "cannot be loaded: RuntimeError: on fire"),
         ("ask", Fails(), "cannot be loaded: RuntimeError: on fire"),
     ],
@@ -103,14 +103,14 @@ def test_a_kind_with_a_wrong_part_is_unusable_under_the_strictest_policy(
 
 def test_a_kind_under_another_name_is_not_taken(installed: Any) -> None:
     installed(a_point("odd", "nodegate.nodes.kinds.iri:Iri"))
-    assert protocols.faults() == ("the package nodegate.nodes.kinds.iri brings 'iri' under the name 'odd'",)
+    assert protocols.faults() == ("the package nodegate.nodes.kinds.iri provides 'iri' under the name 'odd'",)
 
 
 def test_two_packages_cannot_claim_one_kind(installed: Any) -> None:
     installed(a_point("iri", "nodegate.nodes.kinds.iri:Iri"), a_point("iri", "nodegate.nodes.kinds.evm:Evm"))
     assert isinstance(protocols.adapters()["iri"], BrokenKind)
     (fault,) = protocols.faults()
-    assert "nodegate.nodes.kinds.evm and nodegate.nodes.kinds.iri both bring the node kind 'iri'" in fault
+    assert "nodegate.nodes.kinds.evm and nodegate.nodes.kinds.iri both provide the node kind 'iri'" in fault
 
 
 @pytest.mark.parametrize("kind", ["iri", "evm", "hornet", "http", "rebased"])
@@ -128,5 +128,5 @@ def test_a_kind_that_fails_has_no_single_question_and_others_have_their_first() 
     node = Node(id="n", url="http://192.0.2.1", kind="http")
     failing = type("Failing", (Http,), {"ask": lambda *_: 1 / 0})()
     assert protocols.single_question(failing, node) is None
-    assert protocols.usual_question("evm").calls == 1
-    assert b"eth_chainId" in protocols.usual_question("evm").body
+    assert protocols.typical_request("evm").calls == 1
+    assert b"eth_chainId" in protocols.typical_request("evm").body

@@ -154,7 +154,7 @@ def test_the_beginning_of_a_long_checkpoint_is_enough() -> None:
 def test_without_the_newest_checkpoint_there_is_no_reading(answer: Answer, words: str) -> None:
     with pytest.raises(Malformed, match=words):
         rebased.read(a_node(), (answer,))
-    with pytest.raises(Malformed, match="no answer"):
+    with pytest.raises(Malformed, match="no response"):
         rebased.read(a_node(), ())
 
 

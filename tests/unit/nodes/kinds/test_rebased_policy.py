@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from nodegate.core.policy.check import check
-from nodegate.enforcement.compiler import enforce
-from nodegate.enforcement.dry_run import GuardRequest, GuardVerdict, guard
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_request
+from nodegate.haproxy.guard.decision import Outcome
 from nodegate.nodes.kinds.policies import idempotent_methods, load_policy
 
 LOADED = load_policy("rebased")
@@ -29,9 +29,9 @@ def call(method: str, *params: Any) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(params)}
 
 
-def judged(body: Any, path: str = "/") -> GuardVerdict:
+def judged(body: Any, path: str = "/") -> DryRunResult:
     raw = body if isinstance(body, bytes) else json.dumps(body).encode()
-    return guard(LOADED.policy, GuardRequest(target=path.encode(), headers=HEADERS, body=raw))
+    return validate_request(LOADED.policy, GuardRequest(target=path.encode(), headers=HEADERS, body=raw))
 
 
 def cost(method: str, *params: Any) -> int:
@@ -120,6 +120,6 @@ def test_no_batch_reaches_a_node(count: int) -> None:
 
 
 def test_a_gateway_needs_fewer_connections_to_a_node_than_the_official_proxy_gives_it() -> None:
-    lanes = [lane.concurrency for lane in enforce(LOADED.policy).lanes.values()]
+    lanes = [lane.concurrency for lane in compile_policy(LOADED.policy).lanes.values()]
     assert None not in lanes
     assert sum(filter(None, lanes)) < 64

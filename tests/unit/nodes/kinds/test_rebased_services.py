@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Failure, FailureKind, Instant, Node, Reading, Seconds
 from nodegate.common.settings import ProbeSettings
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.kinds.rebased_graphql import RebasedGraphql
@@ -56,7 +56,7 @@ def test_a_graphql_service_tells_its_range_of_checkpoints() -> None:
             {"data": {"checkpoint": {"sequenceNumber": 9, "timestamp": "soon"}}},
             'timestamp is "soon", not a time',
         ),
-        ([], "the answer is a list"),
+        ([], "the response is a list"),
     ],
 )
 def test_other_answers_of_a_graphql_service_are_judged_with_a_reason(document: Any, words: str) -> None:
@@ -101,7 +101,7 @@ async def test_what_speaks_no_http_2_is_said_so() -> None:
         malformed = await probed(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
     refused = await probed(f"http://127.0.0.1:{free_port()}")
     assert isinstance(malformed, Failure)
-    assert (malformed.kind, malformed.text) == (FailureKind.MALFORMED, "the answer is HTTP/1, not HTTP/2")
+    assert (malformed.kind, malformed.text) == (FailureKind.MALFORMED, "the response is HTTP/1, not HTTP/2")
     assert isinstance(refused, Failure)
     assert refused.kind is FailureKind.REFUSED
 
@@ -142,7 +142,9 @@ def test_the_shipped_policies_let_through_what_the_services_have(
     kind: str, http: str, path: str, method: str | None
 ) -> None:
     body = b"\0\0\0\0\2\xff\xfe"
-    verdict = guard(load_policy(kind).policy, GuardRequest(method=http, target=path.encode(), body=body))
+    verdict = validate_request(
+        load_policy(kind).policy, GuardRequest(method=http, target=path.encode(), body=body)
+    )
     assert (verdict.facts and verdict.facts.method) == method
 
 

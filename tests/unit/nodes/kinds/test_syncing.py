@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.nodes.kinds.evm import read_syncing
+from nodegate.nodes.kinds.evm import parse_syncing
 
 HEIGHT = 436
 AT_HEAD = {"startingBlock": "0x0", "currentBlock": "0x1b4", "highestBlock": "0x1b4"}
@@ -32,18 +32,18 @@ STAGES = [{"name": "Headers", "block": "0x1b4"}, {"name": "Execution", "block": 
     ],
 )
 def test_a_node_at_the_end_of_what_it_knows_is_not_syncing(value: Any) -> None:
-    assert read_syncing(value, HEIGHT)[0] is False
+    assert parse_syncing(value, HEIGHT)[0] is False
 
 
 @pytest.mark.parametrize("value", [None, "", "no", "synced", 0, 1, [], "[]", "5"])
 def test_what_is_no_answer_tells_nothing(value: Any) -> None:
-    assert read_syncing(value, HEIGHT) == (None, None)
+    assert parse_syncing(value, HEIGHT) == (None, None)
 
 
 @pytest.mark.parametrize("highest", ["0x200", 512, "512", "0x0200"])
 def test_a_newer_block_that_is_named_counts_in_any_form(highest: Any) -> None:
     for value in ({"highestBlock": highest}, json.dumps({"highestBlock": highest})):
-        assert read_syncing(value, HEIGHT) == (True, 512)
+        assert parse_syncing(value, HEIGHT) == (True, 512)
 
 
 @pytest.mark.parametrize(
@@ -59,12 +59,12 @@ def test_a_newer_block_that_is_named_counts_in_any_form(highest: Any) -> None:
     ],
 )
 def test_who_names_no_block_or_never_a_newer_one_is_believed(value: Any) -> None:
-    assert read_syncing(value, HEIGHT)[0] is True
+    assert parse_syncing(value, HEIGHT)[0] is True
 
 
 def test_a_node_that_has_just_begun_knows_of_no_block_yet() -> None:
     nothing = {"startingBlock": "0x0", "currentBlock": "0x0", "highestBlock": "0x0"}
-    assert read_syncing(nothing, 0) == (True, 0)
+    assert parse_syncing(nothing, 0) == (True, 0)
 
 
 @settings(max_examples=200)
@@ -75,5 +75,5 @@ def test_who_names_a_newer_block_is_never_read_as_synced(
     height: int, behind: int, others: dict[str, str]
 ) -> None:
     said = others | {"highestBlock": hex(height + behind)}
-    assert read_syncing(said, height) == (True, height + behind)
-    assert read_syncing(json.dumps(said), height) == (True, height + behind)
+    assert parse_syncing(said, height) == (True, height + behind)
+    assert parse_syncing(json.dumps(said), height) == (True, height + behind)

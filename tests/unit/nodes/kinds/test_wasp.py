@@ -64,7 +64,7 @@ def test_its_own_health_counts_and_its_peers_do_not(batches: bool) -> None:
 
     behind = Answer(status=500, body=b"chain unsync with 5 diff", duration=Seconds(0.01))
     ill, _ = probed(behind, batches=batches)
-    assert (ill.expected, ill.note) == (False, "its /health says: chain unsync with 5 diff")
+    assert (ill.expected, ill.note) == (False, "/health reports: chain unsync with 5 diff")
 
 
 @pytest.mark.parametrize("status", [0, 301, 401, 403, 404, 405, 429, 502, 503])

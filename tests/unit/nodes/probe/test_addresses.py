@@ -13,8 +13,8 @@ import pytest
 from nodegate.common.addresses import is_address
 from nodegate.common.model import Answer, Failure, FailureKind, Node, Question
 from nodegate.nodes.probe import addresses as module
-from nodegate.nodes.probe.addresses import PATIENCE, Addresses
-from nodegate.nodes.probe.exchange import Deadline, Exchanged, Exchanger
+from nodegate.nodes.probe.addresses import MAX_FAILURES, Addresses
+from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target
 
 HOST = "pool.example"
@@ -48,7 +48,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> Iterator[Names]:
 @pytest.fixture
 async def addresses(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Addresses]:
     """Every call looks the name up again, so that tests need not wait for the age."""
-    monkeypatch.setattr(module, "LOOKUP_AGE", -1.0)
+    monkeypatch.setattr(module, "LOOKUP_TTL", -1.0)
     one = Addresses()
     yield one
     one.close()
@@ -66,7 +66,7 @@ async def settled(one: Addresses) -> tuple[str, ...] | Failure:
 async def test_an_address_that_worked_stays_while_the_name_has_it(names: Names, addresses: Addresses) -> None:
     names.answer = ["192.0.2.1", "192.0.2.2", "192.0.2.1"]
     assert await addresses.candidates(HOST, 80) == ("192.0.2.1", "192.0.2.2")
-    addresses.worked(HOST, 80, "192.0.2.2")
+    addresses.record_success(HOST, 80, "192.0.2.2")
     assert await settled(addresses) == ("192.0.2.2",)
     names.answer = ["192.0.2.3", "192.0.2.2"]
     assert await settled(addresses) == ("192.0.2.2",)
@@ -113,10 +113,10 @@ async def test_a_name_that_never_resolved_is_a_failure(
 async def test_a_dead_address_is_given_up_after_a_while(names: Names, addresses: Addresses) -> None:
     names.answer = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
     await addresses.candidates(HOST, 80)
-    addresses.worked(HOST, 80, "192.0.2.2")
-    for _ in range(PATIENCE):
+    addresses.record_success(HOST, 80, "192.0.2.2")
+    for _ in range(MAX_FAILURES):
         assert await settled(addresses) == ("192.0.2.2",)
-        addresses.failed(HOST, 80, "192.0.2.2")
+        addresses.record_failure(HOST, 80, "192.0.2.2")
     assert await settled(addresses) == ("192.0.2.3", "192.0.2.1", "192.0.2.2")
 
 
@@ -127,24 +127,24 @@ async def test_silent_addresses_take_turns_until_one_answers(names: Names, addre
         found = await settled(addresses)
         assert not isinstance(found, Failure)
         first.append(found[0][-1])
-        addresses.failed(HOST, 80, found[0])
+        addresses.record_failure(HOST, 80, found[0])
     assert first == ["1", "2", "3", "1"]
 
 
 async def test_one_answer_forgives_all_failures(names: Names, addresses: Addresses) -> None:
     names.answer = ["192.0.2.1", "192.0.2.2"]
     await addresses.candidates(HOST, 80)
-    addresses.worked(HOST, 80, "192.0.2.1")
+    addresses.record_success(HOST, 80, "192.0.2.1")
     for _ in range(3):
-        for _ in range(PATIENCE - 1):
-            addresses.failed(HOST, 80, "192.0.2.1")
-        addresses.worked(HOST, 80, "192.0.2.1")
+        for _ in range(MAX_FAILURES - 1):
+            addresses.record_failure(HOST, 80, "192.0.2.1")
+        addresses.record_success(HOST, 80, "192.0.2.1")
     assert await settled(addresses) == ("192.0.2.1",)
 
 
 async def test_ports_of_one_name_choose_for_themselves(names: Names, addresses: Addresses) -> None:
     names.answer = ["::1", "127.0.0.1"]
-    addresses.worked(HOST, 80, "127.0.0.1")
+    addresses.record_success(HOST, 80, "127.0.0.1")
     assert await addresses.candidates(HOST, 80) == ("127.0.0.1",)
     assert await addresses.candidates(HOST, 81) == ("::1", "127.0.0.1")
 
@@ -161,7 +161,7 @@ async def test_hosts_that_are_gone_are_forgotten(names: Names) -> None:
     one = Addresses()
     names.answer = ["192.0.2.1"]
     await one.candidates(HOST, 80)
-    one.worked(HOST, 80, "192.0.2.1")
+    one.record_success(HOST, 80, "192.0.2.1")
     one.keep(set())
     assert (one._names, one._choices) == ({}, {})
 
@@ -170,8 +170,8 @@ async def test_a_name_server_that_does_not_answer_is_a_timeout(names: Names) -> 
     names.gate.clear()
     target = Target.of(Node(id="n", url=f"http://{HOST}", kind="http"))
     async with Exchanger(max_bytes=100) as exchanger:
-        exchanged = await exchanger.ask(target, Question(), Deadline.within(0.2))
-    assert exchanged == Exchanged(
+        exchanged = await exchanger.send(target, Question(), Deadline.within(0.2))
+    assert exchanged == ExchangeResult(
         outcome=Failure(kind=FailureKind.TIMEOUT, text="the name pool.example was not resolved within 0.2 s"),
         address=None,
     )
@@ -185,7 +185,7 @@ async def test_a_refused_address_is_followed_by_the_next_within_one_probe(
     target = Target.of(Node(id="n", url=f"http://{HOST}:{server.port}", kind="http"))
     async with Exchanger(max_bytes=100) as exchanger:
         for _ in range(2):
-            exchanged = await exchanger.ask(target, Question(), Deadline.within(5))
+            exchanged = await exchanger.send(target, Question(), Deadline.within(5))
             assert isinstance(exchanged.outcome, Answer)
             assert exchanged.address == "127.0.0.1"
     assert f"Host: {HOST}:{server.port}".encode() in server.requests[0]

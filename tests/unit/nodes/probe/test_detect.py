@@ -53,7 +53,7 @@ async def test_an_http_service_is_one_and_a_page_for_people_is_not(serve: Any, s
     kind, outcome = await found_at(website.url)
     assert (kind, isinstance(outcome, Failure) and outcome.text) == (
         "",
-        "it answers with a web page, not as a node",
+        "it responds with a web page, not as a node",
     )
 
 
@@ -64,7 +64,7 @@ async def test_a_kind_that_fails_on_the_answers_of_others_is_not_theirs(serve: A
         kind, outcome = await found_at(server.url)
     assert (kind, isinstance(outcome, Failure) and outcome.text) == (
         "",
-        "it answers, but not as a node (failing: ZeroDivisionError: division by zero)",
+        "it responds, but not as a node (failing: ZeroDivisionError: division by zero)",
     )
 
 

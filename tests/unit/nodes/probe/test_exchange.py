@@ -21,7 +21,7 @@ import uvloop
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Answer, Failure, FailureKind, Node, Question
 from nodegate.nodes.probe import exchange
-from nodegate.nodes.probe.exchange import Deadline, Exchanged, Exchanger
+from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target, Upstream, tls_context
 from support import PATIENCE, free_port
 
@@ -41,8 +41,8 @@ def a_target(url: str, *, verify: bool = True, upstream: Upstream | None = None)
     return Target.of(Node(id="n", url=url, kind="http", tls_verify=verify), upstream)
 
 
-async def ask(exchanger: Exchanger, url: str, *, within: float = PATIENCE, **target: Any) -> Exchanged:
-    return await exchanger.ask(a_target(url, **target), QUESTION, Deadline.within(within))
+async def ask(exchanger: Exchanger, url: str, *, within: float = PATIENCE, **target: Any) -> ExchangeResult:
+    return await exchanger.send(a_target(url, **target), QUESTION, Deadline.within(within))
 
 
 async def failure(exchanger: Exchanger, url: str, *, within: float = PATIENCE, **target: Any) -> Failure:
@@ -86,7 +86,7 @@ async def test_sends_the_question_and_returns_the_answer(
 async def test_the_question_s_path_is_appended(exchanger: Exchanger, serve: Any, sending: Any) -> None:
     server = await serve(sending(OK))
     question = Question(method="GET", path="/health?a=%2F")
-    await exchanger.ask(a_target(f"{server.url}/base"), question, Deadline.within(PATIENCE))
+    await exchanger.send(a_target(f"{server.url}/base"), question, Deadline.within(PATIENCE))
     assert server.requests[0].startswith(b"GET /base/health?a=%2F HTTP/1.1\r\n")
 
 
@@ -151,7 +151,7 @@ async def test_accepts_but_never_answers(exchanger: Exchanger, serve: Any) -> No
     began = time.monotonic()
     found = await failure(exchanger, server.url, within=SHORT)
     assert time.monotonic() - began >= SHORT
-    assert found == Failure(kind=FailureKind.TIMEOUT, text="connected, but there was no answer within 1 s")
+    assert found == Failure(kind=FailureKind.TIMEOUT, text="connected, but no response within 1 s")
 
 
 async def test_does_not_even_accept(exchanger: Exchanger) -> None:
@@ -179,7 +179,7 @@ async def test_drips_its_answer(exchanger: Exchanger, serve: Any) -> None:
 
     server = await serve(drips)
     found = await failure(exchanger, server.url, within=SHORT)
-    assert found == Failure(kind=FailureKind.TIMEOUT, text="the answer was not complete within 1 s")
+    assert found == Failure(kind=FailureKind.TIMEOUT, text="the response was not complete within 1 s")
 
 
 async def test_a_body_without_end_is_cut(exchanger: Exchanger, serve: Any) -> None:
@@ -195,7 +195,7 @@ async def test_a_body_without_end_is_cut(exchanger: Exchanger, serve: Any) -> No
 
     server = await serve(floods)
     found = await failure(exchanger, server.url, within=PATIENCE)
-    assert found == Failure(kind=FailureKind.TOO_LARGE, text="the answer has more than 10000 bytes")
+    assert found == Failure(kind=FailureKind.TOO_LARGE, text="the response has more than 10000 bytes")
     assert sent < 100_000_000
 
 
@@ -224,13 +224,13 @@ async def test_where_the_beginning_will_do_a_long_body_is_read_up_to_the_bound(
     length = b"Content-Length: 1000000\r\n" if announced else b"Connection: close\r\n"
     server = await serve(sending(b"HTTP/1.1 200 OK\r\n" + length + b"\r\n", b"0123456789" * 100_000))
     question = replace(QUESTION, partial=True)
-    answer = (await exchanger.ask(a_target(server.url), question, Deadline.within(5.0))).outcome
+    answer = (await exchanger.send(a_target(server.url), question, Deadline.within(5.0))).outcome
     assert isinstance(answer, Answer)
     assert answer.partial
     assert 10_000 < len(answer.body) < 400_000
     assert answer.body.startswith(b"0123456789")
     server = await serve(sending(OK))
-    answer = (await exchanger.ask(a_target(server.url), question, Deadline.within(5.0))).outcome
+    answer = (await exchanger.send(a_target(server.url), question, Deadline.within(5.0))).outcome
     assert isinstance(answer, Answer)
     assert (answer.partial, answer.body) == (False, b"hi")
 
@@ -246,7 +246,7 @@ async def test_head_announces_a_body_that_does_not_come(
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
     server = await serve(sending(b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n"))
-    exchanged = await exchanger.ask(a_target(server.url), Question(method="HEAD"), Deadline.within(PATIENCE))
+    exchanged = await exchanger.send(a_target(server.url), Question(method="HEAD"), Deadline.within(PATIENCE))
     assert isinstance(exchanged.outcome, Answer)
 
 

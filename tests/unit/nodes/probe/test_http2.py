@@ -53,7 +53,7 @@ def answers(body: bytes, *, whole: bool = True) -> Respond:
 async def outcome(url: str) -> Answer | Failure:
     async with Exchanger(max_bytes=MOST) as exchanger:
         target = Target.of(Node(id="n", url=url, kind="http"), None)
-        return (await exchanger.ask(target, QUESTION, Deadline.within(PATIENCE))).outcome
+        return (await exchanger.send(target, QUESTION, Deadline.within(PATIENCE))).outcome
 
 
 async def test_the_answer_counts_when_it_is_whole_with_the_headers_behind_it(serve: Any) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from nodegate.common.model import Instant, Node, Provider, Seconds, probe_interval
-from nodegate.nodes.probe.target import GOOD_FOR, Subject, subject_of
+from nodegate.nodes.probe.target import LEARNED_OPTIONS_TTL, Subject, subject_of
 
 NODE = Node(id="n", url="http://192.0.2.1:8545", kind="evm", options={"peers": False})
 NOW = Instant(1000.0)
@@ -19,17 +19,20 @@ def subject(node: Node = NODE) -> Subject:
 
 def test_learned_options_apply_until_they_expire() -> None:
     asked = subject()
-    assert asked.asked(NOW) == NODE
+    assert asked.with_learned_options(NOW) == NODE
     asked.learn({"batch": False}, NOW)
     asked.learn({}, NOW)  # nothing new, which forgets nothing
-    assert asked.asked(Instant(NOW + GOOD_FOR - 1)).options == {"batch": False, "peers": False}
-    assert asked.asked(Instant(NOW + GOOD_FOR)) == NODE
+    assert asked.with_learned_options(Instant(NOW + LEARNED_OPTIONS_TTL - 1)).options == {
+        "batch": False,
+        "peers": False,
+    }
+    assert asked.with_learned_options(Instant(NOW + LEARNED_OPTIONS_TTL)) == NODE
 
 
 def test_the_record_takes_precedence() -> None:
     recorded = subject(replace(NODE, options={"batch": True}))
     recorded.learn({"batch": False}, NOW)
-    assert recorded.asked(NOW).options == {"batch": True}
+    assert recorded.with_learned_options(NOW).options == {"batch": True}
 
 
 @pytest.mark.parametrize(
@@ -47,7 +50,7 @@ def test_probes_take_one_percent_of_a_quota_with_those_that_ask_everything(
     interval, periods = probe_interval(provider, Seconds(2.0)), 40
     now, calls = NOW, 0
     while now < NOW + periods * days * 86_400:
-        if learned.asked(now) == learned.node:
+        if learned.with_learned_options(now) == learned.node:
             learned.learn({"batch": False}, now)
             calls += 14
         now, calls = Instant(now + interval), calls + 1

@@ -16,7 +16,7 @@ from nodegate.nodes.kinds.iri import Iri
 from nodegate.nodes.kinds.rebased import CLOSED, Rebased
 from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
 from nodegate.nodes.probe.once import _without_key, probe_once
-from nodegate.nodes.probe.target import asked_differently, subject_of
+from nodegate.nodes.probe.target import probe_config_changed, subject_of
 
 INFO = {
     "appName": "IRI", "appVersion": "1.8.6", "latestMilestoneIndex": 100, "latestSolidSubtangleMilestoneIndex": 99,
@@ -52,9 +52,9 @@ async def test_what_need_not_be_answered_may_fail_on_the_way(serve: Any) -> None
 @pytest.mark.parametrize(
     ("answer", "words"),
     [
-        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "the answer is HTTP/1, not HTTP/2"),
-        (b"\x00" * 40, "the answer is not HTTP/2"),
-        (b"", "connection closed without an answer"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "the response is HTTP/1, not HTTP/2"),
+        (b"\x00" * 40, "the response is not HTTP/2"),
+        (b"", "connection closed without a response"),
     ],
 )
 async def test_a_node_that_must_speak_http2_and_does_not_is_told(
@@ -83,8 +83,8 @@ def test_a_node_without_its_key_is_not_asked_and_says_why() -> None:
 )  # fmt: skip
 def test_what_is_sent_elsewhere_or_otherwise_is_another_question(change: dict[str, Any]) -> None:
     node = Node(id="n", url="http://h:1", kind="iri")
-    assert asked_differently(node, replace(node, **change))
-    assert not asked_differently(node, replace(node, weight=1, tier=2, version=3))
+    assert probe_config_changed(node, replace(node, **change))
+    assert not probe_config_changed(node, replace(node, weight=1, tier=2, version=3))
 
 
 @pytest.mark.parametrize(("key", "shown"), [("12345678", "{key}"), ("1234567", "1234567"), ("", "")])

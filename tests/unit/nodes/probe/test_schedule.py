@@ -318,6 +318,6 @@ def test_new_nodes_do_not_wait_behind_those_that_are_overdue() -> None:
 
 @pytest.mark.parametrize(("count", "interval"), [(10, 2.0), (1_000, 2.0), (5_000, 10.0), (50_000, 15.0)])
 def test_very_many_nodes_are_asked_less_often(count: int, interval: float) -> None:
-    schedule = Schedule(ProbeSettings(), longest=Seconds(15.0))
+    schedule = Schedule(ProbeSettings(), max_interval=Seconds(15.0))
     schedule.update([f"n{number}" for number in range(count)], Instant(0.0))
     assert schedule.interval == interval

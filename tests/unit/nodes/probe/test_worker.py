@@ -34,9 +34,9 @@ from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.http import Http
 from nodegate.nodes.probe import worker
-from nodegate.nodes.probe.exchange import Exchanged, Exchanger
-from nodegate.nodes.probe.once import MAX_QUESTIONS
-from nodegate.nodes.probe.schedule import PROVEN
+from nodegate.nodes.probe.exchange import Exchanger, ExchangeResult
+from nodegate.nodes.probe.once import MAX_REQUESTS
+from nodegate.nodes.probe.schedule import MIN_SUCCESSES
 from nodegate.nodes.probe.worker import Prober, probe_once
 from support import PATIENCE, free_port, running, until
 
@@ -198,7 +198,7 @@ async def test_a_node_that_refuses_batches_is_not_asked_one_each_time(serve: Any
 async def test_a_refused_probe_is_repeated_soon_and_leaves_the_node_as_it_was(
     monkeypatch: pytest.MonkeyPatch, serve: Any
 ) -> None:
-    monkeypatch.setattr(worker, "AFTER_REFUSAL", Seconds(0.01))
+    monkeypatch.setattr(worker, "RATE_LIMIT_BACKOFF", Seconds(0.01))
 
     async def busy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(response(INFO) if server.connections == 1 else response({}, 429, "Retry-After: 60"))
@@ -254,8 +254,8 @@ async def test_a_proven_node_with_a_quota_is_asked_seldom_and_the_others_as_usua
     provided = replace(a_node(sold.url, "sold"), provider=Provider(requests_per_day=1000))
     prober.update(an_inventory(a_node(own.url), provided))
     async with running(prober.run()):
-        await until(lambda: len(sold.requests) >= PROVEN and len(own.requests) > 2 * PROVEN)
-    assert len(sold.requests) == PROVEN
+        await until(lambda: len(sold.requests) >= MIN_SUCCESSES and len(own.requests) > 2 * MIN_SUCCESSES)
+    assert len(sold.requests) == MIN_SUCCESSES
 
 
 async def test_observes_all_nodes_again_and_again(serve: Any, sending: Any) -> None:
@@ -421,7 +421,7 @@ async def test_a_node_whose_kind_comes_from_a_package_with_a_bug_is_down_and_nam
         await until(lambda: "buggy" in prober.observations)
     outcome = prober.observations["buggy"].outcome
     assert isinstance(outcome, Failure)
-    assert outcome.text == "the package nodegate-flawed has a fault: KeyError: 'height'"
+    assert outcome.text == "the package nodegate-flawed failed: KeyError: 'height'"
 
 
 async def test_an_adapter_that_never_stops_asking_is_stopped(serve: Any, sending: Any) -> None:
@@ -429,7 +429,7 @@ async def test_an_adapter_that_never_stops_asking_is_stopped(serve: Any, sending
     node = a_node(server.url, "curious", "flawed")
     observation = await probe_once(Flawed(), node, ProbeSettings(timeout=20), CLOCK)
     assert isinstance(observation.outcome, Reading)
-    assert observation.outcome.height == MAX_QUESTIONS
+    assert observation.outcome.height == MAX_REQUESTS
 
 
 async def test_a_callback_that_fails_does_not_stop_the_prober(
@@ -450,10 +450,10 @@ async def test_a_callback_that_fails_does_not_stop_the_prober(
 async def test_what_this_machine_lacks_says_nothing_about_the_node(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def lacks(*_: Any) -> Exchanged:
+    async def lacks(*_: Any) -> ExchangeResult:
         raise Unavailable("this machine cannot probe: Too many open files")
 
-    monkeypatch.setattr(Exchanger, "ask", lacks)
+    monkeypatch.setattr(Exchanger, "send", lacks)
     prober = Prober(QUICK, CLOCK)
     prober.update(an_inventory(a_node("http://127.0.0.1:1")))
     async with running(prober.run()):
@@ -466,7 +466,7 @@ async def test_what_this_machine_lacks_says_nothing_about_the_node(
 @pytest.mark.parametrize(
     ("node", "words"),
     [
-        (a_node("http://127.0.0.1:1", kind="btc"), "'btc' is no kind of node"),
+        (a_node("http://127.0.0.1:1", kind="btc"), "'btc' is not a kind of node"),
         (a_node("http://127.0.0.1:1", colour="red"), "option colour: kind iri has no such option"),
         (a_node("http://127.0.0.1:1", kind="careless"), "fails on the node's options: ZeroDivisionError"),
     ],
@@ -515,13 +515,13 @@ async def test_nodes_that_rest_or_are_left_to_other_gateways_are_not_asked(serve
     prober.may_skip = lambda node, now: node.id == "left"
     prober.record_own = lambda node, observation: told.append(node.id)
     prober.update(an_inventory(*(a_node(server.url, name) for name, server in servers.items())))
-    prober.rest(["resting"])
+    prober.set_throttled(["resting"])
     async with running(prober.run()):
         await until(lambda: servers["own"].connections >= 3)
         assert (servers["resting"].connections, servers["left"].connections) == (0, 0)
-        assert prober.resting == {"resting"}
+        assert prober.throttled == {"resting"}
         prober.probe_soon("left")  # somebody waits for it
-        prober.rest([])
+        prober.set_throttled([])
         await until(lambda: {"left", "resting"} <= prober.observations.keys())
     assert set(told) == set(servers)
 

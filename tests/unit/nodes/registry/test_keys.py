@@ -11,7 +11,7 @@ import pytest
 from contract.memory_registry import Memory, MemoryRegistry
 from contract.registry_contract import FixedClock, a_node
 from nodegate.common.model import Intent, Node, Source
-from nodegate.common.systemfile.text import Unusable
+from nodegate.common.systemfile.text import UnusableFile
 from nodegate.nodes.registry.keys import KeyedRegistry, read_key
 from nodegate.nodes.registry.records.node import document_of, revise
 from nodegate.nodes.sources.registry import SourcedRegistry
@@ -103,7 +103,7 @@ async def test_a_changed_key_counts_and_one_that_is_gone_goes_on_with_the_reason
             ("first", "first", ""),
             ("second", "second", ""),
             ("", "second", "is empty"),
-            ("two\nlines", "second", "must have the key alone, on one line"),
+            ("two\nlines", "second", "must contain only the key, on one line"),
         ):
             if text is not None:
                 file.write_text(text)
@@ -154,6 +154,6 @@ async def test_nodes_without_keys_are_given_back_as_they_are(tmp_path: Path) -> 
 def test_a_key_is_read_at_its_place_or_is_the_text_itself() -> None:
     environ = {"A": " from A ", "C": "a\x00b"}
     assert [read_key(key, environ) for key in ("typed", "env:A")] == ["typed", "from A"]
-    for key, words in (("env:B", "the variable B is not set"), ("env:C", "the key alone, on one line")):
-        with pytest.raises(Unusable, match=words):
+    for key, words in (("env:B", "the variable B is not set"), ("env:C", "only the key, on one line")):
+        with pytest.raises(UnusableFile, match=words):
             read_key(key, environ)

@@ -27,7 +27,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, ...]]:
         return answers.pop(0)
 
     monkeypatch.setattr(dns, "resolve", resolve)
-    monkeypatch.setattr(dns, "LOOKUP_EVERY", 0.0)
+    monkeypatch.setattr(dns, "LOOKUP_INTERVAL", 0.0)
     return answers
 
 
@@ -50,7 +50,7 @@ async def test_each_address_is_a_node_and_outlives_an_answer_without_it(
 async def test_an_address_goes_when_no_answer_has_it_for_long(
     answers: list[tuple[str, ...]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dns, "LINGER", 0.0)
+    monkeypatch.setattr(dns, "LINGER_SECONDS", 0.0)
     answers += [("192.0.2.2",), ("192.0.2.1",)]
     async with aclosing(source().lists()) as lists:
         await anext(lists)
@@ -83,7 +83,7 @@ async def test_each_srv_record_is_a_node_and_worse_priorities_are_further_tiers(
 async def test_a_name_without_srv_records_is_no_empty_list(
     names: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dns, "LOOKUP_EVERY", 0.0)
+    monkeypatch.setattr(dns, "LOOKUP_INTERVAL", 0.0)
     async with aclosing(srv(names).lists()) as lists:
         await anext(lists)
         names.records.clear()
@@ -101,7 +101,7 @@ async def test_with_tls_nodes_are_asked_under_their_name(answers: list[tuple[str
 @pytest.mark.parametrize(
     ("kind", "url", "options", "words"),
     [
-        (DnsSource, "dns://name:1", {"tls": "yes"}, "`tls` is true or false"),
+        (DnsSource, "dns://name:1", {"tls": "yes"}, "`tls` must be true or false"),
         (DnsSource, "dns://name", {}, "write dns://NAME:PORT"),
         (SrvSource, "dns+srv://name:1", {}, "the records have the ports"),
         (SrvSource, "dns+srv://name", {"server": "ns.example:53"}, "address and port of a name server"),

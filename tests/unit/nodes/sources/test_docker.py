@@ -15,7 +15,7 @@ from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.registry.records.node import TextNodeDocument, new_node
 from nodegate.nodes.sources import docker
-from nodegate.nodes.sources.docker import DockerSource, Own, address_of
+from nodegate.nodes.sources.docker import DockerSource, OwnContainer, address_of
 from nodegate.nodes.sources.workload import Port, node_at, own_labels
 from support.listings import DOCKER, DockerEngine, docker_engine
 
@@ -24,9 +24,9 @@ CONTAINERS = {container["Names"][0]: container for container in DOCKER["list"]}
 GETH = CONTAINERS["/eth-geth-1"]
 
 
-def gateway_in(networks: tuple[str, ...] | None) -> Own | None:
+def gateway_in(networks: tuple[str, ...] | None) -> OwnContainer | None:
     """The gateway's own container; None: it runs outside."""
-    return None if networks is None else Own("0123456789ab", networks)
+    return None if networks is None else OwnContainer("0123456789ab", networks)
 
 
 @pytest.fixture
@@ -68,7 +68,7 @@ async def test_a_signal_that_does_not_end_a_container_drains_none(engine: Docker
 async def test_containers_are_listed_without_events_too(
     engine: DockerEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(docker, "LIST_EVERY", 0.01)
+    monkeypatch.setattr(docker, "RELIST_INTERVAL", 0.01)
     async with aclosing(source(engine).lists()) as lists:
         assert len(await anext(lists)) == 1
         engine.containers = []
@@ -112,7 +112,7 @@ def test_a_container_that_cannot_be_reached_is_explained(
 
 def test_a_container_in_the_gateways_own_network_is_on_its_loopback() -> None:
     beside = CONTAINERS["/beside"]
-    assert address_of(beside, "", Own(GETH["Id"][:12], ("eth_nodes",))) == "127.0.0.1"
+    assert address_of(beside, "", OwnContainer(GETH["Id"][:12], ("eth_nodes",))) == "127.0.0.1"
 
 
 async def test_a_gateway_in_a_container_takes_the_network_that_it_is_in(
@@ -148,17 +148,17 @@ async def test_an_engine_that_is_away_or_talks_nonsense_is_an_error(
     with pytest.raises(Unavailable, match=r"missing\.sock: no such file"):
         await anext(DockerSource(SourceSettings(url=f"docker://{tmp_path}/missing.sock")).lists())
     engine.containers = {"message": "client version is too old"}
-    with pytest.raises(Malformed, match="no list of containers"):
+    with pytest.raises(Malformed, match="did not return a list of containers"):
         await anext(source(engine).lists())
     engine.status = 500
-    with pytest.raises(Unavailable, match="Docker answers 500: client version is too old"):
+    with pytest.raises(Unavailable, match="Docker returned 500: client version is too old"):
         await anext(source(engine).lists())
 
 
 async def test_events_that_end_are_asked_for_anew(
     engine: DockerEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(docker, "PAUSE", 0.0)
+    monkeypatch.setattr(docker, "RECONNECT_DELAY", 0.0)
     async with aclosing(source(engine).lists()) as lists:
         before = await anext(lists)
         for event in DOCKER["events"][:2]:
@@ -174,7 +174,7 @@ def test_a_socket_that_this_user_may_not_open_is_said_with_what_helps(tmp_path: 
     refused = PermissionError(13, "Permission denied")
     assert (
         source(DockerEngine(tmp_path))
-        ._why(refused)
+        ._describe_error(refused)
         .startswith(f"this user may not open {tmp_path}/docker.sock: add it")
     )
 
@@ -182,7 +182,7 @@ def test_a_socket_that_this_user_may_not_open_is_said_with_what_helps(tmp_path: 
 @pytest.mark.parametrize(
     ("url", "options", "words"),
     [
-        ("docker:///run/docker.sock", {"network": 1}, "`network` is a text"),
+        ("docker:///run/docker.sock", {"network": 1}, "`network` must be a string"),
         ("docker://host", {}, "write docker:///run/docker.sock or docker://HOST:PORT"),
         ("docker://host:2375/x", {}, "write docker:///run/docker.sock or docker://HOST:PORT"),
     ],

@@ -16,7 +16,7 @@ from nodegate.nodes.sources.file import FileSource
 async def test_a_changed_file_is_read_again_once_it_stands_still(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(file, "GLANCE", 0.02)
+    monkeypatch.setattr(file, "POLL_INTERVAL", 0.02)
     path = tmp_path / "my nodes.txt"
     source = FileSource(SourceSettings(url=f"file://{tmp_path}/my%20nodes.txt", kind="evm", pool="p"))
     with pytest.raises(Unavailable, match="No such file"):

@@ -13,7 +13,7 @@ from contract.registry_contract import FixedClock, a_node, by_id
 from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
 from nodegate.common.model import Intent, Node, Source
 from nodegate.nodes.sources.registry import SourcedRegistry
-from nodegate.nodes.sources.watch import Listed
+from nodegate.nodes.sources.watch import SourceList
 
 FILE = a_node("file", weight=7, source=Source.FILE)
 
@@ -103,9 +103,9 @@ async def test_anything_else_of_a_declared_node_is_refused_with_what_to_do(
 async def test_a_declared_node_cannot_be_removed(registry: SourcedRegistry, memory: Memory) -> None:
     drained = await registry.put(replace(FILE, intent=Intent.DRAIN))
     for version in (0, drained.version):
-        with pytest.raises(Refused, match=r"declared in nodegate\.toml or by `up --node`: take it out there"):
+        with pytest.raises(Refused, match=r"declared in nodegate\.toml or by `up --node`: remove it there"):
             await registry.delete("file", version)
-    with pytest.raises(Refused, match=r"declared in nodegate\.toml or by `up --node`: take it out there"):
+    with pytest.raises(Refused, match=r"declared in nodegate\.toml or by `up --node`: remove it there"):
         await registry.put(replace(drained, intent=Intent.REMOVE))
     assert (await registry.read()).nodes == (drained,)
 
@@ -157,9 +157,9 @@ async def test_a_registry_node_under_a_declared_id_is_a_fault_and_the_file_is_in
     inventory = await registry.read()
     assert inventory.nodes == (FILE,)
     (fault,) = inventory.faults
-    for words in ("'file'", FILE.url, own.url, "intent drain", "the file's is in force"):
+    for words in ("'file'", FILE.url, own.url, "intent drain", "the file's is active"):
         assert words in fault
-    with pytest.raises(Conflict, match="the file's is in force"):
+    with pytest.raises(Conflict, match="the file's is active"):
         await registry.put(replace(FILE, intent=Intent.DRAIN))
     assert by_id(await inner.read()) == {"file": own}
     assert (await gateway(memory).read()).nodes == (own,)  # it is there again once the file lets go
@@ -194,14 +194,14 @@ async def test_what_is_not_declared_is_the_registrys_alone(
         await registry.delete("own", put.version)
 
 
-def listing(name: str, *nodes: Node) -> Listed:
-    return Listed(name=name, nodes=tuple(replace(node, source=Source.DISCOVERED) for node in nodes))
+def listing(name: str, *nodes: Node) -> SourceList:
+    return SourceList(name=name, nodes=tuple(replace(node, source=Source.DISCOVERED) for node in nodes))
 
 
 class Listing:
     """A source that lists what a test says."""
 
-    def __init__(self, listed: Listed) -> None:
+    def __init__(self, listed: SourceList) -> None:
         self.listed = listed
         self.changed = lambda: None
 
@@ -213,7 +213,7 @@ class Listing:
         return gone
 
 
-async def discovered(memory: Memory, *lists: Listed, declared: tuple[Node, ...] = ()) -> SourcedRegistry:
+async def discovered(memory: Memory, *lists: SourceList, declared: tuple[Node, ...] = ()) -> SourcedRegistry:
     registry = SourcedRegistry(
         MemoryRegistry(FixedClock(), memory), declared, [Listing(listed) for listed in lists]
     )
@@ -256,9 +256,9 @@ async def test_of_a_node_that_two_sources_list_the_first_counts_and_the_others_s
     ).read()
     assert {node.id: node.url for node in inventory.nodes} == {"file": FILE.url, "x": x.url, "y": y.url}
     assert inventory.faults == (
-        "two: node 'x' (http://192.0.2.9:1) is left out: one has 'x' (http://192.0.2.7:1) already",
-        "two: node 'z' (http://192.0.2.8:1) is left out: two has 'y' (http://192.0.2.8:1) already",
-        f"two: node 'file' ({FILE.url}/other) is left out: nodegate.toml has 'file' ({FILE.url}) already",
+        "two: node 'x' (http://192.0.2.9:1) is ignored: one has 'x' (http://192.0.2.7:1) already",
+        "two: node 'z' (http://192.0.2.8:1) is ignored: two has 'y' (http://192.0.2.8:1) already",
+        f"two: node 'file' ({FILE.url}/other) is ignored: nodegate.toml has 'file' ({FILE.url}) already",
     )
 
 
@@ -276,7 +276,7 @@ async def test_a_node_that_the_registry_has_under_another_name_gets_no_second_sh
     inventory = await registry.read()
     assert [node.id for node in inventory.nodes] == ["typed", "x"]
     assert inventory.faults == (
-        "node 'pod' of a source is left out: the registry has http://192.0.2.7:1 as 'typed'; remove that one to serve this",
+        "node 'pod' of a source is ignored: the registry has http://192.0.2.7:1 as 'typed'; remove that one to serve this",
     )
     await registry.delete("typed", typed.version)
     assert [node.id for node in (await registry.read()).nodes] == ["pod", "x"]
@@ -291,7 +291,7 @@ async def test_a_source_that_is_away_or_empty_takes_no_node_out_and_says_so(memo
     assert [source.error for source in inventory.sources] == ["no route", ""]
     assert inventory.loss is not None
     assert inventory.loss.nodes == ("y",)
-    assert inventory.loss.text.startswith("empty lists no node any more")
+    assert inventory.loss.text.startswith("empty no longer lists any node")
 
 
 async def test_a_change_of_a_source_ends_the_wait_for_changes(memory: Memory) -> None:

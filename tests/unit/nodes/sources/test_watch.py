@@ -14,7 +14,7 @@ from nodegate.common.errors import BadDocument, Fault, Unavailable
 from nodegate.common.model import Instant, Source
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.sources import watch as module
-from nodegate.nodes.sources.watch import LAST_STAYS, Listed, SourceWatch, updated
+from nodegate.nodes.sources.watch import LAST_NODE_GRACE_SECONDS, SourceList, SourceWatch, update_list
 from nodegate.tools.host.support import state_files
 from support import running, until
 
@@ -39,26 +39,26 @@ class Example:
             yield answer
 
 
-def take(before: Listed, *found: Mapping[str, object]) -> Listed:
-    return updated(before, found, Instant(7.0), SETTINGS)
+def take(before: SourceList, *found: Mapping[str, object]) -> SourceList:
+    return update_list(before, found, Instant(7.0), SETTINGS)
 
 
 def watch(directory: Path, *answers: Found | Exception, at: float = 1000.0) -> SourceWatch:
     return SourceWatch(SETTINGS, Example(*answers), FixedClock(at), directory)
 
 
-def ids(listed: Listed) -> list[str]:
+def ids(listed: SourceList) -> list[str]:
     return [node.id for node in listed.nodes]
 
 
 def test_a_listed_node_has_the_settings_pool_and_kind_unless_the_source_says_others() -> None:
-    first, second = take(Listed(name="s"), A, {**B, "pool": "q", "kind": "iri", "weight": "7"}).nodes
+    first, second = take(SourceList(name="s"), A, {**B, "pool": "q", "kind": "iri", "weight": "7"}).nodes
     assert (first.pool, first.kind, first.source) == ("p", "evm", Source.DISCOVERED)
     assert (second.pool, second.kind, second.weight) == ("q", "iri", 7)
 
 
 def test_a_node_that_cannot_be_used_any_more_stays_as_it_was_and_hides_no_other() -> None:
-    before = take(Listed(name="s"), A)
+    before = take(SourceList(name="s"), A)
     after = take(before, {**A, "weight": "much"}, B, {"id": "c"}, {"id": "d", "fault": "is odd"})
     assert ids(after) == ["a", "b"]
     assert after.nodes[0] is before.nodes[0]
@@ -70,31 +70,31 @@ def test_a_node_that_cannot_be_used_any_more_stays_as_it_was_and_hides_no_other(
 
 
 def test_of_many_unusable_nodes_only_some_are_explained() -> None:
-    faults = take(Listed(name="s"), A, *({"id": f"n{number}"} for number in range(9))).faults
+    faults = take(SourceList(name="s"), A, *({"id": f"n{number}"} for number in range(9))).faults
     assert (len(faults), faults[-1]) == (4, "s: 6 more nodes cannot be used")
 
 
 def test_a_source_that_lists_no_node_any_more_keeps_those_that_it_had() -> None:
-    emptied = take(take(Listed(name="s"), A))
+    emptied = take(take(SourceList(name="s"), A))
     assert (ids(emptied), emptied.emptied) == (["a"], True)
     assert (ids(take(emptied, B)), take(emptied, B).emptied) == (["b"], False)
-    assert not take(Listed(name="s")).emptied
+    assert not take(SourceList(name="s")).emptied
 
 
 def test_nodes_that_were_about_to_go_are_no_loss_and_the_last_of_a_pool_stays_until_another_comes() -> None:
-    leaving = take(Listed(name="s"), {**A, "intent": "drain"}, {**B, "pool": "q"})
+    leaving = take(SourceList(name="s"), {**A, "intent": "drain"}, {**B, "pool": "q"})
     ended = take(leaving, {**B, "pool": "q"})
     assert (ids(ended), ended.emptied, ended.ended) == (["b", "a"], False, {"a": 7.0})
     assert ids(take(ended, {**B, "pool": "q"}, {**A, "id": "next"})) == ["b", "next"]
-    late = updated(ended, [], Instant(7.0 + LAST_STAYS), SETTINGS)
+    late = update_list(ended, [], Instant(7.0 + LAST_NODE_GRACE_SECONDS), SETTINGS)
     assert (ids(late), late.emptied) == (["b", "a"], True)  # b was not about to go
-    alone = take(take(Listed(name="s"), {**A, "intent": "drain"}))
+    alone = take(take(SourceList(name="s"), {**A, "intent": "drain"}))
     assert (ids(alone), alone.emptied) == (["a"], False)
-    assert ids(updated(alone, [], Instant(7.0 + LAST_STAYS), SETTINGS)) == []
+    assert ids(update_list(alone, [], Instant(7.0 + LAST_NODE_GRACE_SECONDS), SETTINGS)) == []
 
 
 def test_a_node_that_has_not_changed_is_not_made_anew() -> None:
-    before = take(Listed(name="s"), A, B)
+    before = take(SourceList(name="s"), A, B)
     after = take(before, dict(A), {**B, "weight": 5})
     assert after.nodes[0] is before.nodes[0]
     assert after.nodes[1].weight == 5
@@ -110,20 +110,18 @@ async def test_a_kind_that_nobody_says_is_that_of_the_pools_node_that_answers(
         return "iri" if len(asked) > 1 else None
 
     monkeypatch.setattr(module, "kind_of", kind_of)
-    monkeypatch.setattr(module, "ASK_EVERY", 0.0)
+    monkeypatch.setattr(module, "DETECT_INTERVAL", 0.0)
     settings = SourceSettings(url="example://x")
     source = SourceWatch(settings, Example([A, B], [A, B]), FixedClock(7.0), tmp_path, {"q": "evm"})
     await source.start()
     assert ids(source.listed) == []
-    assert source.listed.faults[0].startswith(
-        "example://x: node a: it does not answer as a node of any kind yet"
-    )
+    assert source.listed.faults[0].startswith("example://x: node a: its kind has not been detected yet")
     running = asyncio.create_task(source.run())
     await until(lambda: ids(source.listed) == ["a", "b"], what="the kind is found")
     running.cancel()
     assert asked == [[A["url"], B["url"]]] * 2
     assert ({node.kind for node in source.listed.nodes}, source.listed.faults) == ({"iri"}, ())
-    again = updated(source.listed, [A, {**B, "pool": "q"}], Instant(8.0), settings, {"q": "evm"})
+    again = update_list(source.listed, [A, {**B, "pool": "q"}], Instant(8.0), settings, {"q": "evm"})
     assert [node.kind for node in again.nodes] == ["iri", "evm"]
 
 
@@ -182,7 +180,7 @@ async def test_a_list_that_cannot_be_kept_or_read_again_is_said_and_stops_nothin
     unkept = watch(tmp_path / "file", [A])
     await unkept.start()
     assert ids(unkept.listed) == ["a"]
-    assert "its list is not kept for the next start" in caplog.text
+    assert "cannot save its list for the next start" in caplog.text
     await watch(tmp_path / "sources", [A]).start()
     (kept,) = (tmp_path / "sources").iterdir()
     kept.write_text('{"nodes": 1}')
@@ -205,8 +203,8 @@ async def test_the_last_nodes_of_a_pool_go_after_a_while_though_the_source_says_
     source, clock = watch(tmp_path), FixedClock(1000.0)
     source._clock = clock
     for found in ([{**A, "intent": "drain"}], [], []):
-        source._take(found)
+        source._apply(found)
     assert ids(source.listed) == ["a"]
-    clock.at = Instant(1000.0 + LAST_STAYS)
-    source._take([])
+    clock.at = Instant(1000.0 + LAST_NODE_GRACE_SECONDS)
+    source._apply([])
     assert ids(source.listed) == []

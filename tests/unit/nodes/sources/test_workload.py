@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nodegate.common.settings import SourceSettings
-from nodegate.nodes.sources.workload import Port, checked_port, chosen_port, node_at, short
+from nodegate.nodes.sources.workload import Port, checked_port, choose_port, make_node_id, node_at
 
 GETH = [Port(8545, "http-rpc"), Port(8546, "ws-rpc"), Port(8551, "auth-rpc"), Port(6060, "metrics")]
 KOTAL = [Port(8545, "rpc"), Port(8551, "engine"), Port(8546, "ws")]
@@ -26,21 +26,21 @@ ENGINE = [Port(8551, "auth-rpc")]
     ],
 )
 def test_the_port_for_clients_is_found(ports: list[Port], wanted: str, kind: str | None, port: int) -> None:
-    assert chosen_port(ports, wanted, kind) == port
+    assert choose_port(ports, wanted, kind) == port
 
 
 @pytest.mark.parametrize(
     ("ports", "wanted", "sentence"),
     [
-        (GETH, "8551", "its port 8551 is for its beacon node alone, and never served: name the port for clients"),
+        (GETH, "8551", "its port 8551 is the Engine API, which is never served: set the port for clients"),
         (GETH, "htp", "it has no port 'htp'; it has auth-rpc (8551), http-rpc (8545), metrics (6060), ws-rpc (8546)"),
-        (ENGINE, "", "which port is for clients is not known: set `port`, or the label nodegate.port; it has auth-rpc (8551)"),
-        ([], "", "which port is for clients is not known: set `port`, or the label nodegate.port; it names none"),
+        (ENGINE, "", "cannot determine the port for clients: set `port`, or the label nodegate.port; it has auth-rpc (8551)"),
+        ([], "", "cannot determine the port for clients: set `port`, or the label nodegate.port; it names none"),
     ],
 )  # fmt: skip
 def test_a_port_that_is_not_found_is_explained(ports: list[Port], wanted: str, sentence: str) -> None:
     with pytest.raises(ValueError, match=r".") as raised:
-        chosen_port(ports, wanted, "evm")
+        choose_port(ports, wanted, "evm")
     assert str(raised.value) == sentence
 
 
@@ -59,15 +59,15 @@ def test_labels_say_what_the_node_is_and_before_the_settings_where_it_listens() 
 def test_a_label_that_means_nothing_is_a_fault_and_no_label_has_a_key() -> None:
     for label in ("wieght", "key", "url"):
         node = node_at("a", "10.0.0.1", GETH, {label: "x"}, port="", kind="evm")
-        assert str(node["fault"]).startswith(f"the label nodegate.{label} is none of nodegate.kind")
+        assert str(node["fault"]).startswith(f"the label nodegate.{label} is not one of nodegate.kind")
 
 
 def test_a_long_name_is_cut_and_stays_the_only_one_of_its_kind() -> None:
-    first, second = (short("x" * 70 + end, 8545) for end in "ab")
+    first, second = (make_node_id("x" * 70 + end, 8545) for end in "ab")
     assert (len(first), first != second, first[-5:]) == (63, True, "-8545")
 
 
 def test_an_id_of_63_characters_is_not_cut() -> None:
-    assert short("x" * 58, 8545) == f"{'x' * 58}-8545"
-    assert short("x" * 59, 8545) != f"{'x' * 59}-8545"
-    assert len(short("x" * 59, 8545)) == 63
+    assert make_node_id("x" * 58, 8545) == f"{'x' * 58}-8545"
+    assert make_node_id("x" * 59, 8545) != f"{'x' * 59}-8545"
+    assert len(make_node_id("x" * 59, 8545)) == 63

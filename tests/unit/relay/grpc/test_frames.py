@@ -9,7 +9,13 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.nodes.kinds.protobuf import field, number
-from nodegate.relay.grpc.server import MAX_BASE64_PADDING, check_call, decoded, missing, trailer_frame
+from nodegate.relay.grpc.server import (
+    MAX_BASE64_PADDING,
+    check_call,
+    count_not_found,
+    decode_base64,
+    trailer_frame,
+)
 
 
 def framed(message: bytes) -> bytes:
@@ -18,19 +24,19 @@ def framed(message: bytes) -> bytes:
 
 @given(st.lists(st.binary()))
 def test_base64_may_end_in_the_middle_of_a_call(parts: list[bytes]) -> None:
-    assert decoded(b"".join(map(base64.b64encode, parts))) == b"".join(parts)
+    assert decode_base64(b"".join(map(base64.b64encode, parts))) == b"".join(parts)
 
 
 @given(st.binary())
 def test_what_is_no_base64_is_malformed_and_nothing_else(text: bytes) -> None:
     with suppress(Malformed):
-        decoded(text)
+        decode_base64(text)
 
 
 @pytest.mark.parametrize("text", [b"=AAAA", b"AA===", b"AA AA", b"{}", b"AA==" * MAX_BASE64_PADDING], ids=len)
 def test_stray_characters_and_countless_parts_are_malformed(text: bytes) -> None:
     with pytest.raises(Malformed):
-        decoded(text)
+        decode_base64(text)
 
 
 @given(st.binary(), st.integers(min_value=0))
@@ -50,5 +56,11 @@ def test_trailers_are_the_last_frame() -> None:
 def test_results_that_a_node_does_not_have_are_counted() -> None:
     lacks, failed = (field(1, field(2, number(1, code) + field(2, b"sorry"))) for code in (5, 13))
     found = field(1, field(1, field(2, b"\x08\x05")))
-    assert missing(found + lacks + failed + lacks + number(2, 1)) == 2
-    assert missing(found) == missing(b"") == missing(lacks[:-1]) == missing(b"\xff") == 0
+    assert count_not_found(found + lacks + failed + lacks + number(2, 1)) == 2
+    assert (
+        count_not_found(found)
+        == count_not_found(b"")
+        == count_not_found(lacks[:-1])
+        == count_not_found(b"\xff")
+        == 0
+    )

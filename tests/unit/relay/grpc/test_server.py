@@ -13,9 +13,23 @@ import pytest
 from aiohttp import web
 
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import CALL, GRPC, MOST, OLDER, STREAM, WHO
+from nodegate.haproxy.config.relay.headers import (
+    CALL,
+    CLIENT_KEY,
+    GRPC,
+    HISTORY_RETRY,
+    STREAM,
+    SUBSCRIPTION_LIMIT,
+)
 from nodegate.nodes.kinds.protobuf import field, number
-from nodegate.relay.grpc.server import CALL_BYTES, LONGEST, LOST, GrpcCalls, decoded, trailer_frame
+from nodegate.relay.grpc.server import (
+    CALL_BYTES,
+    MAX_MESSAGE_BYTES,
+    NODE_LOST,
+    GrpcProxy,
+    decode_base64,
+    trailer_frame,
+)
 from nodegate.relay.memory import uploads
 from nodegate.relay.memory.budget import MemoryBudget
 from support import remove_folder, until
@@ -76,8 +90,8 @@ class Haproxy:
 @pytest.fixture
 async def haproxy() -> AsyncIterator[Haproxy]:
     haproxy, loop = Haproxy(), asyncio.get_running_loop()
-    paths, calls = haproxy.paths, GrpcCalls(haproxy.paths, haproxy.budget)
-    service = web.Server(calls.answer, handler_cancellation=True)
+    paths, calls = haproxy.paths, GrpcProxy(haproxy.paths, haproxy.budget)
+    service = web.Server(calls.handle, handler_cancellation=True)
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket), force_close=True)
     async with (
         await asyncio.start_unix_server(haproxy.serve, paths.grpc_socket),
@@ -98,7 +112,7 @@ async def test_a_page_gets_messages_and_then_the_status_as_a_frame(haproxy: Hapr
     body = framed(b"m") if kind == WEB else b"AAAAAAFt"
     async with haproxy.call(kind, body) as response:
         found = await response.read()
-    assert (decoded(found) if kind == TEXT else found) == (
+    assert (decode_base64(found) if kind == TEXT else found) == (
         framed(b"one") + framed(b"two") + trailer_frame([(b"grpc-status", b"0")])
     )
     assert (response.headers["content-type"], response.headers["x-node"]) == (kind, "a")
@@ -156,7 +170,7 @@ async def test_a_stream_that_is_cut_anywhere_ends_with_whole_messages_and_a_stat
     for cut in range(1, len(second)):
         haproxy.answers = [chunked(first[:cut], first[cut:] + second[:cut]) + end, chunked(first[:cut]) + end]
         async with haproxy.call(WEB, way=STREAM) as response:
-            assert await response.read() == first + trailer_frame(LOST)
+            assert await response.read() == first + trailer_frame(NODE_LOST)
         async with haproxy.call(WEB, way=STREAM) as response:
             assert (response.headers["grpc-status"], await response.read()) == ("14", b"")
 
@@ -164,7 +178,7 @@ async def test_a_stream_that_is_cut_anywhere_ends_with_whole_messages_and_a_stat
 async def test_a_message_too_large_to_buffer_is_passed_through_and_a_cut_in_it_breaks_the_response(
     haproxy: Haproxy,
 ) -> None:
-    large = framed(bytes(LONGEST + 1))
+    large = framed(bytes(MAX_MESSAGE_BYTES + 1))
     haproxy.answers = [answer(large[5:], b"two"), chunked(large[:100])]
     async with haproxy.call(WEB) as response:
         assert await response.read() == large + framed(b"two") + trailer_frame([(b"grpc-status", b"0")])
@@ -223,7 +237,7 @@ async def test_a_node_with_more_history_is_asked_for_what_one_does_not_have(
     async with haproxy.call(WEB) as response:
         await response.read()
     assert response.headers.get("x-node", "0") == str(wins)
-    assert [OLDER in head for head in haproxy.asked] == [False, True]
+    assert [HISTORY_RETRY in head for head in haproxy.asked] == [False, True]
 
 
 async def test_a_message_that_comes_in_pieces_is_looked_at_as_a_whole(haproxy: Haproxy) -> None:
@@ -245,7 +259,7 @@ async def test_what_a_node_has_or_fails_at_is_asked_for_once(haproxy: Haproxy) -
 
 async def test_a_client_has_so_many_streams_at_once_and_trusted_ones_any_number(haproxy: Haproxy) -> None:
     haproxy.holds = True
-    own, others = (f"{WHO}: {name}\r\n{MOST}: 1\r\n" for name in ("me", "you"))
+    own, others = (f"{CLIENT_KEY}: {name}\r\n{SUBSCRIPTION_LIMIT}: 1\r\n" for name in ("me", "you"))
     haproxy.answers = [answer(b"x", headers=who, end=False) for who in (own, others, own, "", "", own)]
     async with haproxy.call(WEB, way=STREAM) as first, haproxy.call(WEB, way=STREAM) as other:
         async with haproxy.call(WEB, way=STREAM) as refused:

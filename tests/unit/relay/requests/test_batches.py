@@ -9,24 +9,24 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.haproxy.guard.verdict import BatchCall
-from nodegate.relay.requests.batches import _Answers, by_answers
+from nodegate.haproxy.guard.decision import BatchCall
+from nodegate.relay.requests.batches import _BatchWriter, group_by_cache
 from nodegate.relay.requests.responses import CHUNK_BYTES
 
-Ask = Callable[[Callable[[_Answers], Awaitable[None]]], Awaitable[tuple[int, Any, str | None]]]
+Ask = Callable[[Callable[[_BatchWriter], Awaitable[None]]], Awaitable[tuple[int, Any, str | None]]]
 
 
 @pytest.fixture
 async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
     """What a client gets whose batch is answered so: status, document, and after how long to come back."""
-    steps: list[Callable[[_Answers], Awaitable[None]]] = []
+    steps: list[Callable[[_BatchWriter], Awaitable[None]]] = []
 
     async def serve(request: web.BaseRequest) -> web.StreamResponse:
-        answers = _Answers(request)
+        answers = _BatchWriter(request)
         await steps[-1](answers)
         return await answers.end()
 
-    async def ask(step: Callable[[_Answers], Awaitable[None]]) -> tuple[int, Any, str | None]:
+    async def ask(step: Callable[[_BatchWriter], Awaitable[None]]) -> tuple[int, Any, str | None]:
         steps.append(step)
         async with client.post("http://gateway/") as response:
             return response.status, json.loads(await response.read()), response.headers.get("retry-after")
@@ -40,9 +40,9 @@ async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
 
 
 async def test_a_batch_of_which_nothing_was_done_may_be_sent_again_after_the_longest_wait(ask: Ask) -> None:
-    async def refuse(answers: _Answers) -> None:
-        answers.limited(b"1", "7")
-        answers.limited(b"2", "")
+    async def refuse(answers: _BatchWriter) -> None:
+        answers.add_rate_limited(b"1", "7")
+        answers.add_rate_limited(b"2", "")
 
     status, document, wait = await ask(refuse)
     assert (status, document) == (429, [1, 2])
@@ -54,18 +54,18 @@ async def test_a_batch_of_which_nothing_was_done_may_be_sent_again_after_the_lon
 async def test_answers_keep_the_order_of_the_calls_however_long_they_are(ask: Ask, length: int) -> None:
     long = "x" * length
 
-    async def mixed(answers: _Answers) -> None:
-        answers.limited(b"1", "7")
+    async def mixed(answers: _BatchWriter) -> None:
+        answers.add_rate_limited(b"1", "7")
         await answers.add(json.dumps(long).encode())
-        answers.limited(b"3", "7")
+        answers.add_rate_limited(b"3", "7")
 
     assert await ask(mixed) == (200, [1, long, 3], None)
 
 
 def call(number: int, *, cached_for: str = "0") -> BatchCall:
-    return BatchCall(text=b"", group=0, said=f"ok{'9' * 31}{cached_for}\n{number}\n")
+    return BatchCall(text=b"", group=0, serialized=f"ok{'9' * 31}{cached_for}\n{number}\n")
 
 
 def test_calls_with_answers_those_whose_answers_are_to_be_kept_and_others_go_apart() -> None:
     calls = [call(1, cached_for="c"), call(2), call(3, cached_for="h"), call(4, cached_for="c"), call(5)]
-    assert [each.group for each in by_answers(calls, "10010")] == [0, 2, 1, 0, 2]
+    assert [each.group for each in group_by_cache(calls, "10010")] == [0, 2, 1, 0, 2]

@@ -10,11 +10,11 @@ from nodegate.common.errors import Malformed
 from nodegate.relay.requests.block_ranges import (
     Range,
     holds_for_any_filter,
-    items_of,
-    read_range,
-    refused,
+    parse_block_limit,
+    parse_range,
     with_range,
 )
+from nodegate.relay.requests.scanner import items_of
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ from nodegate.relay.requests.block_ranges import (
     ],
 )
 def test_a_refused_range_is_told_from_other_errors(message: str | None, blocks: int | None) -> None:
-    assert refused({"code": -32000, "message": message}) == blocks
+    assert parse_block_limit({"code": -32000, "message": message}) == blocks
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_the_parts_of_a_range_have_each_block_once(first: int, length: int, bloc
 def test_a_part_differs_from_its_call_in_nothing_but_the_range() -> None:
     criteria = {"address": "0xab", "fromBlock": "earliest"}
     call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getLogs", "params": [criteria]}
-    whole = read_range(call, 99)
+    whole = parse_range(call, 99)
     assert (whole.first, whole.last) == (0, 99)
     assert with_range(call, next(whole.parts(10)))["params"] == [
         {"address": "0xab", "fromBlock": "0x0", "toBlock": "0x9"}
@@ -83,7 +83,7 @@ def test_a_part_differs_from_its_call_in_nothing_but_the_range() -> None:
 )
 def test_a_range_whose_ends_only_nodes_know_is_not_divided(criteria: dict[str, str]) -> None:
     with pytest.raises(Malformed):
-        read_range({"params": [criteria]}, 99)
+        parse_range({"params": [criteria]}, 99)
 
 
 @pytest.mark.parametrize(
@@ -94,6 +94,8 @@ def test_a_range_whose_ends_only_nodes_know_is_not_divided(criteria: dict[str, s
         (b'{"jsonrpc":"2.0","id":1,"result":null}', None),
         (b'{"jsonrpc":"2.0","id":1,"error":{"data":[]}}', None),
         (b'{"jsonrpc":"2.0","id":1,"result":[{}', None),
+        (b'{"id":"[","result":"]"}', None),
+        (b'[{"jsonrpc":"2.0","id":1,"result":[]}]', None),
         (b"", None),
     ],
 )

@@ -18,11 +18,11 @@ from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.guard.verdict import Place, Verdict, read
+from nodegate.haproxy.guard.decision import Decision
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.memory import budget, uploads
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests.dispatch import LargeBodies
+from nodegate.relay.requests.dispatch import Dispatcher
 from support import remove_folder, until
 
 GOOD, BAD = (b"HTTP/1.1 %s x\r\ncontent-length: 2\r\n\r\n{}" % status for status in (b"200", b"502"))
@@ -35,7 +35,7 @@ class Gateway:
     def __init__(self, folder: Path) -> None:
         self.paths = Paths(directory=folder)
         self.answers: list[bytes] = []
-        self.verdicts: list[Verdict] = []
+        self.decisions: list[Decision] = []
         self.bodies: list[bytes] = []
         self.left = 0
         self.budget = MemoryBudget()
@@ -54,7 +54,7 @@ class Gateway:
             line.lower().split(": ", 1) for line in head.split("\r\n")[1:-2] if "verdict" not in line
         )
         text = next(line.split(": ")[1] for line in head.split("\r\n") if "verdict" in line)
-        self.verdicts.append(read(base64.b64decode(text).decode()))
+        self.decisions.append(Decision.parse(base64.b64decode(text).decode()))
         self.bodies.append(await reader.readexactly(int(fields["content-length"])))
         if self.answers:
             writer.write(self.answers.pop(0))
@@ -68,8 +68,8 @@ async def running() -> AsyncIterator[Gateway]:
     folder = Path(tempfile.mkdtemp(prefix="ng-"))
     gateway = Gateway(folder)
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(gateway.paths.calls_socket)))
-    bodies = LargeBodies(gateway.paths, session, gateway.budget)
-    service = web.Server(bodies.answer, handler_cancellation=True, lingering_time=0)
+    bodies = Dispatcher(gateway.paths, session, gateway.budget)
+    service = web.Server(bodies.handle, handler_cancellation=True, lingering_time=0)
     loop = asyncio.get_running_loop()
     try:
         async with (
@@ -122,7 +122,7 @@ async def test_a_read_goes_to_another_node_when_the_first_one_fails_and_a_transa
         assert (await ask(gateway, READ)).startswith(b"HTTP/1.1 200 ")
         assert (await ask(gateway, WRITE)).startswith(b"HTTP/1.1 502 ")
         assert gateway.bodies == [READ, READ, WRITE]
-        assert [verdict.fact(Place.COST) > 0 for verdict in gateway.verdicts] == [True, False, True]
+        assert [decision.call.cost > 0 for decision in gateway.decisions] == [True, False, True]
 
 
 @pytest.mark.parametrize("rule", [b"queue", b"no-node"])
@@ -141,7 +141,7 @@ async def test_a_changed_policy_holds_for_the_next_request() -> None:
         await ask(gateway, READ)
         gateway.obey("[methods.eth_getBalance]\ndeny = true\n")
         await ask(gateway, READ)
-        assert [verdict.passes for verdict in gateway.verdicts] == [True, False]
+        assert [bool(decision.allowed) for decision in gateway.decisions] == [True, False]
         assert gateway.bodies == [READ, b""]
 
 
@@ -160,7 +160,7 @@ async def test_an_absolute_target_is_judged_by_its_path(target: bytes) -> None:
         gateway.answers = [GOOD, GOOD]
         await ask(gateway, READ, target)
         await ask(gateway, READ, b"http://x/a/../")
-        assert [verdict.passes for verdict in gateway.verdicts] == [True, False]
+        assert [bool(decision.allowed) for decision in gateway.decisions] == [True, False]
 
 
 async def test_an_upload_that_drips_is_refused_however_fast_it_began(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,13 +170,13 @@ async def test_an_upload_that_drips_is_refused_however_fast_it_began(monkeypatch
         _, writer = await begin(gateway, 2_000_000)
         writer.write(b" " * 1_900_000)  # two minutes' worth
 
-        def drip() -> list[Verdict]:
+        def drip() -> list[Decision]:
             writer.write(b" ")
-            return gateway.verdicts
+            return gateway.decisions
 
         await until(drip, what="it is refused")
         writer.close()
-        assert "|body-late|408|" in gateway.verdicts[0].line
+        assert "|body-late|408|" in gateway.decisions[0].serialize()
 
 
 async def test_an_upload_reserves_what_has_arrived_not_what_is_announced() -> None:
@@ -200,7 +200,7 @@ async def test_bodies_wait_for_memory_and_are_refused_when_there_is_none(
             await until(lambda: gateway.budget._waiters)
             monkeypatch.setattr(budget, "WAIT_TIMEOUT", 0.01)
             await ask(gateway, READ)
-            assert "|body-room|503|" in gateway.verdicts[0].line
+            assert "|body-room|503|" in gateway.decisions[0].serialize()
         await waiting
         assert gateway.bodies == [b"", READ]
 

@@ -14,7 +14,13 @@ from hypothesis import strategies as st
 
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests.responses import NOT_ANSWERED, Answer, BrokenResponse, Responses, ids_in
+from nodegate.relay.requests.responses import (
+    MISSING_RESPONSE,
+    BrokenResponse,
+    HttpResponse,
+    Responses,
+    ids_in,
+)
 from nodegate.relay.requests.scanner import Scanner
 
 STRINGS = st.just("id") | st.text('{}[]",:\\id é', max_size=6)
@@ -67,8 +73,10 @@ async def matched(body: bytes, ids: list[str], memory: int = 10**6) -> list[Any]
     rest.feed_data(body)
     rest.feed_eof()
     budget = MemoryBudget(memory)
-    responses = Responses(Answer(status=200, headers={}, text=b"", rest=rest), ids, budget.reserve("ann"))
-    found = [json.loads(b"".join([chunk async for chunk in responses.to(each)])) for each in ids]
+    responses = Responses(
+        HttpResponse(status=200, headers={}, body=b"", rest=rest), ids, budget.reserve("ann")
+    )
+    found = [json.loads(b"".join([chunk async for chunk in responses.for_call(each)])) for each in ids]
     await responses.finish()
     assert budget.used == 0
     return found
@@ -78,10 +86,10 @@ async def matched(body: bytes, ids: list[str], memory: int = 10**6) -> list[Any]
     ("body", "error"),
     [
         (b'{"id": null, "error": {"code": 1, "message": "why"}}', {"code": 1, "message": "why"}),
-        (b'{"error": "no object"}', NOT_ANSWERED),
-        (b'{"id": null, "result": 1}', NOT_ANSWERED),
-        (b"[]", NOT_ANSWERED),
-        (b"<html><style>p{color:red}", NOT_ANSWERED),
+        (b'{"error": "no object"}', MISSING_RESPONSE),
+        (b'{"id": null, "result": 1}', MISSING_RESPONSE),
+        (b"[]", MISSING_RESPONSE),
+        (b"<html><style>p{color:red}", MISSING_RESPONSE),
     ],
 )
 async def test_each_call_gets_the_error_that_its_node_had_for_all(body: bytes, error: object) -> None:

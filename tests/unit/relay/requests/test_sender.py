@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from nodegate.common.model import Heights, Past
-from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, HEIGHTS, ID, ROUTE, WHO
-from nodegate.haproxy.protocol.wire import heights_text
-from nodegate.relay.requests.sender import for_calls, heights_of
+from nodegate.common.model import Heights, Retention
+from nodegate.haproxy.config.relay.headers import CLIENT, CLIENT_KEY, CONNECTION, HEIGHTS, ID, ROUTE
+from nodegate.haproxy.protocol.wire import format_heights
+from nodegate.relay.requests.sender import call_headers, heights_of
 
 
 def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection() -> None:
@@ -23,20 +23,20 @@ def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection(
         "Sec-WebSocket-Key": "x",
         "Content-Length": "7",
     }
-    theirs = {WHO: "x", "X-Forwarded-For": "192.0.2.9"}
-    assert for_calls(own | said | others | theirs) == own | said | {"content-type": "application/json"}
+    theirs = {CLIENT_KEY: "x", "X-Forwarded-For": "192.0.2.9"}
+    assert call_headers(own | said | others | theirs) == own | said | {"content-type": "application/json"}
 
 
 @pytest.mark.parametrize(
     "heights",
     [
         Heights(head=7),
-        Heights(head=7, state=Past(3, 1)),
-        Heights(head=7, blocks=Past(5, 4), receipts=Past(6, 5), final=3),
+        Heights(head=7, state=Retention(3, 1)),
+        Heights(head=7, blocks=Retention(5, 4), receipts=Retention(6, 5), final=3),
     ],
 )
 def test_heights_are_read_as_haproxy_was_told(heights: Heights) -> None:
-    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: heights_text(heights)})) == heights
+    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: format_heights(heights)})) == heights
 
 
 def test_the_guard_says_when_it_knows_no_height() -> None:

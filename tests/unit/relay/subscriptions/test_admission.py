@@ -10,7 +10,7 @@ from aiohttp import ClientConnectionError, WSCloseCode, web
 
 from nodegate.haproxy.config.paths import Paths
 from nodegate.relay.subscriptions import admission
-from nodegate.relay.subscriptions.admission import OLD_WORKER_OVER, Admission, due
+from nodegate.relay.subscriptions.admission import OLD_WORKER_SPREAD_SECONDS, Admission, count_to_drop
 from nodegate.relay.subscriptions.connection import Connection
 from support import until
 
@@ -59,7 +59,7 @@ class Haproxy:
 @pytest.fixture
 async def haproxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Haproxy]:
     """Admission looks after its connections all the time."""
-    monkeypatch.setattr(admission, "EVERY", 0.001)
+    monkeypatch.setattr(admission, "CHECK_INTERVAL", 0.001)
     paths, haproxy = Paths(directory=tmp_path), Haproxy()
     loop = asyncio.get_running_loop()
     exporter = await loop.create_unix_server(web.Server(haproxy.exporter), paths.exporter_socket)
@@ -78,19 +78,19 @@ async def test_clients_are_told_of_a_worker_that_ends(
     haproxy.worker = "2"
     await haproxy.pass_looks()
     connection.drop.assert_not_called()
-    monkeypatch.setattr(admission, "OLD_WORKER", -OLD_WORKER_OVER)
+    monkeypatch.setattr(admission, "OLD_WORKER_GRACE_SECONDS", -OLD_WORKER_SPREAD_SECONDS)
     await until(lambda: connection.drop.called)
     assert connection.drop.call_args.kwargs == {"code": WSCloseCode.SERVICE_RESTART}
 
 
 @pytest.mark.parametrize("connections", [1, 50, 10_000])
 def test_they_are_told_one_after_the_other(connections: int) -> None:
-    most, left = due(connections, OLD_WORKER_OVER), connections
-    for seconds in range(int(OLD_WORKER_OVER), 0, -1):
-        told = due(left, seconds)
+    most, left = count_to_drop(connections, OLD_WORKER_SPREAD_SECONDS), connections
+    for seconds in range(int(OLD_WORKER_SPREAD_SECONDS), 0, -1):
+        told = count_to_drop(left, seconds)
         assert told <= most
         left -= told
-    assert (most <= connections / OLD_WORKER_OVER + 1, left) == (True, 0)
+    assert (most <= connections / OLD_WORKER_SPREAD_SECONDS + 1, left) == (True, 0)
 
 
 async def test_only_under_a_new_policy_is_haproxy_asked_again_until_it_has_decided_on_all(

@@ -14,11 +14,11 @@ from nodegate.common.model.refusals import INVALID_PARAMS, LIMIT_EXCEEDED, NO_SU
 from nodegate.relay.jsonrpc import RawJson
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import calls as module
-from nodegate.relay.subscriptions.calls import BUDGET_FRACTION, Caller, Calls
+from nodegate.relay.subscriptions.calls import BUDGET_FRACTION, Caller, SubscriptionCalls
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Feed, Subscription
 from nodegate.relay.subscriptions.follower import Follower
-from nodegate.relay.subscriptions.topics import HEADS, MAX_MARKS, PENDING, Topic
+from nodegate.relay.subscriptions.topics import HEADS, MAX_INDEX_KEYS, PENDING, Topic
 from support import until
 
 
@@ -51,7 +51,7 @@ async def ask(method: str, params: list[Any]) -> Any:
     return [method, *params]
 
 
-CALLER = Caller(who="x", pool="main", most=2, websocket=False, connection=None, ask=ask)
+CALLER = Caller(who="x", pool="main", max_subscriptions=2, websocket=False, connection=None, call=ask)
 
 
 @pytest.fixture
@@ -65,23 +65,23 @@ def budget() -> MemoryBudget:
 
 
 @pytest.fixture
-def calls(pools: dict[str, Pool], budget: MemoryBudget) -> Calls:
-    return Calls(lambda name: cast(Follower, pools[name]), budget)
+def calls(pools: dict[str, Pool], budget: MemoryBudget) -> SubscriptionCalls:
+    return SubscriptionCalls(lambda name: cast(Follower, pools[name]), budget)
 
 
-async def answer(calls: Calls, method: str, *params: object, caller: Caller = CALLER) -> Any:
+async def answer(calls: SubscriptionCalls, method: str, *params: object, caller: Caller = CALLER) -> Any:
     """The result of a call, else the code of its error."""
-    document = await calls.answer({"method": method, "params": [*params]}, caller)
+    document = await calls.handle({"method": method, "params": [*params]}, caller)
     if isinstance(raw := document.get("result"), RawJson):
         return json.loads(b"".join(raw.chunks))
     return document["error"]["code"] if "error" in document else document["result"]
 
 
 async def test_a_filter_tells_each_change_once_and_only_in_its_pool(
-    calls: Calls, pools: dict[str, Pool]
+    calls: SubscriptionCalls, pools: dict[str, Pool]
 ) -> None:
     name = await answer(calls, "eth_newBlockFilter")
-    pools["main"].feed.tell(Topic(HEADS), b"{}", for_filters=b'"0xa"')
+    pools["main"].feed.publish(Topic(HEADS), b"{}", for_filters=b'"0xa"')
     stranger = replace(CALLER, pool="other")
     assert await answer(calls, "eth_getFilterChanges", name, caller=stranger) == SERVER_ERROR
     assert await answer(calls, "eth_uninstallFilter", name, caller=stranger) is False
@@ -89,16 +89,16 @@ async def test_a_filter_tells_each_change_once_and_only_in_its_pool(
     assert await answer(calls, "eth_getFilterChanges", name) == []
     assert await answer(calls, "eth_uninstallFilter", name) is True
     assert await answer(calls, "eth_uninstallFilter", name) is False
-    assert not pools["main"].feed.wanted
+    assert not pools["main"].feed.has_subscribers
 
 
-async def test_only_a_filter_of_logs_has_logs_of_the_past(calls: Calls) -> None:
+async def test_only_a_filter_of_logs_has_logs_of_the_past(calls: SubscriptionCalls) -> None:
     blocks, logs = await answer(calls, "eth_newBlockFilter"), await answer(calls, "eth_newFilter", {})
     assert await answer(calls, "eth_getFilterLogs", blocks) == SERVER_ERROR
     assert await answer(calls, "eth_getFilterLogs", logs) == ["eth_getLogs", {}]
 
 
-async def test_a_client_has_only_so_many_and_what_goes_makes_room(calls: Calls) -> None:
+async def test_a_client_has_only_so_many_and_what_goes_makes_room(calls: SubscriptionCalls) -> None:
     first, _ = [await answer(calls, "eth_newBlockFilter") for _ in range(2)]
     assert await answer(calls, "eth_newBlockFilter") == LIMIT_EXCEEDED
     assert isinstance(await answer(calls, "eth_newBlockFilter", caller=replace(CALLER, who="y")), str)
@@ -107,31 +107,31 @@ async def test_a_client_has_only_so_many_and_what_goes_makes_room(calls: Calls) 
 
 
 async def test_what_no_node_offers_is_refused_and_leaves_nothing_behind(
-    calls: Calls, pools: dict[str, Pool]
+    calls: SubscriptionCalls, pools: dict[str, Pool]
 ) -> None:
     pools["main"].offered = False
-    for _ in range(CALLER.most + 1):
+    for _ in range(CALLER.max_subscriptions + 1):
         assert await answer(calls, "eth_newPendingTransactionFilter") == NO_SUCH_METHOD
     assert not calls.filters
     assert isinstance(await answer(calls, "eth_newBlockFilter"), str)
 
 
 async def test_filters_that_nobody_asks_for_are_forgotten(
-    calls: Calls, monkeypatch: pytest.MonkeyPatch
+    calls: SubscriptionCalls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await answer(calls, "eth_newBlockFilter")
     expiring = asyncio.create_task(calls.expire())
     await asyncio.sleep(0)
     assert calls.filters
     expiring.cancel()
-    monkeypatch.setattr(module, "FILTER_LIFE", 0.01)
+    monkeypatch.setattr(module, "FILTER_TTL", 0.01)
     expiring = asyncio.create_task(calls.expire())
     await until(lambda: not calls.filters)
     expiring.cancel()
 
 
 async def test_each_subscription_of_a_websocket_has_a_name_of_its_own_and_ends_with_it(
-    calls: Calls, pools: dict[str, Pool]
+    calls: SubscriptionCalls, pools: dict[str, Pool]
 ) -> None:
     socket = cast(Connection, Socket())
     caller = replace(CALLER, websocket=True, connection=socket)
@@ -140,9 +140,9 @@ async def test_each_subscription_of_a_websocket_has_a_name_of_its_own_and_ends_w
     assert first != second
     assert await answer(calls, "eth_unsubscribe", first, caller=caller) is True
     assert await answer(calls, "eth_unsubscribe", first, caller=caller) == SERVER_ERROR
-    assert pools["main"].feed.wanted
+    assert pools["main"].feed.has_subscribers
     calls.forget(socket)
-    assert not pools["main"].feed.wanted
+    assert not pools["main"].feed.has_subscribers
     assert await answer(calls, "eth_subscribe", "newHeads", caller=caller) == SERVER_ERROR
 
 
@@ -151,7 +151,7 @@ def addresses(count: int) -> dict[str, list[str]]:
 
 
 async def test_filters_of_many_clients_take_only_a_part_of_the_memory_budget(
-    calls: Calls, budget: MemoryBudget
+    calls: SubscriptionCalls, budget: MemoryBudget
 ) -> None:
     callers = [replace(CALLER, who=str(number)) for number in range(1000)]
     names = [await answer(calls, "eth_newFilter", addresses(10), caller=each) for each in callers]
@@ -164,7 +164,9 @@ async def test_filters_of_many_clients_take_only_a_part_of_the_memory_budget(
     assert isinstance(await answer(calls, "eth_newFilter", addresses(10), caller=callers[-1]), str)
 
 
-async def test_a_subscription_beyond_the_clients_share_is_refused(calls: Calls, budget: MemoryBudget) -> None:
+async def test_a_subscription_beyond_the_clients_share_is_refused(
+    calls: SubscriptionCalls, budget: MemoryBudget
+) -> None:
     socket = cast(Connection, Socket())
     caller = replace(CALLER, websocket=True, connection=socket)
     assert await answer(calls, "eth_subscribe", "logs", {"address": "odd"}, caller=caller) == INVALID_PARAMS
@@ -174,8 +176,10 @@ async def test_a_subscription_beyond_the_clients_share_is_refused(calls: Calls, 
     assert budget.used == 0
 
 
-@pytest.mark.parametrize("count", [20, MAX_MARKS, MAX_MARKS + 300])
-async def test_a_filter_is_charged_what_it_takes(calls: Calls, budget: MemoryBudget, count: int) -> None:
+@pytest.mark.parametrize("count", [20, MAX_INDEX_KEYS, MAX_INDEX_KEYS + 300])
+async def test_a_filter_is_charged_what_it_takes(
+    calls: SubscriptionCalls, budget: MemoryBudget, count: int
+) -> None:
     criteria = addresses(count)
     tracemalloc.start()
     try:
@@ -187,24 +191,24 @@ async def test_a_filter_is_charged_what_it_takes(calls: Calls, budget: MemoryBud
 
 
 async def test_changes_are_charged_until_they_are_polled_and_a_filter_with_too_many_is_gone(
-    calls: Calls, pools: dict[str, Pool], budget: MemoryBudget
+    calls: SubscriptionCalls, pools: dict[str, Pool], budget: MemoryBudget
 ) -> None:
     name = await answer(calls, "eth_newPendingTransactionFilter", True)
     empty, transaction = budget.used, b'"%b"' % (b"0" * 100_000)
-    pools["main"].feed.tell(Topic(PENDING, full=True), transaction)
+    pools["main"].feed.publish(Topic(PENDING, full=True), transaction)
     assert budget.used > empty + len(transaction)
     assert await answer(calls, "eth_getFilterChanges", name) == [json.loads(transaction)]
     assert budget.used == empty
     for _ in range(100):
-        pools["main"].feed.tell(Topic(PENDING, full=True), transaction)
+        pools["main"].feed.publish(Topic(PENDING, full=True), transaction)
     assert budget.used == empty
     assert await answer(calls, "eth_getFilterChanges", name) == SERVER_ERROR
 
 
 async def test_only_a_websocket_can_subscribe_and_one_of_a_service_that_was_replaced_comes_back(
-    calls: Calls, monkeypatch: pytest.MonkeyPatch
+    calls: SubscriptionCalls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "CLOSED_WITHIN", 0.0)
+    monkeypatch.setattr(module, "TAKEOVER_SECONDS", 0.0)
     assert await answer(calls, "eth_subscribe", HEADS) == NO_SUCH_METHOD
     assert await answer(calls, "eth_subscribe", HEADS, caller=replace(CALLER, websocket=True)) == SERVER_ERROR
     assert await answer(calls, "eth_chainId") == NO_SUCH_METHOD

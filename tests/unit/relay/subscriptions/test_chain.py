@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.relay.subscriptions.chain import KEPT, MAX_HEADER_BYTES, Block, Chain, Change, read_block
+from nodegate.relay.subscriptions.chain import MAX_BLOCKS, MAX_HEADER_BYTES, Block, Chain, Change, parse_block
 
 
 def block(name: int, parent: int, number: int) -> Block:
@@ -62,25 +62,25 @@ def test_after_a_long_gap_the_newest_blocks_are_told() -> None:
     chain = Chain()
     offered(chain, known["1"], known)
     change = offered(chain, known["1999"], known)
-    assert (change.removed, len(change.added), change.added[-1]) == ((), KEPT, known["1999"])
+    assert (change.removed, len(change.added), change.added[-1]) == ((), MAX_BLOCKS, known["1999"])
 
 
 def test_a_chain_that_begins_anew_takes_all_back() -> None:
     chain = Chain()
     offered(chain, block(50, 49, 50), {})
     reborn = block(1, 0, 1)
-    assert chain.is_leap(reborn)
+    assert chain.is_jump(reborn)
     assert offered(chain, reborn, {}) == Change(removed=(block(50, 49, 50),), added=(reborn,))
 
 
 @pytest.mark.parametrize("odd", [None, [], {}, {"hash": "0x1", "parentHash": "0x0", "number": None}])
 def test_what_is_no_block_is_malformed(odd: object) -> None:
     with pytest.raises(Malformed):
-        read_block(odd)
+        parse_block(odd)
 
 
 def test_a_node_cannot_make_a_header_large() -> None:
     header = {"hash": "0x2", "parentHash": "0x1", "number": "0x2"}
-    assert json.loads(read_block({**header, "extraData": "0" * MAX_HEADER_BYTES}).header) == header
+    assert json.loads(parse_block({**header, "extraData": "0" * MAX_HEADER_BYTES}).header) == header
     with pytest.raises(Malformed, match="larger than"):
-        read_block({**header, **dict.fromkeys(map(str, range(MAX_HEADER_BYTES // 4)), 0)})
+        parse_block({**header, **dict.fromkeys(map(str, range(MAX_HEADER_BYTES // 4)), 0)})

@@ -15,7 +15,7 @@ from nodegate.relay.requests import responses
 from nodegate.relay.subscriptions import channel
 from nodegate.relay.subscriptions import connection as module
 from nodegate.relay.subscriptions.channel import MAX_BACKLOG_BYTES
-from nodegate.relay.subscriptions.connection import MOST_CALLS, MOST_HELD, Connection
+from nodegate.relay.subscriptions.connection import MAX_CALLS_IN_FLIGHT, MAX_HELD_NOTIFICATIONS, Connection
 from nodegate.relay.subscriptions.feed import Subscription
 from nodegate.relay.subscriptions.topics import HEADS, Topic
 from support import PATIENCE, until
@@ -105,8 +105,8 @@ async def test_a_client_that_does_not_read_starts_no_further_calls_and_loses_non
     async with not_reading(service) as (client, connection):
         await client.send_str(CALL)
         await until(lambda: is_blocked(connection))
-        service.answers = [web.Response(text='{"id":1,"result":0}') for _ in range(2 * MOST_CALLS)]
-        for _ in range(2 * MOST_CALLS):
+        service.answers = [web.Response(text='{"id":1,"result":0}') for _ in range(2 * MAX_CALLS_IN_FLIGHT)]
+        for _ in range(2 * MAX_CALLS_IN_FLIGHT):
             await client.send_str(CALL)
         async with service.session.ws_connect("http://x/") as other:
             await other.send_str(CALL)
@@ -115,7 +115,7 @@ async def test_a_client_that_does_not_read_starts_no_further_calls_and_loses_non
         assert len(ANSWER) <= service.budget.used < 2 * len(ANSWER)
         service.answers.append(web.Response(text='{"id":1,"result":0}'))
         transport_of(client).resume_reading()
-        for _ in range(2 * MOST_CALLS + 1):
+        for _ in range(2 * MAX_CALLS_IN_FLIGHT + 1):
             assert "result" in await client.receive_json(timeout=PATIENCE)
 
 
@@ -156,7 +156,7 @@ async def test_a_truncated_response_becomes_an_error_or_closes_the_connection_on
     service.answers = [web.Response(body=ANSWER[:-1]) for _ in range(2)]
     async with service.session.ws_connect("http://x/") as client:
         await client.send_str(CALL)
-        assert (await client.receive_json(timeout=PATIENCE))["error"] == responses.NOT_ANSWERED
+        assert (await client.receive_json(timeout=PATIENCE))["error"] == responses.MISSING_RESPONSE
         monkeypatch.setattr(responses, "MAX_BUFFERED_BYTES", 100_000)
         await client.send_str(CALL)
         assert (await client.receive(PATIENCE)).data == WSCloseCode.INTERNAL_ERROR
@@ -213,9 +213,9 @@ async def test_news_wait_for_the_answer_that_names_the_subscription_but_not_for_
         await until(lambda: service.connections)
         (connection,) = service.connections
         connection.held["0x1"] = []
-        for _ in range(MOST_HELD):
+        for _ in range(MAX_HELD_NOTIFICATIONS):
             connection.notify("0x1", b"news")
-        assert (connection.dropped, len(connection.held["0x1"])) == (False, MOST_HELD)
+        assert (connection.dropped, len(connection.held["0x1"])) == (False, MAX_HELD_NOTIFICATIONS)
         connection.notify("0x1", b"news")
         assert (await client.receive()).data == WSCloseCode.POLICY_VIOLATION
 
@@ -223,7 +223,7 @@ async def test_news_wait_for_the_answer_that_names_the_subscription_but_not_for_
 async def test_only_who_neither_says_nor_subscribes_to_anything_is_sent_away(
     service: Service, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "IDLE", 0.5)
+    monkeypatch.setattr(module, "IDLE_TIMEOUT", 0.5)
     service.ping_every = 0.2
     async with service.session.ws_connect("http://x/") as subscribed:
         await until(lambda: service.connections)

@@ -9,8 +9,8 @@ import pytest
 
 from nodegate.common.errors import Malformed
 from nodegate.relay.jsonrpc import to_bytes
-from nodegate.relay.subscriptions.feed import MOST_ITEMS, Feed, Filter, Subscription
-from nodegate.relay.subscriptions.topics import LogFilter, Topic, read_topic, subscription_id
+from nodegate.relay.subscriptions.feed import MAX_FILTER_ITEMS, Feed, Filter, Subscription
+from nodegate.relay.subscriptions.topics import LogFilter, Topic, parse_topic, subscription_id
 
 ONE, TWO = "0x" + "aA" * 20, "0x" + "bb" * 20
 A, B, C = ("0x" + digit * 64 for digit in "abc")
@@ -46,9 +46,9 @@ def log(address: str, *topics: str) -> dict[str, Any]:
 )
 def test_logs_are_chosen_by_address_and_topics(criteria: object, taken: str) -> None:
     feed, client = Feed(), Client()
-    feed.add(client.wish(read_topic(["logs", criteria])))
+    feed.add(client.wish(parse_topic(["logs", criteria])))
     for number, each in enumerate((log(ONE), log(ONE, A), log(ONE, A, B), log(TWO, A)), start=1):
-        feed.tell_log({**each, "logIndex": str(number)})
+        feed.publish_log({**each, "logIndex": str(number)})
     told = [json.loads(frame[2 if frame[1] < 126 else 4 :])["params"]["result"] for _, frame in client.frames]
     assert "".join(each["logIndex"] for each in told) == taken
 
@@ -58,40 +58,42 @@ def test_a_log_is_tried_on_few_of_the_filters_of_many_wallets(
     contract: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     feed, client, tried = Feed(), Client(), []
-    takes = LogFilter.takes
-    monkeypatch.setattr(LogFilter, "takes", lambda filter_, log: tried.append(filter_) or takes(filter_, log))
+    takes = LogFilter.matches
+    monkeypatch.setattr(
+        LogFilter, "matches", lambda filter_, log: tried.append(filter_) or takes(filter_, log)
+    )
     wallets = [f"0x{number:064x}" for number in range(1000)]
     for wallet in wallets:
-        topic = read_topic(["logs", {"address": contract, "topics": [A, None, wallet]}])
+        topic = parse_topic(["logs", {"address": contract, "topics": [A, None, wallet]}])
         feed.add(client.wish(topic, wallet))
-    feed.tell_log(log(ONE, A, wallets[1], wallets[2]))
+    feed.publish_log(log(ONE, A, wallets[1], wallets[2]))
     assert [name for name, _ in client.frames] == [wallets[2]]
     assert len(tried) == 1
 
 
 def test_nothing_is_left_of_who_has_gone() -> None:
     feed, client = Feed(), Client()
-    topic = read_topic(["logs", {"address": ONE}])
+    topic = parse_topic(["logs", {"address": ONE}])
     filter_ = Filter(pool="main", who="x", topic=topic, used=0)
     subscription = client.wish(topic)
     feed.add(subscription)
     feed.add(filter_)
     feed.remove(subscription)
-    feed.tell_log(log(ONE))
+    feed.publish_log(log(ONE))
     assert (client.frames, filter_.take(), filter_.take()) == ([], [to_bytes(log(ONE))], [])
     feed.remove(filter_)
-    assert (feed.wanted, feed.wants_logs) == (False, False)
+    assert (feed.has_subscribers, feed.has_log_subscribers) == (False, False)
 
 
 def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
     feed = Feed()
     filter_ = Filter(pool="main", who="x", topic=Topic("syncing"), used=0)
     feed.add(filter_)
-    for _ in range(MOST_ITEMS):
-        feed.tell(Topic("syncing"), b"false")
-    assert (filter_.lost, len(filter_.items)) == (False, MOST_ITEMS)
+    for _ in range(MAX_FILTER_ITEMS):
+        feed.publish(Topic("syncing"), b"false")
+    assert (filter_.lost, len(filter_.items)) == (False, MAX_FILTER_ITEMS)
     for _ in range(2):
-        feed.tell(Topic("syncing"), b"false")
+        feed.publish(Topic("syncing"), b"false")
         assert (filter_.lost, filter_.items) == (True, [])
 
 
@@ -111,22 +113,22 @@ def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
 )
 def test_what_cannot_be_subscribed_to_is_malformed(params: object) -> None:
     with pytest.raises(Malformed):
-        read_topic(params)
+        parse_topic(params)
 
 
 def test_nodes_are_asked_for_what_cannot_be_fetched() -> None:
     feed, client = Feed(), Client()
     names = (("newPendingTransactions", True), ("syncing",), ("newHeads",))
-    pending, syncing, heads = (client.wish(read_topic([*params])) for params in names)
+    pending, syncing, heads = (client.wish(parse_topic([*params])) for params in names)
     for wish in (pending, syncing, heads):
         feed.add(wish)
-    assert feed.from_nodes == {pending.topic, syncing.topic}
+    assert feed.upstream_topics == {pending.topic, syncing.topic}
     feed.remove(pending)
-    assert feed.from_nodes == {syncing.topic}
+    assert feed.upstream_topics == {syncing.topic}
 
 
 def test_equal_subscriptions_have_one_id() -> None:
-    first, same = (read_topic(["logs", {"address": order}]) for order in ([ONE, TWO], [TWO, ONE.lower()]))
+    first, same = (parse_topic(["logs", {"address": order}]) for order in ([ONE, TWO], [TWO, ONE.lower()]))
     assert subscription_id("main", first, 0) == subscription_id("main", same, 0)
     ids = {
         subscription_id(pool, topic, number)
@@ -134,7 +136,7 @@ def test_equal_subscriptions_have_one_id() -> None:
         for topic in (
             first,
             Topic("newHeads"),
-            read_topic(["logs", {"address": [ONE, TWO], "fromBlock": "0x1"}]),
+            parse_topic(["logs", {"address": [ONE, TWO], "fromBlock": "0x1"}]),
         )
         for number in (0, 1)
     }

@@ -13,10 +13,10 @@ import pytest
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import follower as module
-from nodegate.relay.subscriptions.chain import Block, read_block
+from nodegate.relay.subscriptions.chain import Block, parse_block
 from nodegate.relay.subscriptions.feed import Filter
-from nodegate.relay.subscriptions.follower import LEAPS_BELIEVED, Follower
-from nodegate.relay.subscriptions.topics import read_topic
+from nodegate.relay.subscriptions.follower import JUMP_CONFIRMATIONS, Follower
+from nodegate.relay.subscriptions.topics import parse_topic
 from support import until
 
 
@@ -32,7 +32,7 @@ async def follower(tmp_path: Path) -> AsyncIterator[Follower]:
 
 def wish(follower: Follower, *topic: object) -> Filter:
     """A filter for what `eth_subscribe` calls so."""
-    filter_ = Filter(pool="main", who="x", topic=read_topic([*topic]), used=0)
+    filter_ = Filter(pool="main", who="x", topic=parse_topic([*topic]), used=0)
     follower.feed.add(filter_)
     return filter_
 
@@ -55,7 +55,7 @@ async def test_logs_are_retained_for_reorganisations_within_a_bound(
     filter_ = wish(follower, "logs")
     follower._due += [(False, block) for block in reversed(blocks)]
     follower._logs_due.set()
-    telling = asyncio.create_task(follower._tell_logs())
+    telling = asyncio.create_task(follower._publish_due_logs())
     await until(lambda: not follower._due)
     telling.cancel()
     assert changes(filter_) == [{**log, "removed": True} for log in (logs[2], logs[1])]
@@ -63,7 +63,7 @@ async def test_logs_are_retained_for_reorganisations_within_a_bound(
 
 async def test_others_have_their_turn_between_the_logs_of_a_block(follower: Follower) -> None:
     logs = wish(follower, "logs")
-    telling = asyncio.create_task(follower._tell([{"address": "0x1", "topics": []}] * 3))
+    telling = asyncio.create_task(follower._publish_logs([{"address": "0x1", "topics": []}] * 3))
     for number in (1, 2, 3):
         await asyncio.sleep(0)
         assert len(logs.items) == number
@@ -78,9 +78,9 @@ async def look(follower: Follower, monkeypatch: pytest.MonkeyPatch, *heads: int)
         block = next(newest) if method == "eth_getBlockByNumber" else int(params[0], 16)
         return number, {"hash": hex(block), "parentHash": hex(block - 1), "number": hex(block)}
 
-    monkeypatch.setattr(follower.reads, "ask", ask)
+    monkeypatch.setattr(follower.reads, "call", ask)
     for _ in heads:
-        await follower._look()
+        await follower._poll()
 
 
 async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
@@ -93,7 +93,7 @@ async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
         return [{"address": "0x1", "topics": []}]
 
     monkeypatch.setattr(follower, "_logs_of", logs_of)
-    telling = asyncio.create_task(follower._tell_logs())
+    telling = asyncio.create_task(follower._publish_due_logs())
     await look(follower, monkeypatch, 100, 101)
     await until(lambda: not follower._due)
     logs = wish(follower, "logs")
@@ -106,7 +106,7 @@ async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
 async def test_a_node_that_makes_its_height_up_is_not_believed_but_a_pool_that_was_away_for_long_is(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    heads, away = wish(follower, "newHeads"), range(5000, 5000 + LEAPS_BELIEVED)
+    heads, away = wish(follower, "newHeads"), range(5000, 5000 + JUMP_CONFIRMATIONS)
     await look(
         follower, monkeypatch, 100, 101, 1_000_102, 102, 1_000_102, 1_000_103, 1_000_104, 103, *away[:-1]
     )
@@ -119,16 +119,16 @@ async def test_a_node_behind_a_chain_that_has_just_begun_is_not_believed_but_a_p
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heads = wish(follower, "newHeads")
-    await look(follower, monkeypatch, 1000, 1001, 1002, 999, 999, 1003, *range(1, LEAPS_BELIEVED))
+    await look(follower, monkeypatch, 1000, 1001, 1002, 999, 999, 1003, *range(1, JUMP_CONFIRMATIONS))
     assert changes(heads) == [hex(1001), hex(1002), hex(1003)]
-    await look(follower, monkeypatch, LEAPS_BELIEVED, LEAPS_BELIEVED + 1)
-    assert changes(heads) == [hex(LEAPS_BELIEVED), hex(LEAPS_BELIEVED + 1)]
+    await look(follower, monkeypatch, JUMP_CONFIRMATIONS, JUMP_CONFIRMATIONS + 1)
+    assert changes(heads) == [hex(JUMP_CONFIRMATIONS), hex(JUMP_CONFIRMATIONS + 1)]
 
 
 async def test_the_logs_of_a_block_are_asked_for_until_a_node_tells_them_or_the_block_is_gone(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "LOGS_AGAIN", (0.0, 0.0))
+    monkeypatch.setattr(module, "LOGS_RETRY_DELAYS", (0.0, 0.0))
     await look(follower, monkeypatch, 100)
     assert follower.chain.head is not None
     log, answers = {"address": "0x1", "topics": []}, list[object]()
@@ -138,7 +138,7 @@ async def test_the_logs_of_a_block_are_asked_for_until_a_node_tells_them_or_the_
             raise Unavailable("no node")
         return 1, answer
 
-    monkeypatch.setattr(follower.reads, "ask", ask)
+    monkeypatch.setattr(follower.reads, "call", ask)
     for answers[:], told in (
         ([None, [log, "odd"]], [log]),
         ([{"odd": 1}], []),
@@ -154,7 +154,7 @@ async def test_the_logs_of_a_block_are_asked_for_until_a_node_tells_them_or_the_
 async def test_a_head_that_a_node_tells_of_early_counts_once_a_node_hands_it_out(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "HANDED_OUT_AFTER", (0.0, 0.0))
+    monkeypatch.setattr(module, "BLOCK_RETRY_DELAYS", (0.0, 0.0))
     heads = wish(follower, "newHeads")
     await look(follower, monkeypatch, 100, 101)
     answers = [None, "0x66", None, None, "0x68"]
@@ -164,14 +164,14 @@ async def test_a_head_that_a_node_tells_of_early_counts_once_a_node_hands_it_out
             raise Unavailable("no node")
         return number, {"hash": found, "parentHash": hex(int(found, 16) - 1), "number": found}
 
-    monkeypatch.setattr(follower.reads, "ask", ask)
+    monkeypatch.setattr(follower.reads, "call", ask)
     early = [
-        read_block({"hash": hex(each), "parentHash": hex(each - 1), "number": hex(each)})
+        parse_block({"hash": hex(each), "parentHash": hex(each - 1), "number": hex(each)})
         for each in (102, 103)
     ]
-    await follower._hear(early[0], 1)
+    await follower._on_pushed_head(early[0], 1)
     with pytest.raises(Unavailable, match="no node of pool main has block 103"):
-        await follower._hear(early[1], 1)
+        await follower._on_pushed_head(early[1], 1)
     assert changes(heads) == [hex(101), hex(102)]
-    with pytest.raises(Malformed, match="a node has told 0x68 when it was asked for 0x67"):
+    with pytest.raises(Malformed, match="a node returned block 0x68 instead of 0x67"):
         await follower._offer(replace(early[1], hash="0x69", parent="0x67", number=104), 1)

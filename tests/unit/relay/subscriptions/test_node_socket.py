@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from nodegate.haproxy.config.relay.headers import CLIENT, NODE
-from nodegate.relay.reads import Reads
+from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions import node_socket
 from nodegate.relay.subscriptions.feed import Feed, Filter
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
@@ -19,8 +19,8 @@ from support import PATIENCE, until
 async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_news_are_passed_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_socket, "OFFERED_WITHIN", PATIENCE)
-    reads, feed, pending = Reads("main", tmp_path / "reads"), Feed(), Topic(PENDING)
+    monkeypatch.setattr(node_socket, "SUBSCRIBE_TIMEOUT", PATIENCE)
+    reads, feed, pending = NodeClient("main", tmp_path / "reads"), Feed(), Topic(PENDING)
 
     async def nodes(request: web.BaseRequest) -> web.StreamResponse:
         """Only the fourth one takes WebSockets."""
@@ -55,7 +55,7 @@ async def test_a_node_that_tells_what_nobody_wants_any_more_is_left(tmp_path: Pa
     async def offer(*_: Any) -> None:
         """No head comes."""
 
-    reads = Reads("main", tmp_path / "reads")
+    reads = NodeClient("main", tmp_path / "reads")
     socket = NodeSocket(reads, Feed(), offer)
     socket._topics = {"0x1": Topic(PENDING)}
     for name, unwanted in (("0x2", False), ("0x1", True)):  # the first one was never subscribed to
@@ -70,7 +70,7 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
 ) -> None:
     monkeypatch.setattr(node_socket, "POLL_INTERVAL", 0.01)
-    reads, feed, topic = Reads("main", tmp_path / "reads"), Feed(), Topic(PENDING, full=full)
+    reads, feed, topic = NodeClient("main", tmp_path / "reads"), Feed(), Topic(PENDING, full=full)
     installed: dict[str, list[object]] = {}
 
     async def nodes(request: web.BaseRequest) -> web.StreamResponse:

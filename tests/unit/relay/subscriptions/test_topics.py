@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.errors import Malformed
-from nodegate.relay.subscriptions.topics import MAX_MARKS, LogFilter, marks_of, read_filter
+from nodegate.relay.subscriptions.topics import MAX_INDEX_KEYS, LogFilter, index_keys_of, parse_filter
 
 A, B = "0x" + "aa" * 20, "0x" + "bb" * 20
 ONE, TWO = "0x" + "01" * 32, "0x" + "02" * 32
@@ -29,8 +29,8 @@ LOG = {"address": A, "topics": [ONE, TWO], "blockNumber": "0x10"}
         ({"topics": [[TWO, None]]}, True),
         ({"topics": [None, None, None]}, False),  # the log has only two
         ({"address": B, "topics": [ONE]}, False),
-        ({"address": [A, *(f"0x{number:040x}" for number in range(MAX_MARKS))]}, True),
-        ({"address": [f"0x{number:040x}" for number in range(MAX_MARKS + 1)]}, False),
+        ({"address": [A, *(f"0x{number:040x}" for number in range(MAX_INDEX_KEYS))]}, True),
+        ({"address": [f"0x{number:040x}" for number in range(MAX_INDEX_KEYS + 1)]}, False),
         ({"fromBlock": "0x10", "toBlock": "0x10"}, True),
         ({"fromBlock": "0x11"}, False),
         ({"fromBlock": "0xF", "toBlock": "latest"}, True),
@@ -42,10 +42,10 @@ LOG = {"address": A, "topics": [ONE, TWO], "blockNumber": "0x10"}
     ],
 )
 def test_a_log_is_taken_if_each_place_has_what_is_wanted_there(wish: object, takes: bool) -> None:
-    found = read_filter(wish)
-    assert found.takes(LOG) is takes
+    found = parse_filter(wish)
+    assert found.matches(LOG) is takes
     if takes:
-        assert found.marks & {*marks_of(LOG)}
+        assert found.index_keys & {*index_keys_of(LOG)}
 
 
 @pytest.mark.parametrize(
@@ -67,9 +67,9 @@ def test_a_log_is_taken_if_each_place_has_what_is_wanted_there(wish: object, tak
 )
 def test_a_filter_that_no_log_could_meet_is_malformed(wish: Any) -> None:
     with pytest.raises(Malformed):
-        read_filter(wish)
+        parse_filter(wish)
 
 
 def test_a_filter_is_found_by_its_rarest_mark() -> None:
     wish = LogFilter(frozenset({A}), (frozenset({ONE}), frozenset({TWO})))
-    assert wish.marks == {(1, TWO)}
+    assert wish.index_keys == {(1, TWO)}

@@ -7,14 +7,14 @@ import pytest
 
 from nodegate.common.errors import BadDocument
 from nodegate.tools.host import certificate
-from nodegate.tools.host.certificate import Place, install, request
+from nodegate.tools.host.certificate import GatewayPaths, install, request
 from support.certificates import Authority
 
 
-def place(folder: Path, gateway: str) -> Place:
+def place(folder: Path, gateway: str) -> GatewayPaths:
     config = folder / "nodegate.toml"
     config.write_text(f"[gateway]\n{gateway}\n")
-    return Place(config=config, state=folder)
+    return GatewayPaths(config=config, state=folder)
 
 
 def test_chain_and_key_may_be_in_files_of_their_own(tmp_path: Path) -> None:

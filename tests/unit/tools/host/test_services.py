@@ -56,7 +56,7 @@ def test_a_program_for_another_machine_is_not_judged(program: Path) -> None:
 def test_only_root_installs_and_is_told_the_whole_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     with pytest.raises(Refused, match=r"this needs root: sudo /\S*nodegate install 'my gate.toml'$"):
-        install(Path("my gate.toml"), replace=False, say=print)
+        install(Path("my gate.toml"), replace=False, report=print)
 
 
 def test_without_a_configuration_nothing_is_installed(
@@ -66,7 +66,7 @@ def test_without_a_configuration_nothing_is_installed(
     monkeypatch.setattr(services, "SYSTEMD", tmp_path)
     monkeypatch.setattr(services, "CONFIG", tmp_path / "nodegate.toml")
     with pytest.raises(NotFound, match="name the file that `nodegate init` has written"):
-        install(None, replace=False, say=print)
+        install(None, replace=False, report=print)
 
 
 def test_a_copy_runs_without_what_it_was_made_from(tmp_path: Path) -> None:
@@ -102,7 +102,7 @@ def test_without_systemd_it_says_what_runs_nodegate_instead(monkeypatch: pytest.
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr(services, "SYSTEMD", Path("/not/there"))
     with pytest.raises(Unavailable, match="`nodegate up` runs nodegate and its HAProxy without it"):
-        install(None, replace=False, say=print)
+        install(None, replace=False, report=print)
 
 
 def test_another_configuration_is_not_lost_and_the_same_one_is_no_other(
@@ -120,7 +120,7 @@ def test_another_configuration_is_not_lost_and_the_same_one_is_no_other(
         with pytest.raises(
             SystemExit if goes_on else Conflict, match="it goes on" if goes_on else "add --force"
         ):
-            install(given, replace=replace, say=print)
+            install(given, replace=replace, report=print)
 
 
 def test_a_unit_is_written_once_and_another_command_of_that_name_stays(

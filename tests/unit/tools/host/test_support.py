@@ -14,7 +14,7 @@ import pytest
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant
 from nodegate.tools.host import support
-from nodegate.tools.host.support import Item, cleaned, one_file, read_plain, state_files, write_bundle
+from nodegate.tools.host.support import Item, one_file, read_plain, redact_items, state_files, write_bundle
 from support import free_port
 
 AT = Instant(1_790_000_000.0)
@@ -67,7 +67,7 @@ def test_a_text_of_windows_is_read_as_what_it_says_so_that_its_secrets_are_known
 def test_of_a_long_log_the_end_is_taken_from_a_whole_line_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(support, "MAX_FILE", 100)
+    monkeypatch.setattr(support, "MAX_FILE_BYTES", 100)
     file = tmp_path / "long.log"
     file.write_text("".join(f"line {number:03}\n" for number in range(50)))
     text = one_file(file, "long.log").text
@@ -77,7 +77,7 @@ def test_of_a_long_log_the_end_is_taken_from_a_whole_line_on(
 
 
 def test_the_archive_has_clean_files_and_says_what_it_took(state: Path, tmp_path: Path) -> None:
-    document, files = cleaned(state_files(state), ("s3cret-two",), at=AT)
+    document, files = redact_items(state_files(state), ("s3cret-two",), at=AT)
     path = tmp_path / "out.tar.gz"
     write_bundle(path, files, at=AT, folder="bundle")
     assert path.stat().st_mode & 0o777 == 0o600
@@ -104,9 +104,9 @@ def test_an_existing_file_is_never_overwritten_nor_a_link_followed(tmp_path: Pat
 
 
 def test_a_reason_with_a_secret_is_cleaned_too() -> None:
-    item = Item(name="x", source="y", missing="no answer: http://u:pa55word@h/")
-    (entry,) = cleaned([item], (), at=AT)[0]["left_out"]
-    assert "no answer" in entry["why"]
+    item = Item(name="x", source="y", missing="no response: http://u:pa55word@h/")
+    (entry,) = redact_items([item], (), at=AT)[0]["left_out"]
+    assert "no response" in entry["why"]
     assert "pa55word" not in entry["why"]
 
 
@@ -133,7 +133,7 @@ def test_what_a_daemon_does_not_tell_is_left_out_with_the_reason() -> None:
     assert (found["daemon/status.json"].text, found["daemon/status.json"].missing) == ('{"up": true}', None)
     assert found["daemon/metrics.txt"].missing == "status 404"
     (first, *_) = support.daemon(f"http://127.0.0.1:{free_port()}", "key")
-    assert str(first.missing).startswith("no answer: ")
+    assert str(first.missing).startswith("no response: ")
 
 
 def test_the_journal_has_the_units_that_said_something(

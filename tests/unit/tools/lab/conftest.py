@@ -14,11 +14,11 @@ import pytest
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import http1
-from nodegate.tools.lab.answers import Reply, Work
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.iri import RELEASES, IriNode, IriProfile
 from nodegate.tools.lab.iri_commands import COMMANDS
 from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.tools.lab.outcomes import Reply, Work
 from nodegate.tools.lab.server import NodeServer
 from nodegate.tools.lab.tangle import Tangle
 from support import PATIENCE
@@ -35,7 +35,7 @@ def read() -> Read:
         pieces: tuple[bytes, ...], permit: Callable[[], None]
     ) -> tuple[list[Request], Malformed | None]:
         found: list[Request] = []
-        stream = asyncio.StreamReader(http1.MAX_HEAD)
+        stream = asyncio.StreamReader(http1.MAX_HEAD_BYTES)
         reading = asyncio.create_task(_read_all(stream, found, permit))
         for piece in pieces:
             stream.feed_data(piece)
@@ -79,7 +79,7 @@ class Asked:
     ) -> tuple[int, dict[str, Any]]:
         headers = {} if version is None else {"x-iota-api-version": version}
         request = Request(method=method, target="/", headers=headers, body=body, keep_alive=True)
-        _, outcome = self.node.admit(request, self.now)
+        _, outcome = self.node.dispatch(request, self.now)
         if isinstance(outcome, Work):
             self.held.append(outcome.hold(self.now))
             for _ in outcome.steps(self.now) if outcome.steps else ():

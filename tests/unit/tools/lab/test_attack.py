@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from nodegate.cli import application
 from nodegate.common.errors import NotFound, Refused, Unavailable, Unsafe
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.attack import AttackOptions, chosen, run
+from nodegate.tools.lab.attack import AttackOptions, run, select_attacks
 from nodegate.tools.lab.attack_report import AttackReport
 from nodegate.tools.lab.attacks import ATTACKS
 from nodegate.tools.lab.lab import Lab, LabOptions
@@ -51,13 +51,13 @@ async def test_a_url_of_another_kind_is_refused() -> None:
 
 
 def test_attacks_are_chosen_in_the_order_of_the_catalogue() -> None:
-    assert [attack.name for attack in chosen(["stall", "pow"])] == ["pow", "stall"]
-    assert chosen([]) == ATTACKS
+    assert [attack.name for attack in select_attacks(["stall", "pow"])] == ["pow", "stall"]
+    assert select_attacks([]) == ATTACKS
 
 
 def test_an_unknown_attack_is_named_with_those_there_are() -> None:
     with pytest.raises(NotFound, match=r"no attack teapot.*stall"):
-        chosen(["teapot"])
+        select_attacks(["teapot"])
 
 
 async def test_nobody_is_attacked_who_does_not_answer_before() -> None:
@@ -83,7 +83,7 @@ async def test_what_a_bare_node_takes_is_told() -> None:
         (node,) = await lab.start(1)
         campaign = await run(options(node.url, "big-headers"))
     (report,) = campaign.reports
-    assert report.got_through == report.sent.answered == report.sent.sent > 0
+    assert report.got_through == report.sent.succeeded == report.sent.sent > 0
     assert not campaign.harmless
 
 
@@ -92,7 +92,7 @@ async def test_the_stall_is_heard_by_honest_clients_of_a_bare_node() -> None:
         (node,) = await lab.start(1)
         (report,) = (await run(options(node.url, "stall", seconds=1.5))).reports
         assert node.requests["getTransactionsToApprove"] == report.sent.sent
-    assert report.sent.unheard > 0
+    assert report.sent.timed_out > 0
     assert report.seconds < 1.5 + 3 * PATIENCE + 3.0  # patience of attackers, then of honest clients
     assert "lookups" in report.harmed
     assert report.quiet["lookups"].failures == 0
@@ -102,7 +102,7 @@ async def test_the_unlisted_stall_uses_an_old_transaction_of_the_network_itself(
     async with quick_lab(stall=5.0) as lab:
         (node,) = await lab.start(1)
         (report,) = (await run(options(node.url, "stall-unlisted", seconds=1.5))).reports
-    assert report.sent.unheard > 0
+    assert report.sent.timed_out > 0
     assert "lookups" in report.harmed
 
 
@@ -110,7 +110,7 @@ async def test_an_attack_keeps_to_its_time_its_rate_and_its_connections() -> Non
     async with quick_lab() as lab:
         (node,) = await lab.start(1)
         (report,) = (await run(options(node.url, "slow-body", "slow-headers"))).reports[:1]
-        assert 0 < report.sent.most_open <= 8
+        assert 0 < report.sent.max_open <= 8
         assert report.sent.sent <= report.attack.rate * 1 + 8
         await until(lambda: not node.open, what="the attackers have left")
 

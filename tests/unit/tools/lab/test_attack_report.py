@@ -11,7 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.attack_report import LOST, AttackReport, Campaign, Sent, is_worse
+from nodegate.tools.lab.attack_report import (
+    MAX_FAILED_SHARE,
+    AttackCounters,
+    AttackReport,
+    Campaign,
+    is_worse,
+)
 from nodegate.tools.lab.attacks import ATTACKS
 from nodegate.tools.lab.load import LoadReport
 
@@ -29,10 +35,10 @@ QUIET = seen()
 def report(**changes: Any) -> AttackReport:
     made = AttackReport(
         attack=FORBIDDEN,
-        sent=Sent(sent=10, by_status={403: 10}, by_rule={"method-denied": 10}),
+        sent=AttackCounters(sent=10, by_status={403: 10}, by_rule={"method-denied": 10}),
         quiet={"reads": QUIET},
         during={"reads": QUIET},
-        already=frozenset(),
+        already_harmed=frozenset(),
         seconds=Seconds(4.0),
     )
     return replace(made, **changes)
@@ -68,7 +74,7 @@ def test_more_failures_and_longer_waits_never_look_better(ok: int, failed: int, 
         assert is_worse(seen(ok=ok, failed=failed + 1, p99=p99), QUIET)
         assert is_worse(seen(ok=ok, failed=failed, p99=p99 + 1), QUIET)
     else:
-        assert failed <= LOST * (ok + failed)
+        assert failed <= MAX_FAILED_SHARE * (ok + failed)
 
 
 def test_a_refused_attack_is_harmless() -> None:
@@ -76,39 +82,39 @@ def test_a_refused_attack_is_harmless() -> None:
 
 
 def test_a_good_answer_to_a_forbidden_request_is_harm() -> None:
-    got = report(sent=Sent(sent=10, by_status={403: 9, 200: 1}))
+    got = report(sent=AttackCounters(sent=10, by_status={403: 9, 200: 1}))
     assert (got.got_through, got.harmless) == (1, False)
 
 
 def test_silence_after_a_forbidden_request_is_harm() -> None:
-    assert report(sent=Sent(sent=1, unheard=1)).got_through == 1
+    assert report(sent=AttackCounters(sent=1, timed_out=1)).got_through == 1
 
 
 def test_a_limited_attack_may_be_answered() -> None:
-    assert report(attack=LIMITED, sent=Sent(sent=10, by_status={200: 2, 429: 8})).harmless
+    assert report(attack=LIMITED, sent=AttackCounters(sent=10, by_status={200: 2, 429: 8})).harmless
 
 
 @pytest.mark.parametrize(
     ("sent", "group", "limited"),
     [
-        (Sent(sent=100, by_status={429: 95, 504: 5}), "lookups", True),
-        (Sent(sent=100, by_status={429: 95, 504: 5}), "reads", False),
-        (Sent(sent=100, by_status={429: 80, 504: 20}), "lookups", False),
-        (Sent(sent=100, by_status={504: 90}, unheard=10), "lookups", False),
-        (Sent(sent=100, unheard=100), "lookups", False),
+        (AttackCounters(sent=100, by_status={429: 95, 504: 5}), "lookups", True),
+        (AttackCounters(sent=100, by_status={429: 95, 504: 5}), "reads", False),
+        (AttackCounters(sent=100, by_status={429: 80, 504: 20}), "lookups", False),
+        (AttackCounters(sent=100, by_status={504: 90}, timed_out=10), "lookups", False),
+        (AttackCounters(sent=100, timed_out=100), "lookups", False),
     ],
 )
 def test_only_an_attack_that_was_turned_away_and_made_lookups_wait_is_limited(
-    sent: Sent, group: str, limited: bool
+    sent: AttackCounters, group: str, limited: bool
 ) -> None:
-    stall = next(attack for attack in ATTACKS if attack.strains)
+    stall = next(attack for attack in ATTACKS if attack.delays)
     made = report(attack=stall, sent=sent, quiet={group: QUIET}, during={group: seen(p99=3.0)})
-    assert (made.harmless, made.limited, made.borne) == (False, limited, limited)
+    assert (made.harmless, made.limited, made.tolerated) == (False, limited, limited)
     assert not report(sent=sent, quiet={group: QUIET}, during={group: seen(p99=3.0)}).limited
 
 
 def test_harm_that_an_earlier_attack_did_is_not_this_ones_but_leaves_it_unproven() -> None:
-    late = report(during={"reads": seen(ok=0)}, already=frozenset({"reads"}))
+    late = report(during={"reads": seen(ok=0)}, already_harmed=frozenset({"reads"}))
     assert late.harmed == ()
     assert not late.harmless
 
@@ -124,5 +130,5 @@ def test_one_harmful_attack_makes_the_run_harmful() -> None:
 
 
 def test_an_answer_is_good_below_400() -> None:
-    sent = Sent(by_status=Counter({200: 1, 399: 2, 400: 4, 503: 8}))
-    assert (sent.answered, sent.refused) == (3, 12)
+    sent = AttackCounters(by_status=Counter({200: 1, 399: 2, 400: 4, 503: 8}))
+    assert (sent.succeeded, sent.refused) == (3, 12)

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from nodegate.common.errors import Malformed
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
-from nodegate.tools.lab.attacks import ATTACKS, Aim, Attack, Script
+from nodegate.tools.lab.attacks import ATTACKS, Attack, AttackTarget, Script
 from nodegate.tools.lab.gson import request_map
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.tangle import OLD_REFERENCE
 
 Read = Callable[..., Any]
-AIM = Aim(host="127.0.0.1:14265", reference="UNLISTED9".ljust(81, "9"))
+AIM = AttackTarget(host="127.0.0.1:14265", reference="UNLISTED9".ljust(81, "9"))
 POLICY = load_policy("iri").policy
 BY_NAME = {attack.name: attack for attack in ATTACKS}
 STALL = "getTransactionsToApprove"
@@ -25,7 +25,7 @@ STALL = "getTransactionsToApprove"
 
 def allowed(request: Request) -> bool:
     """Whether the shipped policy lets it through to a node."""
-    verdict = guard(
+    verdict = validate_request(
         POLICY,
         GuardRequest(
             method=request.method,
@@ -55,8 +55,8 @@ def test_names_are_unique_and_every_attack_is_bounded() -> None:
     for attack in ATTACKS:
         assert attack.scripts(AIM)
         assert 0 < attack.rate <= 500
-        assert 1 <= attack.crowd <= 10
-        assert attack.words
+        assert 1 <= attack.connection_factor <= 10
+        assert attack.description
 
 
 @pytest.mark.parametrize("attack", [each for each in ATTACKS if each.forbidden], ids=lambda each: each.name)

@@ -147,7 +147,7 @@ def test_people_get_a_table_and_commands_to_try_and_a_signal_ends_it(
 ) -> None:
     process, first = start("--count", "25", "--kind", "evm", "--control", "0")
     assert first.split() == ["node", "url", "kind"]
-    shown = "".join(iter(process.stdout.readline, "Ctrl-C ends it.\n"))
+    shown = "".join(iter(process.stdout.readline, "Press Ctrl-C to stop.\n"))
     assert "evm-1 " in shown
     assert "and 5 more" in shown
     assert "nodegate lab fault evm-2 lag --with milestones=20 --control http://127.0.0.1:" in shown

@@ -8,11 +8,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import Reply
 from nodegate.tools.lab.chain import FIRST_HEIGHT, Chain
-from nodegate.tools.lab.evm import CHAIN_ID, LOGS, MAX_BATCH, METHODS, OTHER_CHAIN_ID, EvmNode, token
+from nodegate.tools.lab.evm import (
+    CHAIN_ID,
+    LOGS_PER_BLOCK,
+    MAX_BATCH,
+    METHODS,
+    OTHER_CHAIN_ID,
+    EvmNode,
+    token,
+)
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import Reply
 
 NOW = Instant(1_600_000_000.0)
 HEIGHT = FIRST_HEIGHT + 99
@@ -25,7 +33,7 @@ def node() -> EvmNode:
 
 def sent(node: EvmNode, body: bytes, *, method: str = "POST", now: Instant = NOW) -> tuple[int, Any]:
     request = Request(method=method, target="/", headers={}, body=body, keep_alive=True)
-    _, reply = node.admit(request, now)
+    _, reply = node.dispatch(request, now)
     assert isinstance(reply, Reply)
     encoded = node.encode(reply, Seconds(0.0))
     return reply.status, json.loads(encoded) if encoded else None
@@ -108,19 +116,19 @@ def test_only_posts_are_calls_and_options_are_allowed(node: EvmNode) -> None:
 
 
 def test_faults_of_speech_show(node: EvmNode) -> None:
-    node.suffer(fault("lag", milestones=5), NOW)
+    node.set_fault(fault("lag", milestones=5), NOW)
     assert call(node, "eth_blockNumber") == hex(HEIGHT - 5)
     assert call(node, "eth_syncing")["highestBlock"] == hex(HEIGHT)
     assert call(node, "eth_getBlockByNumber", hex(HEIGHT - 4), False) is None
-    node.suffer(fault("lie", milestones=1000), NOW)
+    node.set_fault(fault("lie", milestones=1000), NOW)
     assert call(node, "eth_blockNumber") == hex(HEIGHT + 1000)
     assert call(node, "eth_getBlockByNumber", "latest", False)["number"] == hex(HEIGHT + 1000)
-    node.suffer(fault("wrong-chain"), NOW)
+    node.set_fault(fault("wrong-chain"), NOW)
     assert call(node, "eth_chainId") == hex(OTHER_CHAIN_ID)
-    node.suffer(fault("frozen"), NOW)
+    node.set_fault(fault("frozen"), NOW)
     node.chain.extend(Instant(NOW + 2))
     assert call(node, "eth_blockNumber", now=Instant(NOW + 60)) == hex(HEIGHT)
-    node.suffer(None, NOW)
+    node.set_fault(None, NOW)
     assert call(node, "eth_blockNumber", now=Instant(NOW + 60)) == hex(HEIGHT + 1)
 
 
@@ -148,18 +156,21 @@ def test_logs_are_found_by_range_block_and_address(node: EvmNode) -> None:
     def heights(wanted: dict[str, Any]) -> list[int]:
         return [int(log["blockNumber"], 16) - HEIGHT for log in call(node, "eth_getLogs", wanted)]
 
-    assert heights({}) == [0] * LOGS
-    assert heights({"fromBlock": hex(HEIGHT - 1), "toBlock": "latest"}) == [-1] * LOGS + [0] * LOGS
-    assert heights({"fromBlock": hex(HEIGHT), "toBlock": hex(HEIGHT + 9)}) == [0] * LOGS
+    assert heights({}) == [0] * LOGS_PER_BLOCK
+    assert (
+        heights({"fromBlock": hex(HEIGHT - 1), "toBlock": "latest"})
+        == [-1] * LOGS_PER_BLOCK + [0] * LOGS_PER_BLOCK
+    )
+    assert heights({"fromBlock": hex(HEIGHT), "toBlock": hex(HEIGHT + 9)}) == [0] * LOGS_PER_BLOCK
     assert heights({"fromBlock": "earliest", "toBlock": "0x1"}) == []
     before = call(node, "eth_getBlockByNumber", hex(HEIGHT - 3), False)["hash"]
-    assert heights({"blockHash": before}) == [-3] * LOGS
-    assert heights({"blockHash": before, "address": token((HEIGHT - 3) * LOGS)}) == [-3]
+    assert heights({"blockHash": before}) == [-3] * LOGS_PER_BLOCK
+    assert heights({"blockHash": before, "address": token((HEIGHT - 3) * LOGS_PER_BLOCK)}) == [-3]
     assert call(node, "eth_getLogs", {"blockHash": "0x" + "0" * 64})["code"] == -32000
     assert call(node, "eth_getLogs", {"address": 5})["code"] == -32602
 
 
 def test_a_node_that_lags_says_from_where_to_where(node: EvmNode) -> None:
-    node.suffer(fault("lag", milestones=9), NOW)
+    node.set_fault(fault("lag", milestones=9), NOW)
     told = call(node, "eth_syncing")
     assert (told["currentBlock"], told["highestBlock"]) == (hex(HEIGHT - 9), hex(HEIGHT))

@@ -7,15 +7,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import BadDocument
-from nodegate.tools.lab.faults import Fault, FaultName, fault, fault_of
+from nodegate.tools.lab.faults import Fault, FaultName, fault, parse_fault
 
 
 @pytest.mark.parametrize("name", list(FaultName))
 def test_every_fault_has_words_and_reads_back(name: FaultName) -> None:
-    assert name.words
+    assert name.description
     made = fault(name)
     assert made.name is name
-    assert fault_of(made.document()) == made
+    assert parse_fault(made.document()) == made
 
 
 def test_parameters_are_taken() -> None:
@@ -48,7 +48,7 @@ def test_a_liar_is_far_ahead_unless_told_otherwise() -> None:
 )
 def test_a_bad_document_names_the_key_that_is_wrong(document: dict[str, Any], key: str) -> None:
     with pytest.raises(BadDocument) as caught:
-        fault_of(document, file="request")
+        parse_fault(document, file="request")
     assert [each.key for each in caught.value.faults] == [key]
     assert caught.value.faults[0].file == "request"
 
@@ -59,11 +59,11 @@ def test_a_bad_document_names_the_key_that_is_wrong(document: dict[str, Any], ke
 )
 def test_anything_else_is_a_bad_document(document: object) -> None:
     with pytest.raises(BadDocument):
-        fault_of(document)
+        parse_fault(document)
 
 
 def test_only_known_parameters_are_taken() -> None:
-    assert set().union(*(name.takes for name in FaultName)) == {
+    assert set().union(*(name.parameters for name in FaultName)) == {
         "seconds",
         "milestones",
         "status",

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import Reply
 from nodegate.tools.lab.chain import FIRST_HEIGHT, Chain
 from nodegate.tools.lab.evm import EvmNode
 from nodegate.tools.lab.habits import HABITS, NONE, Habit
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.lab import Lab
+from nodegate.tools.lab.outcomes import Reply
 
 NOW = Instant(1_600_000_000.0)
 HEIGHT = FIRST_HEIGHT + 99
@@ -26,7 +26,7 @@ def answered(habit: Habit, body: object) -> tuple[int, Any]:
     request = Request(
         method="POST", target=habit.path or "/", headers={}, body=json.dumps(body).encode(), keep_alive=True
     )
-    reply = node.admit(request, NOW)[1]
+    reply = node.dispatch(request, NOW)[1]
     assert isinstance(reply, Reply)
     return reply.status, json.loads(node.encode(reply, Seconds(0.0)))
 
@@ -38,7 +38,7 @@ def everything(habit: Habit) -> list[Any]:
 
 @pytest.mark.parametrize("name", HABITS)
 def test_each_habit_shows_and_says_what_it_is(name: str) -> None:
-    assert HABITS[name].words
+    assert HABITS[name].description
     assert everything(HABITS[name]) != everything(NONE)
 
 
@@ -59,7 +59,7 @@ async def test_a_node_of_wasp_says_only_by_its_health_that_it_lags(lab: Lab) -> 
     (node,) = await lab.start(1, "evm", habits=("wasp",))
     assert node.url.endswith("/v1/chain/evm")
     health = Request(method="GET", target="/health", headers={}, body=b"", keep_alive=True)
-    answers = [node.simulated.admit(health, node.now())[1]]
+    answers = [node.simulated.dispatch(health, node.now())[1]]
     await lab.fault(node.id, "lag", milestones=20)
-    answers.append(node.simulated.admit(health, node.now())[1])
+    answers.append(node.simulated.dispatch(health, node.now())[1])
     assert [answer.status for answer in answers if isinstance(answer, Reply)] == [200, 500]

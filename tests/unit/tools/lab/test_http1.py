@@ -79,7 +79,7 @@ def test_what_is_not_http_is_malformed(read: Read, stream: bytes) -> None:
     "stream", [b"G" * 2_000, b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1" * 2_000]
 )
 def test_a_line_without_end_is_cut_off(read: Read, stream: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http1, "MAX_HEAD", 1_000)
+    monkeypatch.setattr(http1, "MAX_HEAD_BYTES", 1_000)
     found, malformed = read(stream)
     assert found == []
     assert malformed is not None

@@ -11,13 +11,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import Reply
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.iri import MAX_BODY_CHARACTERS, RELEASES, IriNode, IriProfile, invalid
 from nodegate.tools.lab.iri_commands import COMMANDS
+from nodegate.tools.lab.outcomes import Reply
 from nodegate.tools.lab.tangle import FIRST_INDEX, Tangle
-from nodegate.tools.lab.transaction import made_up
+from nodegate.tools.lab.transaction import fake_trytes
 
 NOW = Instant(1_600_000_000.0)
 OLD, NEW = "1.4.1.7", "1.8.6"
@@ -139,7 +139,7 @@ def test_the_remote_limit_comes_before_the_route(asked: Callable[..., Any]) -> N
 def test_options_needs_no_header_and_lists_what_is_allowed(tangle: Tangle) -> None:
     node = IriNode(IriProfile(id="n"), tangle, COMMANDS)
     request = Request(method="OPTIONS", target="/", headers={}, body=b"", keep_alive=True)
-    counted, reply = node.admit(request, NOW)
+    counted, reply = node.dispatch(request, NOW)
     assert isinstance(reply, Reply)
     assert (counted, reply.status, node.encode(reply, Seconds(1.0))) == ("OPTIONS", 200, b"")
     assert "X-IOTA-API-Version" in reply.headers["Access-Control-Allow-Headers"]
@@ -174,7 +174,7 @@ VALUE = st.recursive(
     | st.booleans()
     | st.floats()
     | st.text(max_size=4)
-    | st.sampled_from([made_up("x"), "9" * 81, "9" * 2673]),
+    | st.sampled_from([fake_trytes("x"), "9" * 81, "9" * 2673]),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=3), inner, max_size=2),
     max_leaves=5,
 )
@@ -199,7 +199,7 @@ def test_what_is_counted_is_bounded(tangle: Tangle) -> None:
         request = Request(
             method="POST", target="/", headers={"x-iota-api-version": ""}, body=body, keep_alive=True
         )
-        assert node.admit(request, NOW)[0] in {*COMMANDS, "unknown", "unreadable", "OPTIONS"}
+        assert node.dispatch(request, NOW)[0] in {*COMMANDS, "unknown", "unreadable", "OPTIONS"}
 
 
 def test_a_node_sees_a_milestone_after_its_delay_and_has_it_solid_later(tangle: Tangle) -> None:
@@ -212,17 +212,17 @@ def test_a_node_sees_a_milestone_after_its_delay_and_has_it_solid_later(tangle: 
 
 def test_faults_of_speech_show_in_the_view(tangle: Tangle) -> None:
     node = IriNode(IriProfile(id="n"), tangle, COMMANDS)
-    node.suffer(fault("lag", milestones=20), NOW)
+    node.set_fault(fault("lag", milestones=20), NOW)
     assert (node.latest(NOW), node.height(NOW)) == (FIRST_INDEX, FIRST_INDEX - 20)
     assert node.height(NOW) == FIRST_INDEX - 20
     assert not node.synchronised(NOW)
-    node.suffer(fault("lie", milestones=500), NOW)
+    node.set_fault(fault("lie", milestones=500), NOW)
     assert node.latest(NOW) == node.height(NOW) == FIRST_INDEX + 500
-    node.suffer(fault("frozen"), NOW)
+    node.set_fault(fault("frozen"), NOW)
     tangle.extend(Instant(NOW + 2))
     assert node.height(Instant(NOW + 100)) == FIRST_INDEX
     assert node.synchronised(Instant(NOW + 100))  # it does not notice
-    node.suffer(None, Instant(NOW + 100))
+    node.set_fault(None, Instant(NOW + 100))
     assert node.height(Instant(NOW + 100)) == FIRST_INDEX + 1
 
 
@@ -230,7 +230,7 @@ def test_another_network_has_another_coordinator(asked: Callable[..., Any]) -> N
     ask, old = asked(), asked(OLD)
     right = ask(command="getNodeInfo")[1]["coordinatorAddress"]
     for each in (ask, old):
-        each.node.suffer(fault("wrong-chain"), NOW)
+        each.node.set_fault(fault("wrong-chain"), NOW)
     assert ask(command="getNodeInfo")[1]["coordinatorAddress"] != right
     assert old(command="getNodeInfo")[1]["appName"] == "IRI Testnet"
     assert "wrong-chain" in repr(ask.node)

@@ -11,15 +11,15 @@ from nodegate.common.model import Instant
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.iri import POW_COMMANDS, RELEASES, IriNode, IriProfile
 from nodegate.tools.lab.iri_commands import COMMANDS
-from nodegate.tools.lab.tangle import FIRST_INDEX, HISTORY, Tangle
+from nodegate.tools.lab.tangle import FIRST_INDEX, HISTORY_MILESTONES, Tangle
 from nodegate.tools.lab.transaction import (
     SUPPLY,
     TRANSACTION_TRYTES,
+    fake_trytes,
     is_trytes,
-    made_up,
     number,
-    parsed,
-    replaced,
+    parse,
+    with_fields,
 )
 
 NOW = Instant(1_600_000_000.0)
@@ -29,11 +29,11 @@ NOT_SYNCED = {"error": "This operation cannot be executed: The subtangle has not
 
 def stored(tangle: Tangle, name: str) -> str:
     base = tangle.hash_of(tangle.height(Instant(NOW + 1e9)))
-    text = replaced(
+    text = with_fields(
         "9" * TRANSACTION_TRYTES,
-        address=made_up(name),
+        address=fake_trytes(name),
         tag=name.upper(),
-        bundle=made_up(name + " bundle"),
+        bundle=fake_trytes(name + " bundle"),
         trunk=base,
         branch=base,
     )
@@ -71,7 +71,7 @@ def test_the_latest_milestone_can_be_fetched_and_hashes_to_its_name(asked: Ask) 
     ask = asked()
     name = ask(command="getNodeInfo")[1]["latestMilestone"]
     (trytes,) = ask(command="getTrytes", hashes=[name])[1]["trytes"]
-    assert parsed(trytes).hash == name
+    assert parse(trytes).hash == name
 
 
 def test_remote_pow_is_a_feature_exactly_when_attaching_is_open(asked: Ask) -> None:
@@ -88,7 +88,7 @@ def test_limits_are_told(asked: Ask) -> None:
         "maxGetTrytes": 10_000,
         "maxBodyLength": 1_000_000,
         "testNet": False,
-        "milestoneStartIndex": FIRST_INDEX - HISTORY,
+        "milestoneStartIndex": FIRST_INDEX - HISTORY_MILESTONES,
     }
 
 
@@ -116,7 +116,7 @@ def test_a_silent_neighbour_brings_nothing_more_and_a_new_one_starts_at_zero(
     then = Instant(NOW + 20.0)
     for _ in range(10):
         tangle.extend(then)
-    node.suffer(fault("silent"), NOW)
+    node.set_fault(fault("silent"), NOW)
     node.neighbors.append("tcp://c:1")
     node.joined["tcp://c:1"] = tangle.height(NOW)
     moved = {uri: node.neighbor_height(uri, then) - node.neighbor_height(uri, NOW) for uri in node.neighbors}
@@ -124,7 +124,7 @@ def test_a_silent_neighbour_brings_nothing_more_and_a_new_one_starts_at_zero(
     assert moved["tcp://b:1"] == 0
     assert node.neighbor_height("tcp://c:1", NOW) == 0
     assert moved["tcp://c:1"] > 0
-    node.suffer(None, then)
+    node.set_fault(None, then)
     assert node.neighbor_height("tcp://b:1", then) == node.neighbor_height("tcp://a:1", then)
 
 
@@ -138,8 +138,8 @@ def test_only_the_old_release_has_a_rate_limit_and_tips(asked: Ask, tangle: Tang
 @pytest.mark.parametrize(
     ("field", "value"),
     [
-        ("addresses", made_up("one")),
-        ("bundles", made_up("one bundle")),
+        ("addresses", fake_trytes("one")),
+        ("bundles", fake_trytes("one bundle")),
         ("tags", "ONE"),
         ("tags", "ONE" + "9" * 24),
     ],
@@ -151,12 +151,14 @@ def test_transactions_are_found_by_field(asked: Ask, tangle: Tangle, field: str,
 
 def test_several_fields_find_what_has_them_all(asked: Ask, tangle: Tangle) -> None:
     stored(tangle, "one")
-    found = asked()(command="findTransactions", addresses=[made_up("one")], tags=["TWO"])
+    found = asked()(command="findTransactions", addresses=[fake_trytes("one")], tags=["TWO"])
     assert found == (200, {"hashes": []})
 
 
 def test_an_old_tag_is_looked_up_when_no_new_one_matches(asked: Ask, tangle: Tangle) -> None:
-    name = tangle.add(replaced("9" * TRANSACTION_TRYTES, obsolete_tag="ANCIENT", trunk=made_up("t"))).hash
+    name = tangle.add(
+        with_fields("9" * TRANSACTION_TRYTES, obsolete_tag="ANCIENT", trunk=fake_trytes("t"))
+    ).hash
     assert asked()(command="findTransactions", tags=["ANCIENT"]) == (200, {"hashes": [name]})
 
 
@@ -166,7 +168,7 @@ def test_an_empty_tag_is_invalid(asked: Ask, tag: str) -> None:
 
 
 def test_an_unknown_transaction_reads_as_nines(asked: Ask) -> None:
-    assert asked()(command="getTrytes", hashes=[made_up("x")]) == (
+    assert asked()(command="getTrytes", hashes=[fake_trytes("x")]) == (
         200,
         {"trytes": ["9" * TRANSACTION_TRYTES]},
     )
@@ -174,7 +176,7 @@ def test_an_unknown_transaction_reads_as_nines(asked: Ask) -> None:
 
 def test_balances_are_strings_as_of_the_solid_milestone(asked: Ask, tangle: Tangle) -> None:
     ask = asked()
-    status, answer = ask(command="getBalances", addresses=[tangle.treasury, made_up("nobody")])
+    status, answer = ask(command="getBalances", addresses=[tangle.treasury, fake_trytes("nobody")])
     assert (status, answer["balances"]) == (200, [str(SUPPLY), "0"])
     assert answer["references"] == [tangle.hash_of(tangle.height(NOW))]
     assert answer["milestoneIndex"] == FIRST_INDEX
@@ -182,10 +184,10 @@ def test_balances_are_strings_as_of_the_solid_milestone(asked: Ask, tangle: Tang
 
 def test_balances_as_seen_from_a_tip_count_what_it_approves(asked: Ask, tangle: Tangle) -> None:
     base = tangle.hash_of(tangle.height(NOW))
-    parts = {"bundle": made_up("b"), "last_index": number(1, 9), "branch": base}
+    parts = {"bundle": fake_trytes("b"), "last_index": number(1, 9), "branch": base}
     empty = "9" * TRANSACTION_TRYTES
     spend = tangle.add(
-        replaced(
+        with_fields(
             empty,
             **parts,
             address=tangle.treasury,
@@ -195,13 +197,16 @@ def test_balances_as_seen_from_a_tip_count_what_it_approves(asked: Ask, tangle: 
         )
     )
     tail = tangle.add(
-        replaced(empty, **parts, address=made_up("shop"), value=number(9, 27), trunk=spend.hash)
+        with_fields(empty, **parts, address=fake_trytes("shop"), value=number(9, 27), trunk=spend.hash)
     )
-    ask, question = asked(), {"command": "getBalances", "addresses": [made_up("shop")]}
+    ask, question = asked(), {"command": "getBalances", "addresses": [fake_trytes("shop")]}
     assert ask(**question)[1]["balances"] == ["0"]
     assert ask(**question, tips=[tail.hash])[1]["balances"] == ["9"]
-    assert ask(**question, tips=[made_up("no")]) == (400, {"error": f"Tip not found: {made_up('no')}"})
-    assert ask(command="wereAddressesSpentFrom", addresses=[tangle.treasury, made_up("shop")])[1] == {
+    assert ask(**question, tips=[fake_trytes("no")]) == (
+        400,
+        {"error": f"Tip not found: {fake_trytes('no')}"},
+    )
+    assert ask(command="wereAddressesSpentFrom", addresses=[tangle.treasury, fake_trytes("shop")])[1] == {
         "states": [True, False]
     }
 
@@ -217,7 +222,7 @@ def test_a_transaction_is_included_once_a_milestone_the_node_has_solid_confirms_
     asked: Ask, tangle: Tangle
 ) -> None:
     name, ask = stored(tangle, "one"), asked()
-    question = {"command": "getInclusionStates", "transactions": [name, made_up("unknown")]}
+    question = {"command": "getInclusionStates", "transactions": [name, fake_trytes("unknown")]}
     assert ask(**question) == (200, {"states": [False, False]})
     tangle.extend(Instant(NOW + 2))
     assert ask(**question) == (200, {"states": [False, False]})
@@ -229,19 +234,19 @@ def test_the_old_release_asks_for_tips_to_look_from(asked: Ask, tangle: Tangle) 
     name, old = stored(tangle, "one"), asked("1.4.1.7")
     question = {"command": "getInclusionStates", "transactions": [name]}
     assert old(**question)[0] == 400
-    assert old(**question, tips=[made_up("no")]) == (400, {"error": "One of the tips is absent"})
+    assert old(**question, tips=[fake_trytes("no")]) == (400, {"error": "One of the tips is absent"})
     assert old(**question, tips=[tangle.hash_of(tangle.height(NOW))]) == (200, {"states": [False]})
     assert old(**question, tips=[name]) == (200, {"states": [True]})
 
 
 def test_a_node_that_lags_says_so_where_it_cannot_answer(asked: Ask) -> None:
     ask = asked()
-    ask.node.suffer(fault("lag", milestones=2), NOW)
+    ask.node.set_fault(fault("lag", milestones=2), NOW)
     assert ask(command="getInclusionStates", transactions=[]) == (400, NOT_SYNCED)
     assert ask(command="checkConsistency", tails=[]) == (400, NOT_SYNCED)
     assert ask(command="getTransactionsToApprove", depth=3) == (400, NOT_SYNCED)
     assert ask(command="getBalances", addresses=[])[0] == 200
-    ask.node.suffer(fault("lag", milestones=1), NOW)
+    ask.node.set_fault(fault("lag", milestones=1), NOW)
     assert ask(command="getInclusionStates", transactions=[])[0] == 200
 
 
@@ -250,14 +255,14 @@ def test_without_a_milestone_since_its_snapshot_a_node_looks_well_and_refuses_wh
     asked: Ask, release: str
 ) -> None:
     ask = asked(release)
-    ask.node.suffer(fault("snapshot"), NOW)
+    ask.node.set_fault(fault("snapshot"), NOW)
     info = ask(command="getNodeInfo")[1]
     assert info["latestMilestoneIndex"] == info["latestSolidSubtangleMilestoneIndex"] == FIRST_INDEX
     assert info.get("lastSnapshottedMilestoneIndex", info["milestoneStartIndex"]) == FIRST_INDEX
     status, refusal = ask(command="getTransactionsToApprove", depth=3)
     assert status == 400
     assert "The subtangle has not been updated yet" in refusal["error"]
-    ask.node.suffer(None, NOW)
+    ask.node.set_fault(None, NOW)
     assert ask(command="getTransactionsToApprove", depth=3)[0] == 200
 
 
@@ -265,22 +270,24 @@ def test_consistency_is_told_with_the_reason(asked: Ask, tangle: Tangle) -> None
     ask, base, empty = asked(), tangle.hash_of(tangle.height(NOW)), "9" * TRANSACTION_TRYTES
     good = stored(tangle, "good")
     assert ask(command="checkConsistency", tails=[good]) == (200, {"state": True, "info": ""})
-    unknown = ask(command="checkConsistency", tails=[made_up("x")])[1]
+    unknown = ask(command="checkConsistency", tails=[fake_trytes("x")])[1]
     assert unknown == {
         "state": False,
-        "info": f"tails are not solid (missing a referenced tx): {made_up('x')}",
+        "info": f"tails are not solid (missing a referenced tx): {fake_trytes('x')}",
     }
     head = tangle.add(
-        replaced(empty, current_index=number(1, 9), last_index=number(1, 9), trunk=base, branch=base)
+        with_fields(empty, current_index=number(1, 9), last_index=number(1, 9), trunk=base, branch=base)
     )
     assert ask(command="checkConsistency", tails=[head.hash])[0] == 400
-    minting = tangle.add(replaced(empty, address=made_up("m"), value=number(5, 27), trunk=base, branch=base))
+    minting = tangle.add(
+        with_fields(empty, address=fake_trytes("m"), value=number(5, 27), trunk=base, branch=base)
+    )
     assert "bundle is invalid" in ask(command="checkConsistency", tails=[minting.hash])[1]["info"]
-    heir = tangle.add(replaced(empty, address=made_up("h"), trunk=minting.hash, branch=base))
+    heir = tangle.add(with_fields(empty, address=fake_trytes("h"), trunk=minting.hash, branch=base))
     assert "inconsistent ledger state" in ask(command="checkConsistency", tails=[heir.hash])[1]["info"]
 
 
 def test_missing_transactions_are_listed(asked: Ask, tangle: Tangle) -> None:
-    tangle.add(replaced("9" * TRANSACTION_TRYTES, trunk=made_up("lost")))
-    assert asked()(command="getMissingTransactions") == (200, {"hashes": [made_up("lost")]})
+    tangle.add(with_fields("9" * TRANSACTION_TRYTES, trunk=fake_trytes("lost")))
+    assert asked()(command="getMissingTransactions") == (200, {"hashes": [fake_trytes("lost")]})
     assert asked()(command="getNodeInfo")[1]["transactionsToRequest"] == 1

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from nodegate.tools.lab import iri
-from nodegate.tools.lab.answers import Rejected
+from nodegate.tools.lab.outcomes import Rejected
 
 
 @pytest.mark.parametrize(
@@ -31,9 +31,9 @@ def test_a_hash_of_nines_is_no_search_term(asked: Callable[..., Any]) -> None:
 
 def test_a_thousand_items_are_enough(asked: Callable[..., Any]) -> None:
     node = asked().node
-    assert len(iri.texts(node, {"uris": ["u"] * 1000}, "uris")) == 1000
+    assert len(iri.strings(node, {"uris": ["u"] * 1000}, "uris")) == 1000
     with pytest.raises(Rejected) as caught:
-        iri.texts(node, {"uris": ["u"] * 1001}, "uris")
+        iri.strings(node, {"uris": ["u"] * 1001}, "uris")
     assert caught.value.reply.document == {"exception": "Could not complete request"}
 
 

@@ -10,20 +10,20 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.answers import Work
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.iri import RELEASES, SERIALISED
 from nodegate.tools.lab.iri_commands import COMMANDS
-from nodegate.tools.lab.tangle import FIRST_INDEX, HISTORY, OLD_REFERENCE, Tangle
+from nodegate.tools.lab.outcomes import Work
+from nodegate.tools.lab.tangle import FIRST_INDEX, HISTORY_MILESTONES, OLD_REFERENCE, Tangle
 from nodegate.tools.lab.transaction import (
     SUPPLY,
     TRANSACTION_TRYTES,
+    fake_trytes,
     field,
-    made_up,
     number,
-    parsed,
-    replaced,
+    parse,
     value_of,
+    with_fields,
 )
 
 NOW = Instant(1_600_000_000.0)
@@ -35,7 +35,7 @@ def test_a_transaction_goes_the_whole_way_from_tips_to_confirmation(asked: Ask, 
     ask = asked(remote_limited=frozenset())
     _, tips = ask(command="getTransactionsToApprove", depth=3)
     trunk, branch = tips["trunkTransaction"], tips["branchTransaction"]
-    body = replaced(EMPTY, address=made_up("me"), obsolete_tag="HELLO", bundle=made_up("b"))
+    body = with_fields(EMPTY, address=fake_trytes("me"), obsolete_tag="HELLO", bundle=fake_trytes("b"))
     _, answer = ask(
         command="attachToTangle",
         trunkTransaction=trunk,
@@ -49,8 +49,8 @@ def test_a_transaction_goes_the_whole_way_from_tips_to_confirmation(asked: Ask, 
     assert value_of(field(attached, "attached_at")) == int(NOW * 1000)
     assert ask(command="storeTransactions", trytes=[attached]) == (200, {})
     assert ask(command="broadcastTransactions", trytes=[attached]) == (200, {})
-    name = parsed(attached).hash
-    assert ask(command="findTransactions", addresses=[made_up("me")])[1] == {"hashes": [name]}
+    name = parse(attached).hash
+    assert ask(command="findTransactions", addresses=[fake_trytes("me")])[1] == {"hashes": [name]}
     assert ask(command="getTrytes", hashes=[name])[1] == {"trytes": [attached]}
     tangle.extend(Instant(NOW + 1))
     ask.now = Instant(NOW + 1)
@@ -60,19 +60,19 @@ def test_a_transaction_goes_the_whole_way_from_tips_to_confirmation(asked: Ask, 
 def test_only_what_is_broadcast_is_known_to_other_nodes(asked: Ask) -> None:
     one, other = asked(remote_limited=frozenset()), asked()
     other.node.name = "other"
-    trytes = replaced(EMPTY, trunk=made_up("trunk"), address=made_up("me"))
-    name = parsed(trytes).hash
+    trytes = with_fields(EMPTY, trunk=fake_trytes("trunk"), address=fake_trytes("me"))
+    name = parse(trytes).hash
     assert one(command="storeTransactions", trytes=[trytes]) == (200, {})
-    assert one(command="findTransactions", addresses=[made_up("me")])[1] == {"hashes": [name]}
-    assert other(command="findTransactions", addresses=[made_up("me")])[1] == {"hashes": []}
+    assert one(command="findTransactions", addresses=[fake_trytes("me")])[1] == {"hashes": [name]}
+    assert other(command="findTransactions", addresses=[fake_trytes("me")])[1] == {"hashes": []}
     assert other(command="getTrytes", hashes=[name])[1] == {"trytes": [EMPTY]}
     assert one(command="broadcastTransactions", trytes=[trytes]) == (200, {})
     assert other(command="getTrytes", hashes=[name])[1] == {"trytes": [trytes]}
 
 
 def test_a_bundle_is_chained_head_first_and_returned_tail_first(asked: Ask) -> None:
-    ask, trunk, branch = asked(remote_limited=frozenset()), made_up("trunk"), made_up("branch")
-    bodies = [replaced(EMPTY, current_index=number(at, 9), last_index=number(1, 9)) for at in (1, 0)]
+    ask, trunk, branch = asked(remote_limited=frozenset()), fake_trytes("trunk"), fake_trytes("branch")
+    bodies = [with_fields(EMPTY, current_index=number(at, 9), last_index=number(1, 9)) for at in (1, 0)]
     _, answer = ask(
         command="attachToTangle",
         trunkTransaction=trunk,
@@ -80,7 +80,7 @@ def test_a_bundle_is_chained_head_first_and_returned_tail_first(asked: Ask) -> N
         minWeightMagnitude=9,
         trytes=bodies,
     )
-    tail, head = map(parsed, answer["trytes"])
+    tail, head = map(parse, answer["trytes"])
     assert (tail.current_index, head.current_index) == (0, 1)
     assert (head.trunk, head.branch) == (trunk, branch)
     assert (tail.trunk, tail.branch) == (head.hash, trunk)
@@ -88,7 +88,7 @@ def test_a_bundle_is_chained_head_first_and_returned_tail_first(asked: Ask) -> N
 
 def test_attaching_takes_as_long_as_there_are_transactions(asked: Ask) -> None:
     ask = asked(remote_limited=frozenset(), work=Seconds(0.5))
-    ask(command="attachToTangle", trunkTransaction=made_up("t"), branchTransaction=made_up("b"), minWeightMagnitude=9, trytes=[EMPTY] * 3)  # fmt: skip
+    ask(command="attachToTangle", trunkTransaction=fake_trytes("t"), branchTransaction=fake_trytes("b"), minWeightMagnitude=9, trytes=[EMPTY] * 3)  # fmt: skip
     assert ask.held == [1.5]
 
 
@@ -109,7 +109,7 @@ def test_a_depth_that_is_text_is_invalid(asked: Ask) -> None:
 
 @pytest.mark.parametrize("reference", [OLD_REFERENCE, "oldest milestone"])
 def test_an_old_reference_holds_the_lock_for_long(asked: Ask, tangle: Tangle, reference: str) -> None:
-    name = tangle.hash_of(FIRST_INDEX - HISTORY + 1) if " " in reference else reference
+    name = tangle.hash_of(FIRST_INDEX - HISTORY_MILESTONES + 1) if " " in reference else reference
     ask = asked(stall=Seconds(20.0), walk=Seconds(0.02))
     assert ask(command="getTransactionsToApprove", depth=3, reference=name)[0] == 200
     assert (
@@ -128,7 +128,7 @@ def test_a_node_without_the_weakness_refuses_an_old_reference_at_once(asked: Ask
 
 
 def test_an_unknown_reference_is_refused_by_the_new_release_and_ignored_by_the_old(asked: Ask) -> None:
-    question = {"command": "getTransactionsToApprove", "depth": 3, "reference": made_up("no")}
+    question = {"command": "getTransactionsToApprove", "depth": 3, "reference": fake_trytes("no")}
     assert asked()(**question) == (400, {"error": "reference transaction not found"})
     assert asked("1.4.1.7")(**question)[0] == 200
 
@@ -145,7 +145,7 @@ def test_a_reference_is_among_what_is_to_be_approved(asked: Ask, tangle: Tangle)
         ("A", "Error: Invalid trytes input"),
         (EMPTY, "Error: Invalid transaction: not attached"),
         (
-            replaced(EMPTY, value=number(SUPPLY + 1, 27), trunk=made_up("t")),
+            with_fields(EMPTY, value=number(SUPPLY + 1, 27), trunk=fake_trytes("t")),
             "Error: Invalid transaction value",
         ),
     ],
@@ -155,22 +155,22 @@ def test_a_bad_transaction_is_not_stored_and_the_node_says_why(asked: Ask, body:
 
 
 def test_a_bad_transaction_is_dropped_from_a_broadcast_in_silence(asked: Ask, tangle: Tangle) -> None:
-    good = replaced(EMPTY, trunk=tangle.hash_of(tangle.height(NOW)))
+    good = with_fields(EMPTY, trunk=tangle.hash_of(tangle.height(NOW)))
     assert asked()(command="broadcastTransactions", trytes=[EMPTY, good]) == (200, {})
-    assert tangle.get(parsed(good).hash) is not None
+    assert tangle.get(parse(good).hash) is not None
 
 
 def test_exactly_the_synchronized_commands_share_the_lock(asked: Ask) -> None:
     params = {
         "hashes": [], "trytes": [], "addresses": [], "transactions": [], "tips": [], "tails": [], "uris": [],
         "depth": 3, "minWeightMagnitude": 9, "threshold": 100, "limit": 1,
-        "trunkTransaction": made_up("t"), "branchTransaction": made_up("b"),
+        "trunkTransaction": fake_trytes("t"), "branchTransaction": fake_trytes("b"),
     }  # fmt: skip
     works = {}
     for release, name in product(RELEASES, COMMANDS):
         body, headers = json.dumps({**params, "command": name}).encode(), {"x-iota-api-version": "1"}
         request = Request(method="POST", target="/", headers=headers, body=body, keep_alive=True)
-        _, work = asked(release, remote_limited=frozenset()).node.admit(request, NOW)
+        _, work = asked(release, remote_limited=frozenset()).node.dispatch(request, NOW)
         works |= {name: work} if isinstance(work, Work) else {}
     assert works.keys() == COMMANDS.keys()
     assert {name for name, work in works.items() if work.serialised} == SERIALISED

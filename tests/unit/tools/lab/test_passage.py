@@ -65,8 +65,8 @@ async def test_a_plug_in_that_breaks_off_ends_the_clients_connection() -> None:
 
 @pytest.mark.parametrize("text", ["mqtt/v1", "=http://127.0.0.1:1", "mqtt/v1=127.0.0.1:1"])
 async def test_a_plug_in_without_route_or_url_is_named(text: str) -> None:
-    from nodegate.cli.lab import _plugin
+    from nodegate.cli.lab import _parse_plugin
     from nodegate.common.errors import BadDocument
 
     with pytest.raises(BadDocument, match="--plugin"):
-        _plugin(text)
+        _parse_plugin(text)

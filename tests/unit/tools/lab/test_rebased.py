@@ -17,12 +17,12 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Instant, Node, Reading, Seconds
 from nodegate.nodes.kinds.rebased import Rebased
 from nodegate.tools.lab import rebased
-from nodegate.tools.lab.answers import Reply
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import Reply
 from nodegate.tools.lab.rebased import METHODS, VERSION, RebasedNode
 from nodegate.tools.lab.rebased_ledger import GENESIS_BALANCE, GENESIS_COINS, Ledger
-from nodegate.tools.lab.rebased_transaction import base58, decode, sized
+from nodegate.tools.lab.rebased_transaction import base58, decode, length_prefixed
 
 NOW = Instant(1_780_000_000.0)
 LATER = Instant(NOW + 2)
@@ -48,7 +48,7 @@ def sent(
     node: RebasedNode, body: bytes, target: str = "/", method: str = "POST", now: Instant = NOW
 ) -> tuple[int, bytes]:
     request = Request(method=method, target=target, headers={}, body=body, keep_alive=True)
-    _, reply = node.admit(request, now)
+    _, reply = node.dispatch(request, now)
     assert isinstance(reply, Reply)
     return reply.status, node.encode(reply, Seconds(0.0))
 
@@ -67,14 +67,14 @@ def reference(coin: dict[str, str]) -> bytes:
     for letter in coin["digest"]:
         number = number * 58 + BASE58.index(letter)
     version = int(coin["version"]).to_bytes(8, "little")
-    return bytes.fromhex(coin["coinObjectId"][2:]) + version + sized(number.to_bytes(32))
+    return bytes.fromhex(coin["coinObjectId"][2:]) + version + length_prefixed(number.to_bytes(32))
 
 
 def transfer(node: RebasedNode, *, budget: int = 10_000_000, now: Instant = NOW) -> str:
     """A transaction that gives the sender's second coin away and pays with the first."""
     pays, given_away = call(node, "iotax_getCoins", SENDER, None, None, 2, now=now)["data"]
     sender, recipient = (bytes.fromhex(each[2:]) for each in (SENDER, RECIPIENT))
-    inputs = b"\2\0" + sized(recipient) + b"\1\0" + reference(given_away)
+    inputs = b"\2\0" + length_prefixed(recipient) + b"\1\0" + reference(given_away)
     command = b"\1\1\1\1\1\0\1\0\0"  # transfer input 1 to input 0
     gas = b"\1" + reference(pays) + sender + (1000).to_bytes(8, "little") + budget.to_bytes(8, "little")
     return base64.b64encode(b"\0\0" + inputs + command + sender + gas + b"\0").decode()
@@ -173,18 +173,18 @@ def test_a_probe_sees_each_fault(ledger: Ledger) -> None:
     well = reading(node)
     assert well.height is not None
     assert (well.head_time, well.features) == (NOW, ("history",))
-    node.suffer(fault("lag", milestones=60), NOW)
+    node.set_fault(fault("lag", milestones=60), NOW)
     assert reading(node).height == well.height - 60
-    node.suffer(fault("lie", milestones=60), NOW)
+    node.set_fault(fault("lie", milestones=60), NOW)
     assert reading(node).height == well.height + 60
-    node.suffer(fault("pruned"), NOW)
+    node.set_fault(fault("pruned"), NOW)
     assert reading(node).features == ()
-    node.suffer(fault("wrong-chain"), NOW)
+    node.set_fault(fault("wrong-chain"), NOW)
     assert reading(node).chain != well.chain
-    node.suffer(fault("frozen"), NOW)
+    node.set_fault(fault("frozen"), NOW)
     ledger.extend(LATER)
     assert reading(node, LATER).head_time == NOW
-    node.suffer(None, NOW)
+    node.set_fault(None, NOW)
     assert reading(node, LATER).height == well.height + 1
 
 
@@ -269,7 +269,7 @@ def test_a_checkpoint_is_found_by_number_and_digest_while_the_node_has_it(ledger
     assert call(node, "iota_getCheckpoint", found["digest"]) == found
     before = call(node, "iota_getCheckpoint", str(top - 21))
     assert (found["previousDigest"], int(found["timestampMs"])) == (before["digest"], (NOW - 40) * 1000)
-    node.suffer(fault("pruned", milestones=20), NOW)
+    node.set_fault(fault("pruned", milestones=20), NOW)
     for wanted in (str(top - 20), found["digest"], str(top + 1), "no digest"):
         assert call(node, "iota_getCheckpoint", wanted)["code"] == -32602
     assert call(node, "iota_getCheckpoint", str(top - 19))["sequenceNumber"] == str(top - 19)
@@ -307,7 +307,7 @@ def test_a_transaction_has_its_checkpoint_once_there_is_one_and_goes_with_it(led
     ledger.extend(LATER)
     found = call(node, "iota_getTransactionBlock", digest, now=LATER)
     assert (found["checkpoint"], found["timestampMs"]) == (str(node.height(LATER)), str(int(LATER) * 1000))
-    node.suffer(fault("pruned", milestones=1), NOW)
+    node.set_fault(fault("pruned", milestones=1), NOW)
     assert call(node, "iota_isTransactionIndexedOnNode", digest, now=LATER) is True
     ledger.extend(Instant(LATER + 2))
     assert call(node, "iota_isTransactionIndexedOnNode", digest, now=Instant(LATER + 2)) is False

@@ -18,8 +18,8 @@ from nodegate.tools.lab.rebased_ledger import (
     Effects,
     Executed,
     Ledger,
-    checked,
     execute,
+    validate_inputs,
 )
 from nodegate.tools.lab.rebased_transaction import Transaction
 
@@ -53,7 +53,7 @@ def made(
 
 def done(ledger: Ledger, *commands: dict[str, Any], **given: Any) -> Effects:
     transaction = made(ledger, *commands, **given)
-    return execute(transaction, checked(transaction, ledger))
+    return execute(transaction, validate_inputs(transaction, ledger))
 
 
 def left(effects: Effects, identity: str) -> tuple[str | None, int]:
@@ -113,7 +113,7 @@ def test_a_command_that_fails_is_named_and_only_the_computation_is_paid(
 
 def test_a_budget_has_to_cover_all_that_it_costs(ledger: Ledger) -> None:
     transaction = made(ledger)
-    coins = checked(transaction, ledger)
+    coins = validate_inputs(transaction, ledger)
     assert execute(replace(transaction, budget=COMPUTATION), coins).error is None
     assert execute(replace(transaction, budget=COMPUTATION - 1), coins).error == "InsufficientGas"
 
@@ -134,17 +134,17 @@ def test_what_no_node_would_sign_is_refused(ledger: Ledger) -> None:
         ({"inputs": (replace(theirs.ref, version=9),)}, "current version: 1"),
     ):
         with pytest.raises(Refused, match=words):
-            checked(replace(transaction, **changes), ledger)
-    checked(replace(transaction, budget=GENESIS_BALANCE), ledger)
+            validate_inputs(replace(transaction, **changes), ledger)
+    validate_inputs(replace(transaction, budget=GENESIS_BALANCE), ledger)
 
 
 def test_memory_is_bounded_and_totals_go_on(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rebased_ledger, "KEPT_TRANSACTIONS", 2)
-    monkeypatch.setattr(rebased_ledger, "KEPT_ADDRESSES", 2)
+    monkeypatch.setattr(rebased_ledger, "RETAINED_TRANSACTIONS", 2)
+    monkeypatch.setattr(rebased_ledger, "RETAINED_ADDRESSES", 2)
     height = ledger.height(NOW)
     for place in range(3):
         transaction = replace(made(ledger), digest=f"d{place}")
-        outcome = execute(transaction, checked(transaction, ledger))
+        outcome = execute(transaction, validate_inputs(transaction, ledger))
         ledger.add(
             Executed(transaction=transaction, raw=b"", signatures=(), outcome=outcome, node="n",
                      checkpoint=height + 1 + place // 2)
@@ -165,7 +165,7 @@ def test_a_coin_that_was_given_away_is_the_others(ledger: Ledger) -> None:
     _, given, *_ = own(ledger)
     give = {"TransferObjects": ([FIRST], SECOND)}
     transaction = made(ledger, give, inputs=(given.ref, TO))
-    outcome = execute(transaction, checked(transaction, ledger))
+    outcome = execute(transaction, validate_inputs(transaction, ledger))
     ledger.add(
         Executed(transaction=transaction, raw=b"", signatures=(), outcome=outcome, node="n", checkpoint=1)
     )

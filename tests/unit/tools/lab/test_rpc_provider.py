@@ -49,7 +49,7 @@ async def test_only_who_has_the_key_is_served(provider: LabProvider) -> None:
 
 async def test_calls_that_it_does_not_offer_are_refused_one_by_one(provider: LabProvider) -> None:
     provider.terms = replace(
-        provider.terms, lacks=frozenset({"trace_block"}), max_block_range=100, max_batch=3
+        provider.terms, unsupported=frozenset({"trace_block"}), max_block_range=100, max_batch=3
     )
     batch = [
         call("trace_block", "0x1", identity=1),

@@ -13,17 +13,17 @@ import pytest
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.tangle import OLD_REFERENCE
-from nodegate.tools.lab.transaction import made_up
+from nodegate.tools.lab.transaction import fake_trytes
 from support import until
 
 Connect = Callable[..., Any]
 INFO = b'{"command":"getNodeInfo"}'
 APPROVE = {"command": "getTransactionsToApprove", "depth": 3}
-FIND = {"command": "findTransactions", "addresses": [made_up("x")]}
+FIND = {"command": "findTransactions", "addresses": [fake_trytes("x")]}
 ATTACH = {
     "command": "attachToTangle",
-    "trunkTransaction": made_up("t"),
-    "branchTransaction": made_up("b"),
+    "trunkTransaction": fake_trytes("t"),
+    "branchTransaction": fake_trytes("b"),
     "minWeightMagnitude": 9,
     "trytes": ["9" * 2673],
 }

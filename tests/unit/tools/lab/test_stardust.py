@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Instant, Node, Reading, Seconds
 from nodegate.nodes.kinds.hornet import Hornet
-from nodegate.tools.lab.answers import Reply
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.outcomes import Reply
 from nodegate.tools.lab.stardust import RAW, Stardust, StardustNode, issued_by
 from nodegate.tools.lab.stardust_blocks import Block, TaggedData, decode, from_document
 
@@ -49,7 +49,7 @@ def asked(
     **headers: str,
 ) -> tuple[int, bytes]:
     named = {name.replace("_", "-"): value for name, value in headers.items()}
-    _, reply = node.admit(
+    _, reply = node.dispatch(
         Request(method=method, target=target, headers=named, body=body, keep_alive=True), now
     )
     assert isinstance(reply, Reply)
@@ -152,7 +152,7 @@ def test_each_fault_is_seen_in_the_info(node: StardustNode) -> None:
     assert (well.height, well.claimed_tip, well.healthy) == (node.height(NOW), node.height(NOW), True)
     seen = {}
     for name in ("lag", "lie", "wrong-chain", "snapshot", "unhealthy"):
-        node.suffer(fault(name), NOW)
+        node.set_fault(fault(name), NOW)
         seen[name] = reading(node)
     assert well.height is not None
     assert (seen["lag"].height, seen["lag"].claimed_tip) == (well.height - 20, well.height)
@@ -163,7 +163,7 @@ def test_each_fault_is_seen_in_the_info(node: StardustNode) -> None:
 
 
 def test_a_frozen_node_stands_still_and_calls_itself_healthy(node: StardustNode, network: Stardust) -> None:
-    node.suffer(fault("frozen"), NOW)
+    node.set_fault(fault("frozen"), NOW)
     network.extend(Instant(NOW + 2))
     later = reading(node, Instant(NOW + 2))
     assert (later.height, later.healthy) == (reading(node).height, True)
@@ -172,7 +172,7 @@ def test_a_frozen_node_stands_still_and_calls_itself_healthy(node: StardustNode,
 def test_a_pruned_node_has_its_last_milestones_only(node: StardustNode) -> None:
     newest = node.height(NOW)
     assert core(node, f"milestones/by-index/{newest - 10}")["index"] == newest - 10
-    node.suffer(fault("pruned", milestones=10), NOW)
+    node.set_fault(fault("pruned", milestones=10), NOW)
     assert core(node, "info")["status"]["pruningIndex"] == newest - 10
     assert asked(node, f"/api/core/v2/milestones/by-index/{newest - 10}")[0] == 404
     assert core(node, f"milestones/by-index/{newest - 9}")["index"] == newest - 9
@@ -181,10 +181,10 @@ def test_a_pruned_node_has_its_last_milestones_only(node: StardustNode) -> None:
 def test_a_node_that_is_three_milestones_behind_serves_no_tips_and_takes_no_blocks(
     node: StardustNode,
 ) -> None:
-    node.suffer(fault("lag", milestones=2), NOW)
+    node.set_fault(fault("lag", milestones=2), NOW)
     assert asked(node, "/api/core/v2/tips")[0] == 200
     assert sent(node, HELLO)[0] == 201
-    node.suffer(fault("lag", milestones=3), NOW)
+    node.set_fault(fault("lag", milestones=3), NOW)
     assert asked(node, "/api/core/v2/tips")[0] == 503
     assert sent(node, HELLO)[0] == 503
 
@@ -207,7 +207,7 @@ def test_an_unplugged_node_has_no_indexer(node: StardustNode) -> None:
     outputs = "/api/indexer/v1/outputs/basic?address=x"
     status, body = asked(node, outputs)
     assert (status, json.loads(body)["items"]) == (200, [])
-    node.suffer(fault("unplugged"), NOW)
+    node.set_fault(fault("unplugged"), NOW)
     assert asked(node, outputs)[0] == 404
 
 
@@ -226,9 +226,9 @@ ID, TAG = "0x" + "01" * 32, {"type": 5, "tag": "0x01"}
         ({"payload": {"type": 6}}, "takes tagged data (5) only"),
         ({"payload": TAG | {"tag": "0x" + "00" * 65}}, "the tag has more than 64 bytes"),
         ({"payload": TAG | {"data": "0x" + "00" * 32_768}}, "the block has more than 32768 bytes"),
-        ({"payload": TAG | {"data": "00"}}, "hexadecimal with 0x before it"),
-        ({"nonce": str(2**64)}, "the nonce is not a number of 64 bits"),
-        ({"nonce": "-1"}, "the nonce is not a number of 64 bits"),
+        ({"payload": TAG | {"data": "00"}}, "0x-prefixed hexadecimal string"),
+        ({"nonce": str(2**64)}, "the nonce is not a string with a 64-bit number"),
+        ({"nonce": "-1"}, "the nonce is not a string with a 64-bit number"),
     ],
 )
 def test_each_rule_for_blocks_is_named(changes: dict[str, Any], words: str) -> None:

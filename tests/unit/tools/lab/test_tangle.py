@@ -4,15 +4,15 @@ import pytest
 
 from nodegate.common.model import Instant
 from nodegate.tools.lab import tangle as tangle_module
-from nodegate.tools.lab.tangle import FIRST_INDEX, HISTORY, OLD_REFERENCE, Tangle
+from nodegate.tools.lab.tangle import FIRST_INDEX, HISTORY_MILESTONES, OLD_REFERENCE, Tangle
 from nodegate.tools.lab.transaction import (
     NULL_HASH,
     SUPPLY,
     TRANSACTION_TRYTES,
     Transaction,
-    made_up,
+    fake_trytes,
     number,
-    replaced,
+    with_fields,
 )
 
 NOW = Instant(1_600_000_000.0)
@@ -21,13 +21,13 @@ NOW = Instant(1_600_000_000.0)
 def trytes(
     name: str, *, trunk: str, branch: str, value: int = 0, index: int = 0, last: int = 0, bundle: str = ""
 ) -> str:
-    return replaced(
+    return with_fields(
         "9" * TRANSACTION_TRYTES,
-        address=made_up(name),
+        address=fake_trytes(name),
         value=number(value, 27),
         current_index=number(index, 9),
         last_index=number(last, 9),
-        bundle=made_up(bundle or f"bundle of {name}"),
+        bundle=fake_trytes(bundle or f"bundle of {name}"),
         trunk=trunk,
         branch=branch,
         tag=name.upper().replace(" ", "9"),
@@ -42,7 +42,7 @@ def transfer(tangle: Tangle, source: str, target: str, value: int, *, given: str
     """A bundle of two: `value` from the address `source` to the one made up from `target`. Tail first."""
     base, bundle = newest(tangle), f"{source[:9]} to {target} {value}"
     spend = tangle.add(
-        replaced(
+        with_fields(
             trytes("spend", trunk=base, branch=base, value=-value, index=1, last=1, bundle=bundle),
             address=source,
         )
@@ -56,7 +56,7 @@ def transfer(tangle: Tangle, source: str, target: str, value: int, *, given: str
 def test_history_ends_now_at_the_first_index(tangle: Tangle) -> None:
     assert (tangle.height(NOW), tangle.time_of(FIRST_INDEX)) == (FIRST_INDEX, int(NOW))
     assert tangle.height(Instant(NOW - 2.0)) == FIRST_INDEX - 1
-    assert tangle.height(Instant(0.0)) == FIRST_INDEX - HISTORY + 1
+    assert tangle.height(Instant(0.0)) == FIRST_INDEX - HISTORY_MILESTONES + 1
 
 
 def test_the_same_seed_makes_the_same_network(tangle: Tangle) -> None:
@@ -88,11 +88,11 @@ def test_an_unknown_milestone_has_a_made_up_hash_that_stays(tangle: Tangle) -> N
 def test_a_transaction_is_found_by_each_of_its_fields(tangle: Tangle) -> None:
     base = newest(tangle)
     held = tangle.add(trytes("one", trunk=base, branch=base))
-    assert tangle.find("address", [made_up("one")]) == {held.hash}
+    assert tangle.find("address", [fake_trytes("one")]) == {held.hash}
     assert tangle.find("bundle", [held.bundle]) == {held.hash}
     assert tangle.find("tag", [held.tag]) == {held.hash}
     assert held.hash in tangle.find("approvee", [base])
-    assert tangle.find("address", [made_up("nobody")]) == set()
+    assert tangle.find("address", [fake_trytes("nobody")]) == set()
 
 
 def test_the_next_milestone_confirms_a_tip_and_all_it_approves(tangle: Tangle) -> None:
@@ -120,29 +120,29 @@ def test_many_tips_are_all_confirmed_after_as_many_milestones(tangle: Tangle) ->
 def test_iotas_move_when_a_bundle_is_confirmed_and_none_are_made_or_lost(tangle: Tangle) -> None:
     before = tangle.height(NOW)
     transfer(tangle, tangle.treasury, "shop", 1000)
-    assert tangle.balance(made_up("shop"), before) == 0
+    assert tangle.balance(fake_trytes("shop"), before) == 0
     after = tangle.extend(Instant(NOW + 1))
-    assert tangle.balance(made_up("shop"), after) == 1000
+    assert tangle.balance(fake_trytes("shop"), after) == 1000
     assert tangle.balance(tangle.treasury, after) == SUPPLY - 1000
     assert tangle.balance(tangle.treasury, before) == SUPPLY  # as a node that lags sees it
     assert tangle.treasury in tangle.spent
-    assert made_up("shop") not in tangle.spent
+    assert fake_trytes("shop") not in tangle.spent
 
 
 def test_a_bundle_that_spends_what_is_not_there_is_never_confirmed(tangle: Tangle) -> None:
-    tail, _ = transfer(tangle, made_up("poor"), "thief", 5)
+    tail, _ = transfer(tangle, fake_trytes("poor"), "thief", 5)
     assert not tangle.is_consistent([tail.hash])
     for step in range(3):
         tangle.extend(Instant(NOW + 1 + step))
     assert tangle.confirmed.get(tail.hash) is None
-    assert tangle.balance(made_up("thief"), tangle.height(Instant(NOW + 9))) == 0
+    assert tangle.balance(fake_trytes("thief"), tangle.height(Instant(NOW + 9))) == 0
 
 
 def test_a_bundle_with_a_missing_part_is_not_whole(tangle: Tangle) -> None:
-    tail, _ = transfer(tangle, tangle.treasury, "shop", 5, given=made_up("elsewhere"))
+    tail, _ = transfer(tangle, tangle.treasury, "shop", 5, given=fake_trytes("elsewhere"))
     assert tangle.bundle_of(tail) == []
     assert not tangle.is_solid(tail.hash)
-    assert list(tangle.missing) == [made_up("elsewhere")]
+    assert list(tangle.missing) == [fake_trytes("elsewhere")]
     assert len(tangle.missing) == 1
 
 
@@ -164,7 +164,7 @@ def test_storing_twice_changes_nothing(tangle: Tangle) -> None:
     counts = (len(tangle.tips), len(tangle.missing))
     tangle.add(text)
     assert (len(tangle.tips), len(tangle.missing)) == counts
-    assert len(tangle.find("address", [made_up("twice")])) == 1
+    assert len(tangle.find("address", [fake_trytes("twice")])) == 1
 
 
 def test_ages_tell_old_references_from_pending_and_unknown_ones(tangle: Tangle) -> None:
@@ -172,13 +172,13 @@ def test_ages_tell_old_references_from_pending_and_unknown_ones(tangle: Tangle) 
     pending = tangle.add(trytes("pending", trunk=base, branch=base))
     assert tangle.age_of(base) == FIRST_INDEX
     assert tangle.age_of(pending.hash) == 0
-    assert tangle.age_of(made_up("unknown")) is None
+    assert tangle.age_of(fake_trytes("unknown")) is None
     assert tangle.age_of(OLD_REFERENCE) == 1
 
 
 def test_memory_is_bounded_and_the_newest_survive(tangle: Tangle, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tangle_module, "KEPT_TRANSACTIONS", 20)
-    oldest = tangle.hash_of(FIRST_INDEX - HISTORY + 1)
+    monkeypatch.setattr(tangle_module, "RETAINED_TRANSACTIONS", 20)
+    oldest = tangle.hash_of(FIRST_INDEX - HISTORY_MILESTONES + 1)
     issued = tangle.extend(Instant(NOW + 1))
     assert tangle.get(oldest) is None
     assert tangle.get(tangle.hash_of(issued)) is not None

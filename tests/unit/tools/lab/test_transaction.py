@@ -12,69 +12,73 @@ from nodegate.tools.lab.transaction import (
     TRANSACTION_TRYTES,
     attached,
     curl,
+    fake_trytes,
     field,
     is_trytes,
-    made_up,
     milestone,
     number,
-    parsed,
-    replaced,
+    parse,
     value_of,
+    with_fields,
 )
 
 EMPTY = "9" * TRANSACTION_TRYTES
 
 
 def test_fields_are_read_from_where_they_are_written() -> None:
-    trytes = replaced(
+    trytes = with_fields(
         EMPTY,
-        address=made_up("address"),
+        address=fake_trytes("address"),
         value=number(-SUPPLY, 27),
         tag="TAG",
         current_index=number(1, 9),
         last_index=number(2, 9),
-        bundle=made_up("bundle"),
-        trunk=made_up("trunk"),
-        branch=made_up("branch"),
+        bundle=fake_trytes("bundle"),
+        trunk=fake_trytes("trunk"),
+        branch=fake_trytes("branch"),
     )
     assert len(trytes) == TRANSACTION_TRYTES
-    read = parsed(trytes)
-    assert (read.address, read.value, read.bundle) == (made_up("address"), -SUPPLY, made_up("bundle"))
-    assert (read.trunk, read.branch, read.tag) == (made_up("trunk"), made_up("branch"), "TAG".ljust(27, "9"))
+    read = parse(trytes)
+    assert (read.address, read.value, read.bundle) == (fake_trytes("address"), -SUPPLY, fake_trytes("bundle"))
+    assert (read.trunk, read.branch, read.tag) == (
+        fake_trytes("trunk"),
+        fake_trytes("branch"),
+        "TAG".ljust(27, "9"),
+    )
     assert (read.current_index, read.last_index) == (1, 2)
 
 
 def test_a_transaction_is_named_by_the_curl_hash_of_all_its_trytes() -> None:
-    trytes = replaced(EMPTY, tag="X")
-    assert parsed(trytes).hash == curl(trytes)
+    trytes = with_fields(EMPTY, tag="X")
+    assert parse(trytes).hash == curl(trytes)
 
 
 def test_attaching_takes_the_old_tag_only_when_there_is_no_new_one() -> None:
-    old = replaced(EMPTY, obsolete_tag="OLD")
-    both = replaced(old, tag="NEW")
+    old = with_fields(EMPTY, obsolete_tag="OLD")
+    both = with_fields(old, tag="NEW")
     how: dict[str, Any] = {
-        "trunk": made_up("t"),
-        "branch": made_up("b"),
+        "trunk": fake_trytes("t"),
+        "branch": fake_trytes("b"),
         "milliseconds": 5,
-        "nonce": made_up("n", 27),
+        "nonce": fake_trytes("n", 27),
     }
     assert field(attached(old, **how), "tag").startswith("OLD")
     assert field(attached(both, **how), "tag").startswith("NEW")
 
 
 def test_a_milestone_carries_its_index_in_its_tag() -> None:
-    made = parsed(
+    made = parse(
         milestone(
-            coordinator=made_up("c"),
+            coordinator=fake_trytes("c"),
             index=77,
-            trunk=made_up("t"),
-            branch=made_up("b"),
-            bundle=made_up("x"),
+            trunk=fake_trytes("t"),
+            branch=fake_trytes("b"),
+            bundle=fake_trytes("x"),
             seconds=9,
         )
     )
     assert made.tag == number(77, 27)
-    assert made.address == made_up("c")
+    assert made.address == fake_trytes("c")
 
 
 TRYTES = st.text(alphabet=ALPHABET, max_size=200)
@@ -145,9 +149,9 @@ def test_a_number_that_does_not_fit_is_refused() -> None:
 
 
 def test_made_up_trytes_are_the_same_for_the_same_seed_and_differ_otherwise() -> None:
-    assert made_up("a") == made_up("a") != made_up("b")
-    assert is_trytes(made_up("a"), 81)
-    assert set(made_up("long", 5000)) == set(ALPHABET)
+    assert fake_trytes("a") == fake_trytes("a") != fake_trytes("b")
+    assert is_trytes(fake_trytes("a"), 81)
+    assert set(fake_trytes("long", 5000)) == set(ALPHABET)
 
 
 @pytest.mark.parametrize("text", ["a", "A1", None, 5, ["A"], "A\n"])

@@ -5,7 +5,7 @@ from typing import Any
 from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.evm import LOGS, token
+from nodegate.tools.lab.evm import LOGS_PER_BLOCK, token
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until
 
@@ -24,7 +24,9 @@ async def test_subscribers_hear_of_each_block_and_its_logs_until_the_node_dies()
             assert await ask(socket, "eth_chainId") == "0x539"
             assert (await ask(socket, "eth_subscribe", "nothing"))["code"] == -32602
             heads = await ask(socket, "eth_subscribe", "newHeads")
-            every = {"address": [token(number) for number in range(0, 1000, LOGS)]}  # one in each block
+            every = {
+                "address": [token(number) for number in range(0, 1000, LOGS_PER_BLOCK)]
+            }  # one in each block
             await ask(socket, "eth_subscribe", "logs", every)
             told: dict[bool, list[dict[str, Any]]] = {True: [], False: []}
             while min(map(len, told.values())) < 4:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
-from nodegate.tools.openstack.cloud import connect, in_words, log_in
+from nodegate.tools.openstack.cloud import connect, log_in, translate_errors
 
 keystone = pytest.importorskip("keystoneauth1.exceptions")
 sdk = pytest.importorskip("openstack.exceptions")
@@ -62,7 +62,7 @@ def test_a_variable_that_is_missing_or_wrong_is_named_in_one_sentence(
             monkeypatch.delenv(name, raising=False)
         else:
             monkeypatch.setenv(name, value)
-    with pytest.raises(Refused, match=words) as caught, in_words():
+    with pytest.raises(Refused, match=words) as caught, translate_errors():
         log_in(connect(None))
     assert "\n" not in str(caught.value)
 
@@ -98,19 +98,19 @@ def test_what_the_libraries_raise_is_told_in_our_words(monkeypatch: pytest.Monke
         (keystone.Unauthorized("who?"), Refused, "the cloud does not accept these credentials: who?"),
         (sdk.ForbiddenException("no"), Refused, "these credentials may not do that: no"),
         (keystone.ConnectFailure(refused), Unavailable, "Unable to connect to http://x (Connection refused)"),
-        (keystone.ConnectFailure("to http://x: HTTP insides"), Unavailable, "does not answer: to http://x"),
+        (keystone.ConnectFailure("to http://x: HTTP insides"), Unavailable, "does not respond: to http://x"),
         (sdk.NotFoundException("no port"), NotFound, "no port"),
-        (sdk.HttpException("busy"), Unavailable, "the cloud answered with an error: busy"),
+        (sdk.HttpException("busy"), Unavailable, "the cloud returned an error: busy"),
         (sdk.SDKException("odd"), Malformed, "the cloud cannot be used: odd"),
         (Exception("username is a required attribute"), Refused, "username missing (OS_USERNAME, or auth"),
     )
     for error, kind, words in cases:
-        with pytest.raises(kind) as told, in_words():
+        with pytest.raises(kind) as told, translate_errors():
             raise error
         assert words in str(told.value)
         assert "quotation marks" not in str(told.value)
     monkeypatch.setenv("OS_PASSWORD", '"secret"')
-    with pytest.raises(Refused, match="OS_PASSWORD has quotation marks"), in_words():
+    with pytest.raises(Refused, match="OS_PASSWORD has quotation marks"), translate_errors():
         raise keystone.Unauthorized("who?")
-    with pytest.raises(ValueError, match="ours"), in_words():
+    with pytest.raises(ValueError, match="ours"), translate_errors():
         raise ValueError("ours")

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Malformed, Refused, Unavailable
-from nodegate.tools.openstack.domains import FORMATS, Machine, Power, disk_of, machine_of, machines_on
+from nodegate.tools.openstack.domains import FORMATS, Machine, Power, disk_of, machines_on, parse_machine
 
 XML = """<domain><os><type arch='aarch64'>hvm</type></os><devices>
   <disk device='cdrom'><target dev='sda'/></disk><disk><target dev='vda'/></disk>
@@ -21,7 +21,7 @@ MACHINE = Machine(
 
 
 def test_a_machine_is_read_with_its_addresses_on_one_network() -> None:
-    machine = machine_of(XML, "d", "brbm", {})
+    machine = parse_machine(XML, "d", "brbm", {})
     assert (machine.name, machine.arch, machine.running) == ("d", "aarch64", False)
     assert machine.macs == ("52:54:00:aa:00:01", "52:54:00:aa:00:02")
     assert disk_of(XML, "d") == "vda"
@@ -29,7 +29,7 @@ def test_a_machine_is_read_with_its_addresses_on_one_network() -> None:
 
 def test_what_is_not_xml_is_an_error_that_names_the_domain() -> None:
     with pytest.raises(Malformed, match="node-7: the hypervisor's description is not XML"):
-        machine_of("<domain>", "node-7", "brbm", {})
+        parse_machine("<domain>", "node-7", "brbm", {})
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_an_interface_counts_by_its_network_its_bridge_or_its_networks_bridge(
 ) -> None:
     xml = f"<domain><devices><interface><mac address='m'/>{source}</interface></devices></domain>"
     bridges = {"behind": "brbm", "default": "virbr0"}
-    assert machine_of(xml, "d", "brbm", bridges).macs == (("m",) if found else ())
+    assert parse_machine(xml, "d", "brbm", bridges).macs == (("m",) if found else ())
 
 
 def test_plain_is_one_address_a_line() -> None:

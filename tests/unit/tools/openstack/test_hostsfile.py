@@ -13,7 +13,7 @@ from nodegate.tools.openstack.hostsfile import (
     Entry,
     block,
     entries_of,
-    friendly,
+    friendly_name,
     is_host_name,
     parse_rule,
     updated,
@@ -55,7 +55,7 @@ def test_servers_stand_in_natural_order_with_both_their_names() -> None:
         ([server("overcloud-controller-0")], "no address on network 'ctlplane'"),
         ([server("bad_name", "192.0.2.1")], "'bad_name' cannot be a host name"),
         ([server("overcloud-a b-0", "192.0.2.1")], "'a b0' (from 'overcloud-a b-0') cannot be a host name"),
-        ([server("x", "not-an-ip")], "'not-an-ip' is no IP address"),
+        ([server("x", "not-an-ip")], "'not-an-ip' is not an IP address"),
         (
             [server("overcloud-controller-0", "192.0.2.1"), server("controller0", "192.0.2.2")],
             "2 servers would be called 'controller0'",
@@ -113,7 +113,7 @@ def test_a_name_that_a_hand_written_line_gives_to_another_address_is_left_out() 
     found = without_collisions(text, Entries(entries=(CONTROLLER, COMPUTE)), "lab")
     assert found.entries == (CONTROLLER,)
     assert (
-        "'compute0' already stands in the file with 192.0.2.50, the cloud says 192.168.24.20"
+        "'compute0' is already in the file with 192.0.2.50, but the cloud has 192.168.24.20"
         in found.problems[0]
     )
 
@@ -158,7 +158,7 @@ def test_any_file_survives_the_block_coming_changing_and_going(
     ],
 )
 def test_the_default_rule_gives_short_names(name: str, wanted: str) -> None:
-    assert friendly(name) == wanted
+    assert friendly_name(name) == wanted
 
 
 @pytest.mark.parametrize(
@@ -175,12 +175,12 @@ def test_the_default_rule_gives_short_names(name: str, wanted: str) -> None:
     ],
 )
 def test_a_rule_is_a_substitution_as_in_sed(rule: str, name: str, wanted: str) -> None:
-    assert friendly(name, (parse_rule(rule),)) == wanted
+    assert friendly_name(name, (parse_rule(rule),)) == wanted
 
 
 def test_the_first_rule_that_matches_counts() -> None:
     rules = (parse_rule("s/^a/x/"), parse_rule("s/^./y/"))
-    assert [friendly(name, rules) for name in ("abc", "bcd")] == ["xbc", "ycd"]
+    assert [friendly_name(name, rules) for name in ("abc", "bcd")] == ["xbc", "ycd"]
 
 
 @pytest.mark.parametrize(

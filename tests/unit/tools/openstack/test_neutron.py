@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.openstack.neutron import LISTS, resources_of
+from nodegate.tools.openstack.neutron import LIST_METHODS, resources_of
 from nodegate.tools.openstack.purgeplan import Kind, Resource
 
 sdk = pytest.importorskip("openstack.network.v2._proxy")
@@ -33,7 +33,7 @@ def found(*things: tuple[Kind, Any]) -> dict[str, Resource]:
     """The resources of a project that has these things, by kind and id."""
     lists: dict[str, Any] = {
         method: lambda project_id, kind=kind: [each for each_kind, each in things if each_kind == kind]
-        for kind, method in LISTS.items()
+        for kind, method in LIST_METHODS.items()
     }
     forwarding = sdk._port_forwarding.PortForwarding(id="w1", external_port=80, internal_port_id="p1")
     lists["port_forwardings"] = lambda address: [forwarding] if address.port_id else []
@@ -109,7 +109,7 @@ def test_subnets_go_along_with_their_network_and_trunks_use_all_their_ports() ->
         thing(Kind.TRUNK, "t1", port_id="p1", sub_ports=[{"port_id": "p2"}]),
     )
     subnet = there["subnet/s1"]
-    assert (subnet.part_of, subnet.goes_along, uses(subnet)) == (("network", "n1"), True, ["subnet-pool/sp"])
+    assert (subnet.part_of, subnet.cascades, uses(subnet)) == (("network", "n1"), True, ["subnet-pool/sp"])
     assert uses(there["trunk/t1"]) == ["port/p1", "port/p2"]
 
 
@@ -120,7 +120,7 @@ def test_what_others_use_or_is_protected_is_spared() -> None:
         thing(Kind.NETWORK, "kept", tags=["Protected"]),
         thing(Kind.SUBNET_POOL, "sp", is_shared=True, address_scope_id="as"),
     )
-    spared = {key: each.spared for key, each in there.items()}
+    spared = {key: each.protection for key, each in there.items()}
     assert spared == {
         "network/mine": "", "network/ext": "external", "network/kept": "protected by the tag 'protected'",
         "subnet-pool/sp": "shared",

@@ -16,10 +16,10 @@ from nodegate.tools.openstack.purgeplan import (
     Resource,
     Selection,
     from_json,
-    held_back,
     levels,
     plan,
     to_json,
+    with_dependencies,
     without_gone,
 )
 
@@ -32,8 +32,8 @@ def made(
 ) -> Resource:  # fmt: skip
     keys: frozenset[Key] = frozenset(each.key for each in uses)
     return Resource(
-        kind=kind, id=f"id-{name}", name=name, project_id=project, uses=keys, spared=spared, created_at=created_at,
-        part_of=part_of.key if part_of else None, goes_along=part_of is not None,
+        kind=kind, id=f"id-{name}", name=name, project_id=project, uses=keys, protection=spared, created_at=created_at,
+        part_of=part_of.key if part_of else None, cascades=part_of is not None,
     )  # fmt: skip
 
 
@@ -41,7 +41,7 @@ NETWORK = made(Kind.NETWORK, "net")
 SUBNET = made(Kind.SUBNET, "sub", part_of=NETWORK)
 GROUP = made(Kind.SECURITY_GROUP, "web")
 PORT = made(Kind.PORT, "port", uses=(NETWORK, SUBNET, GROUP))
-COMMON = made(Kind.NETWORK, "common", spared="shared")
+COMMON = made(Kind.NETWORK, "common", protection="shared")
 COMMON_SUBNET = made(Kind.SUBNET, "common-sub", part_of=COMMON)
 OTHERS = made(Kind.ROUTER, "others-router", project="other")
 ALL = (NETWORK, SUBNET, GROUP, PORT, COMMON, COMMON_SUBNET, OTHERS)
@@ -53,11 +53,11 @@ def decide(*resources: Resource, **selection: Any) -> PurgePlan:
 
 
 def names(made_plan: PurgePlan) -> set[str]:
-    return {each.name for each in made_plan.goes}
+    return {each.name for each in made_plan.to_delete}
 
 
 def why(made_plan: PurgePlan, name: str) -> str:
-    return next(reason for each, reason in made_plan.stays if each.name == name)
+    return next(reason for each, reason in made_plan.to_keep if each.name == name)
 
 
 def test_everything_of_the_project_goes_but_what_is_shared_and_what_is_others() -> None:
@@ -65,7 +65,7 @@ def test_everything_of_the_project_goes_but_what_is_shared_and_what_is_others() 
     assert names(found) == {"net", "sub", "web", "port"}
     assert why(found, "others-router") == "belongs to another project"
     assert why(found, "common") == "shared; name it with --include to have it deleted"
-    assert why(found, "common-sub") == "part of network common, which stays"
+    assert why(found, "common-sub") == "part of network common, which is kept"
 
 
 def test_a_spared_thing_goes_when_it_is_named_but_others_things_never_do() -> None:
@@ -79,7 +79,7 @@ def test_what_is_kept_keeps_all_that_it_needs() -> None:
     found = decide(keep=("po*",))
     assert names(found) == set()
     assert why(found, "port") == "kept by --keep po*"
-    assert why(found, "web") == "used by port port, which stays"
+    assert why(found, "web") == "used by port port, which is kept"
 
 
 def test_a_kept_network_keeps_its_subnet_but_not_the_ports_on_it() -> None:
@@ -89,7 +89,7 @@ def test_a_kept_network_keeps_its_subnet_but_not_the_ports_on_it() -> None:
 def test_only_some_kinds_do_not_take_away_what_others_still_use() -> None:
     found = decide(only=frozenset({Kind.SECURITY_GROUP}))
     assert names(found) == set()
-    assert why(found, "web") == "used by port port, which stays"
+    assert why(found, "web") == "used by port port, which is kept"
     assert names(decide(only=frozenset({Kind.PORT}))) == {"port"}
     assert names(decide(SUBNET, NETWORK, only=frozenset({Kind.SUBNET}))) == {"sub"}
 
@@ -132,7 +132,7 @@ def thing(
     return Resource(
         kind=Kind.PORT, id=str(number), name=f"p{number}", project_id="p",
         uses=frozenset((Kind.PORT.value, str(each)) for each in uses),
-        part_of=None if part_of is None else (Kind.PORT.value, str(part_of)), goes_along=along,
+        part_of=None if part_of is None else (Kind.PORT.value, str(part_of)), cascades=along,
     )  # fmt: skip
 
 
@@ -190,7 +190,7 @@ def test_nothing_that_goes_is_needed_by_anything_that_stays(
 ) -> None:
     resources: dict[Key, Resource] = {each.key: each for each in graph}
     kept = data.draw(st.sets(st.sampled_from(sorted(resources))))
-    stay = held_back(resources, dict.fromkeys(kept, "kept"))
+    stay = with_dependencies(resources, dict.fromkeys(kept, "kept"))
     assert kept <= stay.keys() <= resources.keys()
     for key in stay:
         needs = resources[key].uses | ({resources[key].part_of} - {None})
@@ -199,4 +199,6 @@ def test_nothing_that_goes_is_needed_by_anything_that_stays(
 
 def test_the_reason_names_who_holds_it() -> None:
     resources = {each.key: each for each in (thing(1, uses=(2,)), thing(2))}
-    assert held_back(resources, {("port", "1"): "kept"})["port", "2"] == "used by port p1, which stays"
+    assert (
+        with_dependencies(resources, {("port", "1"): "kept"})["port", "2"] == "used by port p1, which is kept"
+    )

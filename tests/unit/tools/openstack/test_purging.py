@@ -11,7 +11,7 @@ import pytest
 from nodegate.common.model import Instant
 from nodegate.tools.openstack import purging
 from nodegate.tools.openstack.purgeplan import Kind, Resource, Selection, plan
-from nodegate.tools.openstack.purging import TRIES, Deletion, purge
+from nodegate.tools.openstack.purging import MAX_ATTEMPTS, Deletion, purge
 
 sdk = pytest.importorskip("openstack.exceptions")
 
@@ -22,7 +22,7 @@ def made(kind: Kind, name: str, *, uses: tuple[Resource, ...] = (), **more: Any)
 
 
 NETWORK = made(Kind.NETWORK, "net")
-SUBNET = made(Kind.SUBNET, "sub", part_of=NETWORK.key, goes_along=True)
+SUBNET = made(Kind.SUBNET, "sub", part_of=NETWORK.key, cascades=True)
 PORT = made(Kind.PORT, "port", uses=(NETWORK,))
 
 
@@ -43,7 +43,7 @@ class Neutron:
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(purging, "PAUSE", 0.0)
+    monkeypatch.setattr(purging, "INITIAL_BACKOFF", 0.0)
 
 
 def run(
@@ -73,15 +73,18 @@ def test_what_conflicts_is_tried_again_while_that_gets_something_away() -> None:
     assert {outcome for outcome, _ in results.values()} == {Deletion.DELETED}
     stuck = Neutron(net=[sdk.ConflictException] * 9)
     results, heard = run(stuck, NETWORK, SUBNET)
-    assert results == {"net": (Deletion.STAYED, "no"), "sub": (Deletion.STAYED, "network net stays")}
+    assert results == {
+        "net": (Deletion.STAYED, "no"),
+        "sub": (Deletion.STAYED, "network net was not deleted"),
+    }
     assert (stuck.asked, heard) == (["delete_network net"], [])
 
 
 def test_a_busy_server_is_asked_a_few_times() -> None:
-    for failures, outcome in ((TRIES - 1, Deletion.DELETED), (TRIES, Deletion.STAYED)):
+    for failures, outcome in ((MAX_ATTEMPTS - 1, Deletion.DELETED), (MAX_ATTEMPTS, Deletion.STAYED)):
         neutron = Neutron(port=[sdk.HttpException] * failures)
         assert run(neutron, PORT)[0]["port"][0] is outcome
-        assert len(neutron.asked) == TRIES
+        assert len(neutron.asked) == MAX_ATTEMPTS
 
 
 def test_what_somebody_else_took_away_is_gone() -> None:
@@ -105,7 +108,7 @@ def test_things_of_one_router_are_taken_away_in_turn() -> None:
 
 
 def test_only_what_goes_along_with_something_of_the_plan_is_left_to_that() -> None:
-    router, alone = made(Kind.ROUTER, "r"), made(Kind.RBAC, "b", part_of=("network", "kept"), goes_along=True)
+    router, alone = made(Kind.ROUTER, "r"), made(Kind.RBAC, "b", part_of=("network", "kept"), cascades=True)
     route = made(Kind.ROUTE, "routes", uses=(router,), part_of=router.key)
     neutron = Neutron()
     run(neutron, router, route, alone)

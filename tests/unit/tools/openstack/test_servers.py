@@ -11,7 +11,7 @@ import pytest
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.tools.openstack.cloud import servers_on
-from nodegate.tools.openstack.instance import MARK, Template, start, stop
+from nodegate.tools.openstack.instance import NODE_METADATA_KEY, Template, start, stop
 
 exceptions = pytest.importorskip("openstack.exceptions")
 
@@ -134,34 +134,34 @@ PATIENCE = Seconds(5.0)
 
 
 def test_a_nodes_server_is_made_once_and_only_it_is_deleted() -> None:
-    nova = Nova(server(None), server({MARK: "other"}))
-    assert start(around(nova), "iri-1", SMALL, patience=PATIENCE) == "10.0.0.10"
+    nova = Nova(server(None), server({NODE_METADATA_KEY: "other"}))
+    assert start(around(nova), "iri-1", SMALL, timeout=PATIENCE) == "10.0.0.10"
     assert (nova.made["image_id"], nova.made["flavor_id"], nova.made["metadata"]) == (
         "i",
         "f",
-        {MARK: "iri-1"},
+        {NODE_METADATA_KEY: "iri-1"},
     )
     assert nova.made.keys() == {"name", "flavor_id", "networks", "metadata", "image_id"}
-    assert start(around(nova), "iri-1", SMALL, patience=PATIENCE) == "10.0.0.10"
+    assert start(around(nova), "iri-1", SMALL, timeout=PATIENCE) == "10.0.0.10"
     assert len(nova.there) == 3
-    assert stop(around(nova), "iri-1", patience=PATIENCE) is True
-    assert stop(around(nova), "iri-1", patience=PATIENCE) is False
+    assert stop(around(nova), "iri-1", timeout=PATIENCE) is True
+    assert stop(around(nova), "iri-1", timeout=PATIENCE) is False
     assert len(nova.there) == 2
 
 
 def test_without_an_image_a_server_has_an_empty_disk() -> None:
     nova = Nova()
-    start(around(nova), "a", Template(image=None, flavor="small", network="nodes", disk=9), patience=PATIENCE)
+    start(around(nova), "a", Template(image=None, flavor="small", network="nodes", disk=9), timeout=PATIENCE)
     (disk,) = nova.made["block_device_mapping_v2"]
     assert (disk["source_type"], disk["volume_size"], "image_id" in nova.made) == ("blank", 9, False)
 
 
 def test_a_server_that_fails_is_deleted_and_one_that_is_late_stays() -> None:
     failed, late = Nova(failure=exceptions.ResourceFailure()), Nova(failure=exceptions.ResourceTimeout())
-    with pytest.raises(Unavailable, match="deleted again: no host has room"):
-        start(around(failed), "a", SMALL, patience=PATIENCE)
-    with pytest.raises(Unavailable, match="not ACTIVE after 5 s; the next try goes on waiting"):
-        start(around(late), "a", SMALL, patience=PATIENCE)
+    with pytest.raises(Unavailable, match="was deleted: no host has room"):
+        start(around(failed), "a", SMALL, timeout=PATIENCE)
+    with pytest.raises(Unavailable, match="not ACTIVE after 5 s; a retry continues to wait"):
+        start(around(late), "a", SMALL, timeout=PATIENCE)
     assert (len(failed.there), len(late.there)) == (0, 1)
 
 
@@ -169,4 +169,4 @@ def test_a_server_that_fails_is_deleted_and_one_that_is_late_stays() -> None:
 def test_what_the_cloud_lacks_is_named(changes: dict[str, str]) -> None:
     wanted = Template(**{"image": "debian", "flavor": "small", "network": "nodes", **changes})
     with pytest.raises(NotFound, match=r"the cloud has no .* 'none'"):
-        start(around(Nova()), "a", wanted, patience=PATIENCE)
+        start(around(Nova()), "a", wanted, timeout=PATIENCE)

@@ -25,7 +25,7 @@ def test_a_gateway_is_read_as_people_type_it(text: str) -> None:
         "frankfurt",
         ["192.0.2.11", "2001:db8::11"],
     )
-    assert site.place == (50.1, 8.7)
+    assert site.location == (50.1, 8.7)
 
 
 @pytest.mark.parametrize(
@@ -37,8 +37,11 @@ def test_a_gateway_is_read_as_people_type_it(text: str) -> None:
             "eu=gateway.example.org@50,8",
             "'gateway.example.org' does not appear to be an IPv4 or IPv6 address",
         ),
-        ("eu=192.0.2.11@Frankfurt", "'Frankfurt' is no place; latitude and longitude look like 50.1,8.7"),
-        ("eu=192.0.2.11@91,8", "'91,8' is no place"),
+        (
+            "eu=192.0.2.11@Frankfurt",
+            "'Frankfurt' is not a location; latitude and longitude look like 50.1,8.7",
+        ),
+        ("eu=192.0.2.11@91,8", "'91,8' is not a location"),
     ],
 )
 def test_what_is_no_gateway_is_refused(text: str, words: str) -> None:
@@ -51,11 +54,14 @@ def test_what_is_no_gateway_is_refused(text: str, words: str) -> None:
     [
         (
             {"sites": [parse_site("eu=192.0.2.11")]},
-            "--gateway: 'eu' has no place: add its latitude and longitude, such as eu=192.0.2.11@50.1,8.7",
+            "--gateway: 'eu' has no location: add its latitude and longitude, such as eu=192.0.2.11@50.1,8.7",
         ),
         ({"sites": [parse_site(FRANKFURT)] * 2}, "--gateway: 'frankfurt' is there 2 times"),
         ({"sites": []}, "--gateway: name each gateway"),
-        ({"database": None}, "--database: name a GeoIP2 database with cities, or tell with --network"),
+        (
+            {"database": None},
+            "--database: name a GeoIP2 database with cities, or locate clients with --network",
+        ),
         ({"database": 'a"b'}, "--database: 'a\"b': gdnsd takes no quotes"),
         ({"networks": {"10.1.2.3/8": "frankfurt"}}, "--network: 10.1.2.3/8 has host bits set"),
         ({"networks": {"10.0.0.0/8": "tokyo"}}, "there is no gateway 'tokyo'; there are frankfurt, virginia"),

@@ -91,8 +91,8 @@ def test_the_address_stays_where_it_is_unless_asked_otherwise() -> None:
         ({"priority": 255}, "--priority: 255 is not from 1 to 254"),
         ({"router_id": 0}, "--router-id: 0 is not from 1 to 255"),
         ({"advert": 0.001}, "--advert: 0.001 is not from 0.02 to 40"),
-        ({"interface": "eth0 }"}, "--interface: 'eth0 }' is no name"),
-        ({"name": "a b"}, "--name: 'a b' is no name"),
+        ({"interface": "eth0 }"}, "--interface: 'eth0 }' is not a valid name"),
+        ({"name": "a b"}, "--name: 'a b' is not a valid name"),
     ],
 )
 def test_what_keepalived_could_not_use_is_named(changes: dict[str, Any], words: str) -> None:
@@ -157,7 +157,7 @@ def looks(port: int, tmp_path: Path, **changes: Any) -> int:
 @pytest.fixture
 def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine a good answer may take longer than the script waits."""
-    monkeypatch.setattr(keepalived, "ANSWER_WITHIN", PATIENCE)
+    monkeypatch.setattr(keepalived, "CHECK_TIMEOUT", PATIENCE)
 
 
 @pytest.mark.usefixtures("_patient")

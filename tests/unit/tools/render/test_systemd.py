@@ -117,7 +117,7 @@ def test_open_files_suffice_for_the_connections() -> None:
         ({"state": "/srv/nodegate"}, "--state: '/srv/nodegate' must be below /var/lib"),
         ({"state": "/var/lib/../etc"}, "--state: '/var/lib/../etc' must be below /var/lib"),
         ({"user": "root"}, "--user: not root"),
-        ({"user": "a b"}, "--user: 'a b' is no user's name"),
+        ({"user": "a b"}, "--user: 'a b' is not a valid user name"),
     ],
 )
 def test_what_systemd_could_not_use_is_named(changes: dict[str, str], words: str) -> None:

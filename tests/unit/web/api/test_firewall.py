@@ -62,9 +62,9 @@ async def test_an_apply_says_what_changes_and_can_be_taken_back(daemon: DaemonDo
     ("toml", "words"),
     [
         ("kind = 'iri'\n[budgget]\nper_10s = 1", "line 2: unknown key"),
-        ("kind = 'iri'\n[methods.getTips]\ndeny = false\n[methods.getTips.args.x]\nmin = 3\nmax = 1\ntype = 'integer'", "line 5: min 3 is over max 1"),
+        ("kind = 'iri'\n[methods.getTips]\ndeny = false\n[methods.getTips.args.x]\nmin = 3\nmax = 1\ntype = 'integer'", "line 5: min 3 is greater than max 1"),
         ("kind = 'evm'\n", "not for 'iri'"),
-        ("[budget]\n", "which nodes"),
+        ("[budget]\n", "set the kind of node"),
         ("kind = ", "line 1: not valid TOML"),
     ],
 )  # fmt: skip
@@ -188,7 +188,7 @@ async def test_a_request_is_explained_with_the_number_of_its_limit(
     async with httpx.AsyncClient(transport=transport, base_url=api.base_url, headers=api.headers) as one:
         why = (await one.get("/api/v1/requests/often")).json()
         assert why["limit"] == (
-            "one client may call getTransactionsToApprove so often: 10 in 10 s, 30 in 1 min"
+            "rate limit of getTransactionsToApprove for one client: 10 in 10 s, 30 in 1 min"
         )
         assert "methods.getTransactionsToApprove.rate" in why["advice"][0]
         assert (await one.get("/api/v1/requests/fine")).json()["node"] == "n1"

@@ -11,7 +11,7 @@ import uvicorn
 from starlette.responses import PlainTextResponse
 
 from nodegate.web.api import listen
-from nodegate.web.api.listen import PUBLIC_SERVER, _Server, bound
+from nodegate.web.api.listen import PUBLIC_SERVER, _Server, bind_listener
 from support import PATIENCE, free_port
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -20,9 +20,9 @@ REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 @pytest.fixture
 async def port(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[int]:
     """A server whose patience is a fifth of a second."""
-    monkeypatch.setattr(listen, "HEAD_WITHIN", 0.2)
+    monkeypatch.setattr(listen, "HEADER_TIMEOUT", 0.2)
     place = free_port()
-    with bound(f"127.0.0.1:{place}", key="portal.listen", advice="") as listener:
+    with bind_listener(f"127.0.0.1:{place}", key="portal.listen", advice="") as listener:
         config = uvicorn.Config(PlainTextResponse("well"), lifespan="off", log_config=None, **PUBLIC_SERVER)
         server = _Server(config)
         running = asyncio.create_task(server.serve(sockets=[listener.dup()]))

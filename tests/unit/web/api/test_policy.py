@@ -10,7 +10,7 @@ import pytest
 from nodegate.common.errors import BadDocument
 from nodegate.nodes.kinds import adapters, conventions_of
 from nodegate.nodes.kinds.policies import load_policy
-from nodegate.web.api.policy import ordinary_request, try_out
+from nodegate.web.api.policy import dry_run_request, ordinary_request
 
 IRI = load_policy("iri", None).policy
 HEADERS = "\n".join(f"{name}: {value}" for name, value in conventions_of("iri").headers.items())
@@ -24,7 +24,7 @@ def judged(**fields: Any) -> dict[str, Any]:
         "headers": HEADERS,
         "client": "",
     }
-    return try_out(IRI, **(given | fields))
+    return dry_run_request(IRI, **(given | fields))
 
 
 def test_an_ordinary_call_is_let_through_with_its_price() -> None:
@@ -36,7 +36,9 @@ def test_an_ordinary_call_is_let_through_with_its_price() -> None:
 
 @pytest.mark.parametrize("kind", [kind for kind in adapters() if conventions_of(kind).guarded])
 def test_the_form_begins_with_a_call_that_the_kinds_policy_lets_through(kind: str) -> None:
-    assert try_out(load_policy(kind).policy, client="", **ordinary_request(kind))["verdict"] == "allow"
+    assert (
+        dry_run_request(load_policy(kind).policy, client="", **ordinary_request(kind))["verdict"] == "allow"
+    )
 
 
 def test_a_closed_command_is_refused_with_its_rule() -> None:
@@ -63,5 +65,5 @@ def test_an_open_block_range_is_judged_by_the_chains_head_as_the_gateway_does() 
     call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getLogs", "params": [{"fromBlock": hex(990)}]}
     asked = ordinary_request("evm") | {"body": json.dumps(call)}
     policy = load_policy("evm").policy
-    assert try_out(policy, client="", **asked)["rule"] == "range-open"
-    assert try_out(policy, client="", head=1000, **asked)["verdict"] == "allow"
+    assert dry_run_request(policy, client="", **asked)["rule"] == "range-open"
+    assert dry_run_request(policy, client="", head=1000, **asked)["verdict"] == "allow"

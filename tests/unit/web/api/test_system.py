@@ -70,7 +70,9 @@ async def test_the_status_says_what_is_wrong_in_words(daemon: DaemonDouble, api:
     document = (await api.get("/api/v1/status")).json()
     assert document["state"] == "impaired"
     assert document["registry"]["ok"] is False
-    assert document["registry"]["text"].startswith("registry.db is locked; the inventory of 0.0 s ago stays")
+    assert document["registry"]["text"].startswith(
+        "registry.db is locked; still using the inventory from 0.0 s ago"
+    )
     assert document["haproxy"]["text"] == "no answer on haproxy.sock"
     assert document["faults"] == ["registry: registry.db is locked", "HAProxy: no answer on haproxy.sock"]
 
@@ -114,7 +116,7 @@ async def test_a_daemon_that_makes_no_pass_for_a_minute_is_not_healthy(
     daemon.clock.forward(1)
     response = await anyone.get("/healthz")
     assert response.status_code == 503
-    assert response.json() == {"ok": False, "text": "no pass for 61 s"}
+    assert response.json() == {"ok": False, "text": "no reconciliation for 61 s"}
 
 
 async def test_metrics_come_in_the_format_that_the_scraper_asks_for(

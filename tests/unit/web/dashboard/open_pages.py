@@ -25,7 +25,7 @@ from nodegate.haproxy.runtime.tables import ClientCount, MethodCount, RuleCount
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 from nodegate.web.dashboard import files, site
 from nodegate.web.dashboard.mount import Dashboard
-from nodegate.web.dashboard.sessions import OWN
+from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 from support import until
 from support.access_lines import raw, refused
 from support.daemon_double import T0, DaemonDouble, NoEvents, a_server, a_verdict, an_iri
@@ -188,12 +188,12 @@ async def main(directory: Path, paths: list[str]) -> None:
     for second in range(0, 120, 30):
         context.history.add_point("height/main", 1_234_567 + second, Instant(T0 + second - 120))
         context.history.add_snapshot(daemon.snapshot, Instant(T0 + second - 120))
-    site.FIRST = ()
+    site.PRELOADED_PAGES = ()
     dashboard = Dashboard(context)
     app, hub = await dashboard.load(), dashboard._hub
     found = {}
     for role in Role.OPERATOR, Role.VIEWER:
-        session = hub.sessions.begin(role, OWN, hub.now())
+        session = hub.sessions.begin(role, INTERNAL_PROOF, hub.now())
         for path in paths:
             known = set(Client.instances)
             await files.preload(app, [f"/ui{path}"], session)

@@ -26,7 +26,7 @@ class Rig:
     def __init__(self) -> None:
         self.daemon = DaemonDouble()
         self.time = 0.0
-        self.sessions = Sessions(idle=60, longest=600, is_current=lambda role, proof: True)
+        self.sessions = Sessions(idle=60, max_age=600, is_current=lambda role, proof: True)
         self.hub = Hub(self.daemon.context(), self.sessions, lambda: self.time)
         self.operator = self.session(Role.OPERATOR)
         self.viewer = self.session(Role.VIEWER)
@@ -54,11 +54,11 @@ def rig() -> Rig:
 
 async def test_a_drained_node_serves_again_by_undo(rig: Rig) -> None:
     done = await rig.do(actions.change_node, "a", {"intent": "drain"})
-    assert "drains" in done.text
+    assert "is draining" in done.text
     assert rig.intent() is Intent.DRAIN
     assert rig.daemon.servers["a"].state is ServerState.DRAIN
     assert done.undo is not None
-    assert "as it was" in (await rig.do(done.undo)).text
+    assert "was reverted" in (await rig.do(done.undo)).text
     assert rig.intent() is Intent.SERVE
 
 
@@ -108,7 +108,7 @@ async def test_an_undo_does_not_overwrite_what_somebody_else_did(rig: Rig) -> No
     done = await rig.do(actions.change_node, "a", {"weight": 5})
     await rig.do(actions.change_node, "a", {"weight": 9})
     assert done.undo is not None
-    with pytest.raises(Conflict, match="a stays as it is now: somebody else has changed it since"):
+    with pytest.raises(Conflict, match="a was not reverted: somebody else has changed it since"):
         await rig.do(done.undo)
     assert rig.daemon.registry.nodes["a"].weight == 9
 
@@ -131,10 +131,10 @@ async def test_whoever_may_only_look_changes_nothing(rig: Rig, who: str) -> None
         rig.do_as(session, actions.reject, "x", ""),
         rig.do_as(session, actions.silence, NewSilence(seconds=60)),
         rig.do_as(session, actions.unsilence, 1),
-        rig.do_as(session, add.ask_address, "", tls_verify=True),
+        rig.do_as(session, add.probe_address, "", tls_verify=True),
         rig.do_as(session, add.add_node, an_iri("b"), name="b", pool="main"),
     ):
-        with pytest.raises(Refused, match=r"session has ended|look only"):
+        with pytest.raises(Refused, match=r"session has ended|read-only"):
             await job
     assert rig.daemon.registry.nodes == before
     assert rig.daemon.firewall.counts.bans == ()
@@ -192,24 +192,24 @@ async def test_a_registration_that_was_approved_in_the_meantime_is_not_rejected_
     async with waiting_node(rig.hub.context):
         await rig.do(actions.approve, "r1")
         assert "registration r1 of http://192.0.2.1:14265 was approved" in caplog.messages
-        with pytest.raises(Conflict, match="somebody has decided"):
+        with pytest.raises(Conflict, match="somebody has already decided"):
             await rig.do(actions.reject, "r1", "", waits=True)
         assert "has ended" in (await rig.do(actions.reject, "r1", "")).text
 
 
 async def test_an_empty_address_is_answered_with_an_example(rig: Rig) -> None:
-    with pytest.raises(BadDocument, match="write where the node's API answers"):
-        await rig.do(add.ask_address, ' "" ', tls_verify=True)
+    with pytest.raises(BadDocument, match="enter the address of the node's API"):
+        await rig.do(add.probe_address, ' "" ', tls_verify=True)
 
 
 async def test_the_page_says_when_the_pool_has_the_address_already(rig: Rig) -> None:
     async with Lab(LabOptions()) as lab:
         node = await lab.add("iri")
-        _, text = await rig.do(add.ask_address, node.url, tls_verify=True)
+        _, text = await rig.do(add.probe_address, node.url, tls_verify=True)
         assert "already" not in text
         rig.daemon.add(an_iri("first", url=node.url, pool="other"))
         rig.daemon.add(an_iri("second", url=node.url))
-        found, text = await rig.do(add.ask_address, node.url, tls_verify=True)
+        found, text = await rig.do(add.probe_address, node.url, tls_verify=True)
     assert found.pool == "main"
     assert text.endswith(
         "pool main has this address already, as second; under another name it gets the requests of another node."

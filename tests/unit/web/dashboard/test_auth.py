@@ -16,9 +16,9 @@ from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nodegate.core.access import Role, role_of
-from nodegate.web.api.bodies import MAX_FORM
+from nodegate.web.api.bodies import MAX_FORM_BYTES
 from nodegate.web.dashboard.auth import SESSION, DashboardAuth
-from nodegate.web.dashboard.passwords import PER_CLIENT, WINDOW, Passwords
+from nodegate.web.dashboard.passwords import MAX_FAILURES_PER_CLIENT, WINDOW, Passwords
 from nodegate.web.dashboard.sessions import Sessions
 
 TOKEN = "the-admin-token"
@@ -75,14 +75,14 @@ class Rig:
         self.passwords = Passwords(directory)
         self.passwords.put(Role.OPERATOR, PASSWORD)
         self.passwords.put(Role.VIEWER, VIEWER_PASSWORD)
-        self.sessions = Sessions(idle=60.0, longest=600.0, is_current=self._is_current)
+        self.sessions = Sessions(idle=60.0, max_age=600.0, is_current=self._is_current)
         self.auth = DashboardAuth(
             self.pages.load,
             sessions=self.sessions,
             passwords=self.passwords,
             role_of=self.role_of,
             now=self.clock,
-            longest=600.0,
+            max_age=600.0,
             proxies=["192.0.2.64/26"],
         )
 
@@ -264,7 +264,7 @@ async def test_nothing_else_can_be_sent_to_pages(rig: Rig, browser: httpx.AsyncC
 
 
 async def test_a_form_is_bounded(browser: httpx.AsyncClient) -> None:
-    assert (await login(browser, "x" * MAX_FORM)).status_code == 413
+    assert (await login(browser, "x" * MAX_FORM_BYTES)).status_code == 413
 
 
 @pytest.mark.parametrize(
@@ -297,7 +297,7 @@ async def test_a_form_of_many_fields_or_half_of_one_is_no_fault_of_ours(
 async def test_after_some_failures_one_waits_but_the_token_still_opens_it(
     rig: Rig, browser: httpx.AsyncClient
 ) -> None:
-    for _ in range(PER_CLIENT):
+    for _ in range(MAX_FAILURES_PER_CLIENT):
         assert (await login(browser, "wrong")).status_code == 401
     held = await login(browser)
     assert held.status_code == 429
@@ -330,7 +330,7 @@ async def test_clients_behind_a_trusted_proxy_have_a_limit_each_and_a_secure_coo
             browser.headers.update(headers)
             return await login(browser, password)
 
-    for number in range(PER_CLIENT):  # what the client itself writes there does not count
+    for number in range(MAX_FAILURES_PER_CLIENT):  # what the client itself writes there does not count
         await tried("192.0.2.65", f"198.51.100.{number}, 203.0.113.5")
         await tried("192.0.2.10", f"198.51.100.{number}")
     assert (await tried("192.0.2.65", "203.0.113.5", PASSWORD)).status_code == 429

@@ -8,7 +8,7 @@ import pytest
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
 from nodegate.common.model import Intent
-from nodegate.web.dashboard.dialogs import MINUTES, TIERS, WEIGHTS, _changes, _effect, _out_of_range
+from nodegate.web.dashboard.dialogs import BAN_MINUTES, TIERS, WEIGHTS, _changes, _effect, _out_of_range
 from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 ROW = {"id": "a", "pool": "main", "intent": Intent.SERVE, "weight": 100, "tier": 1}
@@ -34,7 +34,7 @@ def test_only_what_was_changed_is_written(typed: tuple[Any, ...], changes: dict[
     [
         (WEIGHTS, (0, 256), (-1, 257)),
         (TIERS, (1, 9.0), (0, 10, 1.5, None)),
-        (MINUTES, (1, 34_560), (0, 34_561)),
+        (BAN_MINUTES, (1, 34_560), (0, 34_561)),
     ],
 )
 def test_a_number_that_cannot_be_is_said_with_the_range(
@@ -55,7 +55,7 @@ def test_a_dialog_says_what_a_change_does_to_the_pool() -> None:
     assert "removed in the meantime" in effect(daemon, weight=3)
     daemon.add(an_iri("a"), a_verdict("a"), a_server("a", sessions=1))
     assert effect(daemon, intent="drain") == (
-        "It gets no new requests; 1 request under way may finish. "
+        "It gets no new requests; 1 request in flight may finish. "
         "No other node of the pool main serves now: its clients would get errors."
     )
     daemon.add(an_iri("b", url="http://192.0.2.2:14265"), a_verdict("b"), a_server("b"))

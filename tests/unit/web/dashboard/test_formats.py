@@ -52,7 +52,7 @@ def test_a_node_that_drains_is_not_just_up(status: str, intent: str, text: str) 
 
 
 def test_charts_begin_with_the_daemon_and_an_hour_ago_at_the_earliest() -> None:
-    assert formats.window(T0, Instant(T0 + 10)) == T0 + 10 - formats.SHORTEST
+    assert formats.window(T0, Instant(T0 + 10)) == T0 + 10 - formats.MIN_WINDOW_SECONDS
     assert formats.window(T0, Instant(T0 + 1000)) == T0
     assert formats.window(T0, Instant(T0 + 9000)) == T0 + 9000 - formats.HOUR
 
@@ -93,7 +93,7 @@ def test_all_times_are_those_of_the_chosen_zone() -> None:
     assert berlin.date("2024-12-31T23:30:00.000Z") == "2025-01-01 00:30:00"
     assert berlin.text("banned until 2024-07-03T09:46:40.000Z") == "banned until 2024-07-03 11:46:40"
     assert (UTC_ZONE.abbreviation(SUMMER), berlin.abbreviation(SUMMER)) == ("UTC", "CEST")
-    assert berlin.drawn(SUMMER) - UTC_ZONE.drawn(SUMMER) == 7_200_000
+    assert berlin.chart_millis(SUMMER) - UTC_ZONE.chart_millis(SUMMER) == 7_200_000
 
 
 @pytest.mark.parametrize("name", ["Mars/Olympus", "../zones", "", None, "x" * 5000, "a\x00b"])

@@ -22,7 +22,7 @@ def daemon() -> DaemonDouble:
 
 @pytest.fixture
 def hub(daemon: DaemonDouble) -> Hub:
-    sessions = Sessions(idle=60, longest=600, is_current=lambda role, proof: True)
+    sessions = Sessions(idle=60, max_age=600, is_current=lambda role, proof: True)
     return Hub(daemon.context(), sessions, lambda: 0.0)
 
 
@@ -33,7 +33,7 @@ async def test_a_look_shows_what_the_daemon_knows(hub: Hub, daemon: DaemonDouble
     assert data.tables is not None
     daemon.add(an_iri("b"))
     assert list((await hub.latest()).rows) == ["a"]  # fresh enough
-    daemon.clock.forward(hubs.GOOD_FOR)
+    daemon.clock.forward(hubs.DATA_TTL)
     assert list((await hub.latest()).rows) == ["a", "b"]
     daemon.add(an_iri("c"))
     daemon.clock.forward(-3600.0)  # somebody sets it right
@@ -93,7 +93,7 @@ async def test_a_page_that_fails_does_not_take_others_with_it(
 async def test_while_nobody_looks_nothing_is_read(
     hub: Hub, daemon: DaemonDouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hubs, "EVERY", 0.01)
+    monkeypatch.setattr(hubs, "UPDATE_INTERVAL", 0.01)
     seen: list[LiveData] = []
     async with running(hub.run()):
         await asyncio.sleep(0)
@@ -107,7 +107,7 @@ async def test_while_nobody_looks_nothing_is_read(
 async def test_a_look_that_fails_is_said_and_the_next_one_is_shown(
     hub: Hub, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(hubs, "EVERY", 0.01)
+    monkeypatch.setattr(hubs, "UPDATE_INTERVAL", 0.01)
     seen: list[LiveData] = []
     real, faults = hub.refresh, [KeyError("x"), Unavailable("away")]
 
@@ -152,7 +152,7 @@ async def test_a_look_that_began_before_an_action_does_not_hide_what_that_change
 async def test_a_periodic_update_that_overtakes_an_action_does_not_hide_what_that_changed(
     hub: Hub, daemon: DaemonDouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hubs, "TABLES_EVERY", 1000)
+    monkeypatch.setattr(hubs, "UPDATES_PER_TABLE_READ", 1000)
     await hub.refresh()
     reading, overtaken, read = asyncio.Event(), asyncio.Event(), daemon.firewall.tables
 

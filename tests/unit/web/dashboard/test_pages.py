@@ -50,7 +50,7 @@ def cells(page: Any, table: str, *names: str) -> list[list[Any]]:
 
 
 def test_only_operators_can_change_something(pages: Pages) -> None:
-    changing = {"Add a node", "Ban a client", "Ban 10 min", "Lift the ban", "Drain", "Serve", "Change", "Apply", "Ask it", "Let it through"}  # fmt: skip
+    changing = {"Add a node", "Ban a client", "Ban 10 min", "Lift the ban", "Drain", "Serve", "Change", "Apply", "Probe", "Allow it"}  # fmt: skip
     offered = {path: sorted(changing & set(pages[f"operator {path}"]["texts"])) for path in PATHS}
     assert {path: words for path, words in offered.items() if words} == {
         "/nodes": ["Add a node"],
@@ -59,12 +59,12 @@ def test_only_operators_can_change_something(pages: Pages) -> None:
         "/nodes?nodes-sort=-id": ["Add a node"],
         "/clients": ["Ban a client"],
         "/policy": ["Apply"],
-        "/add": ["Add a node", "Ask it"],
+        "/add": ["Add a node", "Probe"],
         "/nodes/good": ["Change", "Drain"],
         "/nodes/bad": ["Change", "Drain"],
         "/nodes/drained": ["Change", "Serve"],
         "/search?q=good": ["Change"],
-        "/search?q=attachToTangle": ["Let it through"],
+        "/search?q=attachToTangle": ["Allow it"],
         "/search?q=198.51.100.1": ["Ban 10 min"],
         "/search?q=198.51.100.2": ["Lift the ban"],
     }
@@ -107,7 +107,7 @@ def test_the_overview_leads_from_each_problem_to_where_it_can_be_ended(pages: Pa
     page = pages["viewer /"]
     assert page["links"]["bad is down: refused"] == "/ui/nodes/bad"
     assert page["links"]["show"] == "/ui/nodes/bad"  # beside the event
-    assert page["links"]["1 held back: reload: panic: 2 of 3 are out"] == "/ui/plan"
+    assert page["links"]["1 withheld: reload: panic: 2 of 3 are out"] == "/ui/plan"
     words = ["main", "1 up", "1 down", "120 unknown", "1 draining", "1 of 123 nodes serve"]
     assert page["texts"][page["texts"].index("main") :][: len(words)] == words
     assert not {"No node yet", "Nothing has happened yet.", "0 degraded"} & set(page["texts"])
@@ -118,11 +118,11 @@ def test_an_alert_can_be_silenced_once_and_a_silence_ended_where_it_was_made(pag
     page = pages["operator /alerts"]
     assert cells(page, "Alerts", "about", "severity_under", "act") == [
         ["bad", "", "Silence"],
-        ["good", "silent until 2023-11-14 23:13:20", None],
+        ["good", "silenced until 2023-11-14 23:13:20", None],
     ]
     assert cells(page, "Silences", "reason", "act") == [["known", "End"], ["known; made on east", None]]
     assert "1 more have the same cause as one of these." in page["texts"]
-    assert any(text.startswith("Nobody is told of alerts") for text in page["texts"])
+    assert any(text.startswith("Alerts are not sent") for text in page["texts"])
 
 
 def test_a_registration_is_decided_ended_or_over(pages: Pages) -> None:
@@ -140,7 +140,7 @@ def test_a_registration_is_decided_ended_or_over(pages: Pages) -> None:
 def test_the_other_gateways_and_what_is_wrong_with_them_are_shown(pages: Pages) -> None:
     assert cells(pages["viewer /cluster"], "Gateways", "name", "state", "place", "text") == [
         ["east (this one)", "alive", "", ""],
-        ["west", "gone", "192.0.2.1:80", "no heartbeat; another policy of iri is in force there"],
+        ["west", "gone", "192.0.2.1:80", "no heartbeat; a different policy of iri is active there"],
     ]
 
 
@@ -176,7 +176,7 @@ def test_a_search_tells_of_nodes_methods_clients_and_requests(pages: Pages) -> N
     assert ("open" in found["getTips"], "closed" in found["addNeighbors"]) == (True, True)
     assert {"not banned", "0 of 1"} <= found["198.51.100.1"]
     assert {"banned", "by the operator until 2023-11-14 22:23:20"} <= found["198.51.100.2"]
-    assert {"What became of this request", "refused", "All errors of 198.51.100.2"} <= found["told"]
+    assert {"Outcome of this request", "refused", "All errors of 198.51.100.2"} <= found["told"]
 
 
 def test_a_node_has_its_height_beside_that_of_its_pool_and_a_chart_of_one_line_has_no_legend(

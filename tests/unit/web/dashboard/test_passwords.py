@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.core.access import Role
 from nodegate.web.dashboard.passwords import (
-    IN_ALL,
-    LONGEST,
-    PER_CLIENT,
-    SHORTEST,
+    MAX_FAILURES_PER_CLIENT,
+    MAX_FAILURES_TOTAL,
+    MAX_PASSWORD_LENGTH,
+    MIN_PASSWORD_LENGTH,
     WINDOW,
     Passwords,
     Throttle,
@@ -66,9 +66,11 @@ def test_a_password_set_by_another_process_counts_at_once(passwords: Passwords) 
     assert passwords.role_of(GOOD) is None
 
 
-@pytest.mark.parametrize("text", ["", "short", "x" * (SHORTEST - 1), "x" * (LONGEST + 1)])
+@pytest.mark.parametrize(
+    "text", ["", "short", "x" * (MIN_PASSWORD_LENGTH - 1), "x" * (MAX_PASSWORD_LENGTH + 1)]
+)
 def test_a_password_of_a_bad_length_is_refused_with_the_lengths(passwords: Passwords, text: str) -> None:
-    with pytest.raises(BadDocument, match=f"{SHORTEST} to {LONGEST}"):
+    with pytest.raises(BadDocument, match=f"{MIN_PASSWORD_LENGTH} to {MAX_PASSWORD_LENGTH}"):
         passwords.put(Role.OPERATOR, text)
     assert not passwords.path.exists()
 
@@ -89,7 +91,7 @@ def test_a_removed_password_opens_nothing(passwords: Passwords) -> None:
 @pytest.mark.parametrize("text", ["", "[]", '{"king": "x"}', "\xff"])
 def test_a_broken_file_is_no_empty_one(passwords: Passwords, text: str) -> None:
     passwords.path.write_bytes(text.encode("latin-1"))
-    with pytest.raises(Unavailable, match="set the passwords anew"):
+    with pytest.raises(Unavailable, match="set the passwords again"):
         passwords.hashes()
 
 
@@ -106,7 +108,7 @@ def test_a_hash_that_is_none_opens_nothing(passwords: Passwords) -> None:
 
 def test_a_few_failures_are_free_and_then_one_waits_for_the_oldest_to_pass() -> None:
     throttle = Throttle()
-    for second in range(PER_CLIENT):
+    for second in range(MAX_FAILURES_PER_CLIENT):
         assert throttle.wait("192.0.2.1", float(second)) == 0
         throttle.failed("192.0.2.1", float(second))
     assert throttle.wait("192.0.2.1", 10.0) == WINDOW - 10.0
@@ -116,14 +118,14 @@ def test_a_few_failures_are_free_and_then_one_waits_for_the_oldest_to_pass() -> 
 
 def test_many_addresses_together_are_held_up_too() -> None:
     throttle = Throttle()
-    for number in range(IN_ALL):
+    for number in range(MAX_FAILURES_TOTAL):
         throttle.failed(f"192.0.2.{number}", 0.0)
     assert throttle.wait("198.51.100.1", 1.0) == WINDOW - 1.0
 
 
 def test_a_success_takes_back_only_itself() -> None:
     throttle = Throttle()
-    for _ in range(PER_CLIENT - 1):
+    for _ in range(MAX_FAILURES_PER_CLIENT - 1):
         throttle.failed("a", 0.0)
     throttle.failed("a", 1.0)
     throttle.succeeded("a")
@@ -152,5 +154,5 @@ def test_never_more_failures_in_a_window_than_allowed(steps: list[tuple[str, flo
         else:
             tried.append((client, now))
         recent = [(name, at) for name, at in tried if now - at < WINDOW]
-        assert len(recent) <= IN_ALL
-        assert all(sum(name == one for name, _ in recent) <= PER_CLIENT for one in "abc")
+        assert len(recent) <= MAX_FAILURES_TOTAL
+        assert all(sum(name == one for name, _ in recent) <= MAX_FAILURES_PER_CLIENT for one in "abc")

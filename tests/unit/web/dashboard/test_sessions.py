@@ -11,7 +11,7 @@ IDLE, LONGEST = 60.0, 600.0
 
 def make(known: dict[Role, str] | None = None) -> Sessions:
     proofs = {Role.OPERATOR: "proof", Role.VIEWER: "other"} if known is None else known
-    return Sessions(idle=IDLE, longest=LONGEST, is_current=lambda role, proof: proofs.get(role) == proof)
+    return Sessions(idle=IDLE, max_age=LONGEST, is_current=lambda role, proof: proofs.get(role) == proof)
 
 
 def test_a_login_is_known_by_its_cookie() -> None:

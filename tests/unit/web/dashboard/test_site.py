@@ -17,7 +17,7 @@ from pathlib import Path
 sys.path.insert(0, sys.argv[1])
 from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 from nodegate.web.dashboard.auth import SESSION
-from nodegate.web.dashboard.sessions import OWN
+from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.core.access import Role
 
@@ -26,14 +26,14 @@ async def main():
     daemon.add(an_iri("a"), a_verdict("a"), a_server("a"))
     dashboard = Dashboard(daemon.context())
     sessions, now = dashboard._hub.sessions, dashboard._hub.now()
-    viewer = sessions.begin(Role.VIEWER, OWN, now)
+    viewer = sessions.begin(Role.VIEWER, INTERNAL_PROOF, now)
     from nicegui import Client
     from nodegate.web.dashboard import files, mount, site
-    site.PREPARED_WITHIN = 0.0  # the viewer comes before the files are ready
-    mount.EARLY_WITHIN = 60.0
-    await dashboard.load_early(mount.MANY_NODES - 1)
+    site.PRELOAD_TIMEOUT = 0.0  # the viewer comes before the files are ready
+    mount.EARLY_LOAD_TIMEOUT = 60.0
+    await dashboard.load_early(mount.EARLY_LOAD_MIN_NODES - 1)
     early = dashboard._loading is not None
-    await dashboard.load_early(mount.MANY_NODES)
+    await dashboard.load_early(mount.EARLY_LOAD_MIN_NODES)
     loaded = dashboard._loading.done()
     app = await dashboard.load()
     preparing = [task for task in asyncio.all_tasks() if task.get_name() == "prepare the dashboard"]

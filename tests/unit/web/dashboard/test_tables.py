@@ -9,7 +9,7 @@ pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 from nodegate.core.access_line import parse_line
 from nodegate.core.views.requests import request_row
 from nodegate.web.dashboard.formats import UTC_ZONE
-from nodegate.web.dashboard.tables import COLUMNS, alike, read_methods
+from nodegate.web.dashboard.tables import COLUMNS, group_errors, read_methods
 from support.access_lines import line, raw, refused
 
 
@@ -19,17 +19,17 @@ def test_equal_errors_of_one_client_are_one_row_with_the_newest() -> None:
         refused(0, id="other", rule="rate", client="192.0.2.9"),
         refused(0, id="key", rule="rate", key="wallet"),
     ]
-    rows = alike(request_row(parse_line(each)) for each in lines)
+    rows = group_errors(request_row(parse_line(each)) for each in lines)
     assert [(row["id"], row["client"], row["count"]) for row in rows] == [
         ("0", line().client, 3), ("other", "192.0.2.9", 1), ("key", "wallet", 1),
     ]  # fmt: skip
-    time, verdict = (column.written(rows[0], UTC_ZONE) for column in COLUMNS[:2])
+    time, verdict = (column.cells(rows[0], UTC_ZONE) for column in COLUMNS[:2])
     assert (time["time_under"], time["href"], verdict["verdict_under"]) == (
         "the newest of 3", "/ui/search?q=0", "rate",
     )  # fmt: skip
-    failed = alike([request_row(line(verdict="failed", status=502))])[0]
-    assert COLUMNS[0].written(failed, UTC_ZONE)["time_under"] == ""
-    assert COLUMNS[1].written(failed, UTC_ZONE)["verdict_under"] == "status 502"
+    failed = group_errors([request_row(line(verdict="failed", status=502))])[0]
+    assert COLUMNS[0].cells(failed, UTC_ZONE)["time_under"] == ""
+    assert COLUMNS[1].cells(failed, UTC_ZONE)["verdict_under"] == "status 502"
 
 
 def test_the_methods_of_a_node_are_counted_with_their_failures_and_mean_times(tmp_path: Path) -> None:

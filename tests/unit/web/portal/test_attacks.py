@@ -13,13 +13,13 @@ from unicodedata import normalize
 
 import pytest
 
-from nodegate.common.addresses import as_typed
+from nodegate.common.addresses import decode_idna
 from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
 from nodegate.common.model import Failure, FailureKind, Instant, Intent, Node, Reading, Status
 from nodegate.common.settings.mail import checked_mailbox
 from nodegate.web.portal import check
-from nodegate.web.portal.advice import advice_on, facts
-from nodegate.web.portal.check import is_here
+from nodegate.web.portal.advice import advice_on, format_reading
+from nodegate.web.portal.check import is_local
 from nodegate.web.portal.queries import due_mails, get, listed, save
 from nodegate.web.portal.records import Mail, MailKind, Registration, State, mail_to
 from support.portal_double import Browser, Rig, link_in
@@ -36,23 +36,23 @@ async def confirmed(rig: Rig, browser: Browser, email: str = "owner@example.org"
 
 @pytest.mark.parametrize("text", ["=?utf-8?q?victim?=@example.org", "a=?us-ascii?q?b?=@example.org"])
 def test_what_looks_like_the_mail_address_of_somebody_else_to_a_machine_is_none(text: str) -> None:
-    with pytest.raises(ValueError, match="no mail server takes"):
+    with pytest.raises(ValueError, match="has invalid characters"):
         checked_mailbox(text)
-    with pytest.raises(ValueError, match="no mail server takes"):
+    with pytest.raises(ValueError, match="has invalid characters"):
         checked_mailbox("\N{KELVIN SIGN}@example.org")  # lower-cased it is a plain k
     assert checked_mailbox("a=b?c@example.org") == "a=b?c@example.org"
 
 
 def test_a_mail_address_in_any_script_is_taken_and_shown_as_typed() -> None:
     assert checked_mailbox("jo@Bücher.example") == "jo@xn--bcher-kva.example"
-    assert as_typed("jo@xn--bcher-kva.example") == "jo@bücher.example"
-    assert as_typed("https://xn--a.example") == "https://xn--a.example"  # no script has it
+    assert decode_idna("jo@xn--bcher-kva.example") == "jo@bücher.example"
+    assert decode_idna("https://xn--a.example") == "https://xn--a.example"  # no script has it
     for local in ("Jürgen.Müller", "用户", "пётр", "Ju\u0308rgen"):
         assert checked_mailbox(f"{local}@example.org") == f"{normalize('NFC', local)}@example.org"
     for local in ("a\u200bb", "\uff41", "jo✉", "a b", "a\u202eb"):
-        with pytest.raises(ValueError, match="no mail server takes"):
+        with pytest.raises(ValueError, match="has invalid characters"):
             checked_mailbox(f"{local}@example.org")
-    with pytest.raises(ValueError, match="cannot be the name of a host"):
+    with pytest.raises(ValueError, match="is not a valid host name"):
         checked_mailbox("jo@bü cher.example")
 
 
@@ -130,23 +130,23 @@ async def test_names_that_cost_nothing_do_not_let_a_node_be_checked_more_often(
 async def test_this_machine_is_not_asked_at_its_public_address_whatever_the_port(
     rig: Rig, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(check, "is_here", lambda address: address == "9.9.9.9")
+    monkeypatch.setattr(check, "is_local", lambda address: address == "9.9.9.9")
     rig.names["node.example.org"] = ("9.9.9.9",)
     page = await browser.register("node.example.org:8500")
     assert (page.status_code, "is this gateway itself" in browser.text) == (422, True)
 
 
 def test_an_address_is_here_if_it_is_asked_from_itself() -> None:
-    assert is_here("127.0.0.1")
-    assert is_here("127.9.9.9")
-    assert not is_here("8.8.8.8")
-    assert not is_here("192.0.2.1")
+    assert is_local("127.0.0.1")
+    assert is_local("127.9.9.9")
+    assert not is_local("8.8.8.8")
+    assert not is_local("192.0.2.1")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(("192.0.2.1", 9))
         except OSError:
             return  # a machine without any route has no other address to look at
-        assert is_here(probe.getsockname()[0])
+        assert is_local(probe.getsockname()[0])
 
 
 async def test_asking_for_a_link_writes_as_much_for_a_stranger_as_for_an_owner(
@@ -208,7 +208,7 @@ async def test_a_node_that_is_rejected_while_it_joins_does_not_stay(
     after = await rig.service.store.transact(lambda db: get(db, one.id))
     assert after.state is State.REJECTED
     assert [node.intent for node in rig.registry.nodes.values()] == [Intent.REMOVE]
-    assert ["was not taken" in str(mail["Subject"]) for mail in await rig.post()] == [True]
+    assert ["was not accepted" in str(mail["Subject"]) for mail in await rig.post()] == [True]
 
 
 async def approved(rig: Rig, browser: Browser) -> Registration:
@@ -287,7 +287,7 @@ async def test_half_a_character_in_a_nodes_words_stops_neither_page_nor_watch(
     rig: Rig, browser: Browser
 ) -> None:
     reading = Reading(app="IRI \ud800", version="1\udfff", height=1)
-    facts(reading).encode()
+    format_reading(reading).encode()
     for advice in advice_on(Failure(kind=FailureKind.MALFORMED, text="it says \ud800")):
         advice.text.encode()
     one = await confirmed(rig, browser)

@@ -7,7 +7,7 @@ import json
 import pytest
 from aiohttp import web
 
-from nodegate.common.model import Judgement, PoolView, Snapshot
+from nodegate.common.model import FleetHealth, PoolView, Snapshot
 from nodegate.common.settings import Settings
 from nodegate.web.portal.check import NodeChecker
 from support import free_port
@@ -31,7 +31,7 @@ async def test_a_node_that_calls_itself_syncing_may_join_where_it_stands_with_th
     fleet: int | None, good: bool
 ) -> None:
     view = PoolView(pool="main", height=fleet)
-    snapshot = Snapshot(at=T0, started_at=T0, judgement=Judgement(pools={"main": view}))
+    snapshot = Snapshot(at=T0, started_at=T0, judgement=FleetHealth(pools={"main": view}))
     app = web.Application()
     app.router.add_post("/", answer)
     runner = web.AppRunner(app)
@@ -45,7 +45,7 @@ async def test_a_node_that_calls_itself_syncing_may_join_where_it_stands_with_th
         examined = await checker.check(f"http://127.0.0.1:{port}", "evm", "main")
     finally:
         await runner.cleanup()
-    assert examined.good is good, examined
+    assert examined.passed is good, examined
     assert (examined.advice == ()) is good
 
 

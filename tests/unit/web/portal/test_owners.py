@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant, Intent, Inventory, Judgement, Seconds, Snapshot, Status
+from nodegate.common.model import FleetHealth, Instant, Intent, Inventory, Seconds, Snapshot, Status
 from nodegate.common.settings import Settings
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.records import Registration, State
@@ -21,7 +21,7 @@ MINE = Registration(
 
 def page(registration: Registration = MINE, status: Status = Status.UP, **node: Any) -> dict[str, Any]:
     """What the page has of the node, which is in the registry."""
-    judgement = Judgement(verdicts={"n": a_verdict("n", status, reasons=("it lags",))})
+    judgement = FleetHealth(verdicts={"n": a_verdict("n", status, reasons=("it lags",))})
     inventory = Inventory(nodes=(an_iri("n", **node),), index=1, read_at=T0)
     snapshot = Snapshot(at=T0, started_at=T0, ready=True, judgement=judgement, inventory=inventory)
     settings = Settings.model_validate({"portal": {"probation": 100}}).portal
@@ -63,4 +63,4 @@ def test_the_way_to_the_full_weight_ends_at_a_hundred_percent() -> None:
 
 
 def test_only_what_is_known_is_told() -> None:
-    assert [name for name, _ in page()["facts"]] == ["Asked at", "Status since"]
+    assert [name for name, _ in page()["facts"]] == ["IP address", "Status since"]

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from nodegate.common.errors import BadDocument
-from nodegate.common.model import Judgement, Node, Reading, Status, Verdict
+from nodegate.common.model import FleetHealth, Node, NodeHealth, Reading, Status
 from nodegate.common.settings import ProbeSettings
-from nodegate.core.planner.plan import desired
+from nodegate.core.planner.plan import desired_routing
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.registry.records.node import document_of, new_node, read_record, revise, write_record
@@ -47,6 +47,6 @@ async def test_a_name_that_does_not_resolve_is_asked_at_its_pinned_address() -> 
 
 
 def test_what_serves_is_the_pinned_address_whatever_a_former_probe_proved() -> None:
-    verdict = Verdict(node_id="n", status=Status.UP, since=T0, address="192.0.2.9")
-    wanted = desired(facts_of([NODE], judgement=Judgement(verdicts={"n": verdict})), a_shape())
+    verdict = NodeHealth(node_id="n", status=Status.UP, since=T0, address="192.0.2.9")
+    wanted = desired_routing(facts_of([NODE], judgement=FleetHealth(verdicts={"n": verdict})), a_shape())
     assert [server.address for server in wanted.servers.values()] == ["8.8.8.8"]

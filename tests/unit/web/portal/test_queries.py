@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.monitoring.outbox import LONGEST_DELAY
+from nodegate.monitoring.outbox import MAX_RETRY_DELAY
 from nodegate.web.portal import queries
 from nodegate.web.portal.records import MailKind, Registration, State, mail_to
 
@@ -55,7 +55,11 @@ async def test_a_mail_is_due_at_its_time_and_when_a_wrong_clock_has_put_it_off_f
     store: queries.Store,
 ) -> None:
     def work(db: queries.DB) -> list[list[str]]:
-        for recipient, waits in (("now", 0.0), ("soon", 60.0), ("odd", LONGEST_DELAY + queries.AHEAD + 1)):
+        for recipient, waits in (
+            ("now", 0.0),
+            ("soon", 60.0),
+            ("odd", MAX_RETRY_DELAY + queries.MAX_CLOCK_SKEW + 1),
+        ):
             queries.add_mail(db, mail_to(replace(ONE, email=recipient), MailKind.WELCOME, later(waits)))
         return [[mail.recipient for mail in queries.due_mails(db, later(at))] for at in (0.0, 60.0)]
 
@@ -140,7 +144,7 @@ async def test_what_has_expired_is_deleted(store: queries.Store) -> None:
             unconfirmed,
             replace(unconfirmed, id="told", told_at=later(1)),
             replace(unconfirmed, id="mailed"),
-            replace(ONE, id="ended", state=State.LEFT, ended_at=later(3 * DAY - queries.KEPT_ENDED)),
+            replace(ONE, id="ended", state=State.LEFT, ended_at=later(3 * DAY - queries.ENDED_RETENTION)),
             replace(ONE, id="left", state=State.LEFT, ended_at=later(2 * DAY)),
         ):
             queries.save(db, registration)

@@ -32,7 +32,7 @@ async def test_a_node_joins_with_the_address_that_was_checked_and_a_small_weight
     port = rig.node.url.rpartition(":")[2]
     rig.names["node.example.org"] = ("127.0.0.1",)
     page = await browser.register(f"node.example.org:{port}")
-    assert (page.status_code, "Your node answers as it should" in browser.text) == (200, True)
+    assert (page.status_code, "Your node responds correctly" in browser.text) == (200, True)
     assert rig.asked == ["node.example.org"]
     [mail] = await rig.post()
     await browser.press(link_in(mail))
@@ -168,7 +168,7 @@ async def test_an_owner_may_leave_the_kind_out_and_has_one_check_for_it(rig: Rig
     rig.open()
     browser = Browser(rig)
     page = await browser.register(rig.node.url, kind="")
-    assert (page.status_code, "Your node answers as it should" in browser.text) == (200, True), browser.text
+    assert (page.status_code, "Your node responds correctly" in browser.text) == (200, True), browser.text
     [mail] = await rig.post()
     await browser.press(link_in(mail))
     assert [(node.kind, node.pool) for node in rig.registry.nodes.values()] == [("iri", "main")]
@@ -209,7 +209,7 @@ async def test_an_owner_pauses_resumes_and_leaves_but_cannot_undo_an_operator(
     rig.statuses[name] = Status.UP
     [one] = await rig.service.store.transact(listed)
     await browser.get("/mine")
-    assert "Your node is well and serves" in browser.text
+    assert "Your node is healthy and serving" in browser.text
     await browser.send(f"/mine/{one.id}/pause")
     assert rig.registry.nodes[name].intent is Intent.DRAIN
     await browser.send(f"/mine/{one.id}/resume")
@@ -255,7 +255,7 @@ async def test_an_owner_cannot_resume_what_an_operator_has_drained_after_the_own
     [
         ({"intent": "drain"}, "an operator has drained this node"),
         ({"intent": "remove"}, "an operator has removed this node"),
-        ({"weight": 3}, "an operator has set what this node gets"),
+        ({"weight": 3}, "an operator has changed this node's traffic settings"),
         (None, "an operator has rejected this node"),
     ],
 )
@@ -275,7 +275,7 @@ async def test_what_an_operator_has_decided_holds_when_the_node_is_registered_ag
     await browser.register(rig.node.url, "another@example.net")
     [mail] = await rig.post()
     await browser.press(link_in(mail))
-    assert "The operator now looks at it" in browser.text
+    assert "The operator will review it" in browser.text
     assert rig.registry.nodes == {}
     [waiting] = (await rig.service.operator.listed("waiting")).registrations
     assert waiting.reason == why

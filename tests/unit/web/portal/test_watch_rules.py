@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Intent, Node, Seconds, Status, Verdict
+from nodegate.common.model import Instant, Intent, Node, NodeHealth, Seconds, Status
 from nodegate.common.settings import PortalSettings
+from nodegate.web.portal.lifecycle import MAX_CREDITED_SECONDS, NodeState, next_state, probation_weight
 from nodegate.web.portal.records import Mail, MailKind, Registration, State
-from nodegate.web.portal.stages import LONGEST_GAP, NodeState, next_state, probation_weight
 
 NOW = Instant(1_700_000_000.0)
 PORTAL = PortalSettings(tell_after=100, remove_after=1000, probation=1000)
@@ -24,7 +24,7 @@ ACTIVE = Registration(
 def seen(status: Status | None, intent: Intent = Intent.SERVE, *, fleet_up: bool = True) -> NodeState:
     node = Node(id="n", url=ACTIVE.url, kind="iri", intent=intent)
     verdict = (
-        None if status is None else Verdict(node_id="n", status=status, since=NOW, reasons=("it is ill",))
+        None if status is None else NodeHealth(node_id="n", status=status, since=NOW, reasons=("it is ill",))
     )
     return NodeState(node=node, verdict=verdict, fleet_up=fleet_up)
 
@@ -54,7 +54,7 @@ def test_the_weight_is_written_a_few_times_only() -> None:
 
 def test_a_gap_in_which_nobody_looked_proves_little() -> None:
     before = replace(ACTIVE, proven=Seconds(5))
-    assert after(before, seen(Status.UP), elapsed=86_400)[0].proven == 5 + LONGEST_GAP
+    assert after(before, seen(Status.UP), elapsed=86_400)[0].proven == 5 + MAX_CREDITED_SECONDS
     assert after(before, seen(Status.UP), elapsed=-2)[0].proven == 5
 
 

@@ -1,15 +1,15 @@
-"""What HAProxy itself answers: JSON in the form that the clients of a kind know from their nodes.
+"""HAProxy's own error responses: JSON in the format that the clients of each kind expect from their nodes.
 
-How a client comes to a 504, for example, from `haproxy.cfg` to `nodegate why`:
+For example, the path of a 504 from `haproxy.cfg` to `nodegate why`:
 
-1. The backend has a `timeout server`: the pool's `server_timeout` (`pool_backend` in `backends`) or, under a policy, what that allows
-   the method (`lane_lines` in `firewall.rules`). A node is silent for longer.
-2. HAProxy answers by the pool's `http-error status 504`, made here by `http_errors`; under a policy a header names the rule, `timeout`.
-3. The access log gets `"termination": "sH"` and, under a policy, `"rule": "timeout"`.
-4. `nodegate why ID` asks the gateway for that line (`web.api.requests`), which puts it into words by the two letters
-   (`core.views.why`), with the limit that the policy has for the rule (`core.policy.limits`).
+1. The backend's `timeout server` expires. It is the pool's `server_timeout` (`backends.pool_backend`) or, under a policy,
+   the method's timeout (`firewall.rules.lane_lines`).
+2. HAProxy returns the pool's `http-error status 504`, built by `http_errors`. Under a policy, a header names the rule.
+3. The access log records `"termination": "sH"` and, under a policy, `"rule": "timeout"`.
+4. `nodegate why ID` fetches that line from the gateway (`web.api.requests`), which explains the termination code
+   (`core.views.why`) and adds the policy's limit for the rule (`core.policy.limits`).
 
-Long bodies, calls by WebSocket and parts of a batch come through the same backends. A 504 of a node's own passes as any answer does.
+Large bodies, WebSocket calls and split batches use the same backends. A node's own 504 is forwarded like any response.
 """
 
 from __future__ import annotations
@@ -29,8 +29,6 @@ from nodegate.haproxy.config.language.syntax import Words, words
 
 
 class Style(Enum):
-    """How errors look to the clients of a kind."""
-
     PLAIN = "plain"  # {"error": TEXT}, as IRI does
     BEACON = "beacon"  # {"code": STATUS, "message": TEXT} of the beacon API, beside the plain field
     JSON_RPC = "json-rpc"  # {"jsonrpc": "2.0", "id": null, "error": {"code", "message"}}
@@ -38,9 +36,9 @@ class Style(Enum):
 
 
 _STYLES = {"method": Style.JSON_RPC}
-"""By the JSON member that names the method; whatever is not listed is plain."""
+"""By the JSON field that holds the method. Anything else is plain."""
 
-_TEXTS = {
+_MESSAGES = {
     400: "the request is not valid HTTP",
     403: "not allowed here",
     404: "no pool serves this host and path",
@@ -48,54 +46,53 @@ _TEXTS = {
     408: "the request did not arrive in time",
     413: "the request is too large",
     500: "the gateway could not handle the request",
-    501: "the gateway does not know how to do this",
-    502: "the node's answer could not be used",
+    501: "the gateway does not support this request",
+    502: "invalid response from the node",
     503: "no node can take the request now, try again soon",
-    504: "no node answered in time",
+    504: "no node responded in time",
 }
 
-_OF_NODES = (502, 503, 504)
-_OF_BACKENDS = (400, 408, 500, *_OF_NODES)
-"""What HAProxy says once it knows the pool. All else it has said before."""
+_NODE_STATUSES = (502, 503, 504)
+_BACKEND_STATUSES = (400, 408, 500, *_NODE_STATUSES)
+"""Statuses that HAProxy can return after it has chosen the pool. All others come earlier."""
 
-RULES_OF_NODES = {502: "node-failed", 503: "%[nbsrv,iif(queue,no-node)]", 504: "timeout"}
-"""The rule behind an error that is about a guarded pool's nodes, as HAProxy's log-format."""
+NODE_ERROR_RULES = {502: "node-failed", 503: "%[nbsrv,iif(queue,no-node)]", 504: "timeout"}
+"""The rule reported for a node error in a pool with a policy, as a log-format string."""
 
 
 _CODES = {
     400: INVALID_REQUEST, 405: INVALID_REQUEST, 408: INVALID_REQUEST, 413: INVALID_REQUEST,
     429: LIMIT_EXCEEDED, 502: INTERNAL_ERROR, 503: INTERNAL_ERROR,
 }  # fmt: skip
-"""By HTTP status; all else is a server error. viem asks again after an internal error: right where no node took the
-call, wrong where one has worked on it for all the time there is (504)."""
+"""JSON-RPC codes by HTTP status; the default is a server error. viem retries after an internal error, which is right if no
+node took the call, and wrong if one worked on it until the timeout (504)."""
 
-LONG_BODIES = {
-    "body-room": (503, INTERNAL_ERROR, "too many long requests at once, try again soon"),
-    "body-late": (408, INVALID_REQUEST, _TEXTS[408]),
+LARGE_BODY_ERRORS = {
+    "body-room": (503, INTERNAL_ERROR, "too many large requests at once, try again soon"),
+    "body-late": (408, INVALID_REQUEST, _MESSAGES[408]),
 }
-"""Why a long body (`nodegate.haproxy.config.relay.large_bodies`) was not read: by rule the status, JSON-RPC's code and the sentence."""
+"""Errors for a large body that was not read (`relay.large_bodies`). By rule: HTTP status, JSON-RPC code and message."""
 
 
 GRPC_CODES = {
     400: 3, 401: 16, 403: 7, 404: 12, 405: 12, 408: 4, 411: 8, 413: 8, 414: 8, 415: 12, 425: 14, 429: 8, 431: 8, 500: 13,
     501: 12, 502: 14, 503: 14, 504: 4,
 }  # fmt: skip
-"""gRPC's codes by HTTP status. Its clients call again at once after UNAVAILABLE (14): right where no node took the call, wrong
-at a limit, which is RESOURCE_EXHAUSTED (8)."""
+"""gRPC codes by HTTP status. Clients retry at once after UNAVAILABLE (14), which is right if no node took the call and wrong
+at a limit. Limits therefore use RESOURCE_EXHAUSTED (8)."""
 
 
 ESCAPE_DEL = r'regsub("\\x7f","\\x5cu007f",g)'
-"""The converter for JSON that goes into a log-format, which would write the byte 0x7f of a string as `%7F`."""
+"""Converter for JSON inside a log-format string, which would otherwise write the byte 0x7f as `%7F`."""
 
 
 def retry_after(style: Style, seconds: str) -> str:
-    """The header's value, for a number or a log-format of one. ethers 6 takes a number for milliseconds and uses up all
-    its tries within a second; with a leading zero it waits by its own rule, and others read the same seconds."""
+    """The Retry-After value for a number or log-format string. ethers 6 reads a plain number as milliseconds and spends all
+    its retries within a second. With a leading zero it uses its own backoff, and other clients read the same seconds."""
     return f"0{seconds}" if style is Style.JSON_RPC else seconds
 
 
 def style_of(traffic: Traffic) -> Style:
-    """The form that clients of this traffic expect."""
     if traffic.grpc:
         return Style.GRPC
     if traffic.beacon_errors:
@@ -104,7 +101,6 @@ def style_of(traffic: Traffic) -> Style:
 
 
 def body(style: Style, status: int, text: str) -> str:
-    """The body of an error with HTTP status `status`."""
     if style is Style.BEACON:
         return json.dumps({"code": status, "message": text, "error": text})
     if style is not Style.JSON_RPC:
@@ -113,11 +109,11 @@ def body(style: Style, status: int, text: str) -> str:
 
 
 def rpc_error(code: int | str, message: str) -> str:
-    """The member `error` of what clients of JSON-RPC get instead of a node's answer, for a request as for each call of a batch.
-    `message` is as JSON writes it, without the quotes; both may be log-formats.
+    """The `error` field of a gateway-generated JSON-RPC response, for a single call or each call of a batch. `message` is
+    JSON-escaped, without the quotes. Both arguments may be log-format strings.
 
-    Errors of their own have refusals by rules that begin with `provider-` (`firewall/provider_terms.lua`), old answers that are too long
-    (`history.lua`), and what `nodegate.relay` answers itself."""
+    Other errors are built elsewhere: refusals by `provider-*` rules (`firewall/provider_terms.lua`), oversized history
+    responses (`firewall/history.lua`), and the relay's own responses (`nodegate.relay`)."""
     return f'{{"code":{code},"message":"{message}"}}'
 
 
@@ -126,29 +122,29 @@ def _error(status: int, text: str) -> str:
 
 
 def default_errors(traffic: Iterable[Traffic] = ()) -> tuple[Words, ...]:
-    """One directive for each status that HAProxy may answer by itself. The pool may be unknown by then, so the errors suit
-    the beacon API if that is among the gateway's `traffic`."""
+    """One directive for each status that HAProxy can return itself. The pool may still be unknown, so the errors use the
+    beacon API's format if any of the gateway's `traffic` needs it."""
     style = Style.BEACON if any(each.beacon_errors for each in traffic) else Style.PLAIN
-    return tuple(_http_error(style, status, text) for status, text in _TEXTS.items())
+    return tuple(_http_error(style, status, text) for status, text in _MESSAGES.items())
 
 
 def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Words, ...]:
-    """A backend's directives, without those that would only repeat the defaults.
+    """A backend's `http-error` directives, except those that would repeat the defaults.
 
-    With `pool`, the errors that are about its nodes name it. With `policy`, the name of the one that the pool is under, those errors
-    also name the rule behind them, and answer each call of a JSON-RPC request.
+    With `pool`, node errors name the pool. With the name of its `policy`, they also name the rule and respond to each
+    call of a JSON-RPC request.
     """
-    statuses = _OF_NODES if style is Style.PLAIN else _OF_BACKENDS
-    return tuple(_http_error(style, status, _TEXTS[status], pool, policy) for status in statuses)
+    statuses = _NODE_STATUSES if style is Style.PLAIN else _BACKEND_STATUSES
+    return tuple(_http_error(style, status, _MESSAGES[status], pool, policy) for status in statuses)
 
 
 def _http_error(style: Style, status: int, text: str, pool: str = "", policy: str = "") -> Words:
-    of_nodes = status in _OF_NODES
-    if pool and of_nodes:
+    from_node = status in _NODE_STATUSES
+    if pool and from_node:
         text = f"pool {pool}: {text}"
-    after = ("hdr", "Retry-After", retry_after(style, _patience(policy))) if status == 503 else ()
-    rule = ("hdr", "X-Nodegate-Rule", RULES_OF_NODES[status]) if policy and of_nodes else ()
-    content = _content(style, status, text, of_pool=bool(pool), by_call=bool(policy) and of_nodes)
+    after = ("hdr", "Retry-After", retry_after(style, _retry_seconds(policy))) if status == 503 else ()
+    rule = ("hdr", "X-Nodegate-Rule", NODE_ERROR_RULES[status]) if policy and from_node else ()
+    content = _content(style, status, text, of_pool=bool(pool), by_call=bool(policy) and from_node)
     return words("http-error", "status", status, *content, "hdr", "Cache-Control", "no-store", *after, *rule)
 
 
@@ -166,16 +162,16 @@ def overloaded(style: Style, pool: str, retry: str) -> Words:
     )  # fmt: skip
 
 
-def _patience(policy: str) -> str:
-    """Seconds after which to come back. Under a policy, who has asked for nothing for ten goes first in queues."""
+def _retry_seconds(policy: str) -> str:
+    """Retry-After in seconds. Under a policy, a client that has been idle for 10 s gets priority in queues."""
     return "%[nbsrv,iif(10,1)]" if policy else "1"
 
 
 def _content(style: Style, status: int, text: str, *, of_pool: bool, by_call: bool) -> Words:
-    if style is Style.GRPC:  # `grpc.call_lines` makes the rest of it
+    if style is Style.GRPC:  # `grpc.call_lines` completes the response
         code = str(GRPC_CODES[status])
         pushback: Words = ()
-        if of_pool and status == 503:  # nodes that are there have enough to do: a limit
+        if of_pool and status == 503:  # if nodes are up, they are full: report a limit
             code = f"%[nbsrv,iif({GRPC_CODES[429]},{code})]"
             pushback = ("hdr", "grpc-retry-pushback-ms", "%[nbsrv,iif(10000,1000)]")
         return words("hdr", "grpc-status", code, "hdr", "grpc-message", text, *pushback)

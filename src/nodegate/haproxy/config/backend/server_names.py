@@ -1,10 +1,10 @@
-"""What HAProxy calls the servers of nodes, and how its logs and answers get back to the nodes' ids.
+"""HAProxy's server names and numeric ids, and how logs and responses map them back to node ids.
 
-In pools whose nodes get their own names, a server is called by the Host header that its node gets (`http-send-name-header`);
-in others by the node's id. A map has the ids.
+In pools that send each node its own Host header, that header is the server's name (`http-send-name-header`). In other
+pools the name is the node id. A map translates names to node ids.
 
-Numeric ids are HAProxy's own: it hashes clients to them, so a node has the same one wherever it stands, in all lanes, after a reload or a
-restart, and on other gateways.
+HAProxy hashes clients to numeric ids, so a node must keep its id regardless of its position: in all lanes, across reloads
+and restarts, and on other gateways.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from nodegate.haproxy.config.service_routes.maps import Services
 
 
 def named_pools(settings: Settings, pools: Iterable[str], services: Services | None) -> frozenset[str]:
-    """Those of `pools` whose nodes get their own names. Services get what Fabio would send them."""
+    """The `pools` that send each node its own Host header. Services get the header that Fabio would send."""
     others = services.pools if services is not None else frozenset()
     return frozenset(
         name
@@ -35,18 +35,16 @@ def named_pools(settings: Settings, pools: Iterable[str], services: Services | N
 
 
 def server_name(server: Server) -> str:
-    """The server's name. Raises Unsafe for one that HAProxy would not take as such."""
+    """The server's name in HAProxy. Raises Unsafe if HAProxy would not accept it."""
     return section_name(server.host or server.name)
 
 
 def node_keys(backend: str, name: str) -> tuple[str, str]:
-    """The map's keys for the server `name`: with its pool, since two may have servers of one name, and without, for a
-    gateway with one pool."""
+    """Map keys for the server `name`: with its pool, as pools may share names, and without, for single-pool gateways."""
     return f"{name}/{pool_and_lane(backend)[0]}", name
 
 
 def has_aliases(gateway: GatewaySettings) -> bool:
-    """Whether clients are told by its alias which node answered."""
     return gateway.node_alias and bool(gateway.node_header)
 
 
@@ -57,34 +55,32 @@ def node_entries(backend: str, name: str, node_id: str, key: str | None) -> dict
 
 
 def alias_sample(pool: str) -> str:
-    """The alias of the node of `pool` that was asked, as a sample."""
     return f"srv_name,concat(/{pool}@),map_str({map_reference(NODES)})"
 
 
 def node_sample(pools: Sequence[str], named: Set[str]) -> str:
-    """The id of the node that was asked, as a sample. `pools` are those of the gateway, `named` those whose nodes get
-    their own names."""
+    """The sample for the selected node's id. `named` are the `pools` that send each node its own Host header."""
     if not named:
         return "srv_name"
-    # Putting a key together costs as much as looking it up.
-    place = "" if len(pools) == 1 else f",concat(/,{Var.POOL})"
-    return f"srv_name{place},map_str({map_reference(NODES)})"
+    # Building a key costs as much as looking it up.
+    pool_suffix = "" if len(pools) == 1 else f",concat(/,{Var.POOL})"
+    return f"srv_name{pool_suffix},map_str({map_reference(NODES)})"
 
 
-HIGHEST = 2**20 - 1
+MAX_SERVER_ID = 2**20 - 1
 """The highest numeric id: HAProxy's ring looks at 20 bits of one."""
 
 
 def server_ids(names: Iterable[str], taken: Mapping[int, str] | None = None) -> dict[str, int]:
-    """The ids of the servers `names`, each made from the name. `taken` has the names of those that run by their ids.
+    """Numeric ids for the servers `names`, hashed from each name. `taken` maps the ids in use to their names.
 
-    Who comes to an id that is another's takes the next free one: among 1,000 nodes that happens to one, if at all.
+    A collision takes the next free id. Among 1,000 nodes, expect at most one.
     """
     holders = dict(taken or {})
     ids: dict[str, int] = {}
     for name in sorted(set(names)):
-        number = crc32(name.encode()) % HIGHEST + 1
+        number = crc32(name.encode()) % MAX_SERVER_ID + 1
         while holders.setdefault(number, name) != name:
-            number = number % HIGHEST + 1
+            number = number % MAX_SERVER_ID + 1
         ids[name] = number
     return ids

@@ -1,1 +1,1 @@
-"""A policy inside HAProxy: the order of its rules, what is counted, what is refused, and the guard's program."""
+"""Policy enforcement in HAProxy: rule order, rate limits, refusals, the response cache, and the guard's Lua program."""

@@ -1,35 +1,34 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Behind guard.lua: an answer for each call of a batch that is refused as a whole, or fails at nodes. One refused call among others
--- comes back by itself, and is answered as any (refusals.py).
+-- Appended to guard.lua: one error response per call for a batch that is refused as a whole or fails at the nodes. A single
+-- refused call of a batch comes back from the relay on its own, and is handled like any request (refusals.py).
 --
---   lua.nodegate_answers(ERROR)      an answer for each call with the error, which is JSON in hex digits
---   lua.nodegate_errors              a service that answers each call of a batch that is refused as a whole
---                                   with the error in txn.error
+--   lua.nodegate_answers(ERROR)      a response for each call with ERROR, which is hex-encoded JSON
+--   lua.nodegate_errors              a service that responds to each call of a refused batch with txn.error
 
 local concat, match, sub = table.concat, string.match, string.sub
 
-local MOST_ANSWERS = 200 -- in one text, which has to fit into a buffer
-local NO_ID = "*" -- of a call that wants no answer
+local MAX_RESPONSES = 200 -- per body, which must fit into a buffer
+local NO_ID = "*" -- marks a notification, which gets no response
 
--- What the library says of a call: its group, where its text stands, and the verdict on it alone.
+-- The library's record for a call: its group, the offset and length of its text, and the decision on that call alone.
 local CALL = "%d+|(%d+)|(%d+)\n([^\n]*\n([^\n]*)\n[^\n]*\n[^\n]*\n[^\n]*)\n"
 
 -- The calls of a body, and whether it is a batch.
 local function calls_in(pool, body)
   local calls = {}
-  for start, length, verdict, id in string.gmatch(guard.calls(pool, body) or "", CALL) do
-    calls[#calls + 1] = { text = sub(body, start + 1, start + length), verdict = verdict, id = id ~= "" and id or "null" }
+  for start, length, decision, id in string.gmatch(guard.calls(pool, body) or "", CALL) do
+    calls[#calls + 1] = { text = sub(body, start + 1, start + length), decision = decision, id = id ~= "" and id or "null" }
   end
   return calls, match(body, "^%s*%[") ~= nil
 end
 
-local function error_answer(call, problem)
+local function error_response(call, problem)
   return '{"jsonrpc":"2.0","id":' .. call.id .. ',"error":' .. problem .. "}"
 end
 
-local function answer(applet, status, answers, retry_after)
-  local text = #answers > 0 and "[" .. concat(answers, ",") .. "]" or ""
+local function respond(applet, status, responses, retry_after)
+  local text = #responses > 0 and "[" .. concat(responses, ",") .. "]" or ""
   applet:set_status(status)
   applet:add_header("content-type", "application/json")
   applet:add_header("content-length", tostring(#text))
@@ -39,21 +38,21 @@ local function answer(applet, status, answers, retry_after)
   applet:send(text)
 end
 
--- The calls of a request whose body is still there, and whether it is a batch; one without an id where none can be found.
+-- The calls of a request whose body is still buffered, and whether it is a batch. Defaults to one call with a null id.
 local function calls_of(txn, pool)
   local id = guard.cut(txn:get_var("txn.line") or "", "id") or txn:get_var("txn.id")
   if id and id ~= "[" and id ~= NO_ID then return { { id = id } }, false end
-  local calls, several = calls_in(pool, txn.f:req_body() or "")
-  if #calls > 0 then return calls, several end
+  local calls, is_batch = calls_in(pool, txn.f:req_body() or "")
+  if #calls > 0 then return calls, is_batch end
   return { { id = "null" } }, false
 end
 
 local function errors_for(calls, problem)
-  local answers = {}
+  local responses = {}
   for _, call in ipairs(calls) do
-    if call.id ~= NO_ID then answers[#answers + 1] = error_answer(call, problem) end
+    if call.id ~= NO_ID then responses[#responses + 1] = error_response(call, problem) end
   end
-  return answers
+  return responses
 end
 
 local function unhex(text)
@@ -61,15 +60,15 @@ local function unhex(text)
 end
 
 core.register_fetches("nodegate_answers", function(txn, problem)
-  local calls, several = calls_of(txn, txn:get_var("txn.pool") or "")
-  if not several then return errors_for(calls, unhex(problem))[1] or "" end
-  if #calls > MOST_ANSWERS then return error_answer({ id = "null" }, unhex(problem)) end
+  local calls, is_batch = calls_of(txn, txn:get_var("txn.pool") or "")
+  if not is_batch then return errors_for(calls, unhex(problem))[1] or "" end
+  if #calls > MAX_RESPONSES then return error_response({ id = "null" }, unhex(problem)) end
   return "[" .. concat(errors_for(calls, unhex(problem)), ",") .. "]"
 end)
 
 core.register_service("nodegate_errors", "http", function(applet)
   local calls = calls_in(applet:get_var("txn.pool"), applet:receive())
-  local answers = errors_for(calls, applet:get_var("txn.error"))
+  local responses = errors_for(calls, applet:get_var("txn.error"))
   applet:add_header("x-nodegate-rule", applet:get_var("txn.rule"))
-  answer(applet, math.tointeger(applet:get_var("txn.status")), answers, applet:get_var("txn.retry"))
+  respond(applet, math.tointeger(applet:get_var("txn.status")), responses, applet:get_var("txn.retry"))
 end)

@@ -1,7 +1,7 @@
-"""Answers that are given again: the rules by which HAProxy answers a call without a node.
+"""Response cache: the rules by which HAProxy serves a call without a node.
 
-The guard's library keeps the answers, and says what to do with a request (`guard/cache.zig`). What it needs to know of one
-later stays with the request. docs/decisions/0023-cache.md tells why it is so.
+The guard's library stores the responses and decides how to handle each request (`guard/cache/`). State that it needs
+later travels with the request, in a variable. See docs/decisions/0023-cache.md.
 """
 
 from __future__ import annotations
@@ -13,98 +13,100 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_METHOD,
     TRACK_SHORT,
 )
-from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.language.conditions import cond, if_found, if_said, set_var, unless_found
-from nodegate.haproxy.config.language.syntax import ANSWER, DIVIDE, KEEP, Backend, Words, words
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
+from nodegate.haproxy.config.language.syntax import (
+    CACHE_LOOKUP,
+    CACHE_SPLIT,
+    CACHE_STORE,
+    Backend,
+    Words,
+    words,
+)
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.haproxy.guard.decision import Outcome
 
 BACKEND = "answered"
 
-FOR_ONE_UNIT = 10
-"""Answers without a node that cost a client one unit."""
+HITS_PER_UNIT = 10
+"""Cache hits that cost a client one unit."""
 
-PATIENCE = "1h"
-"""How long HAProxy collects an answer that is to be kept. The lane's own limits end it long before."""
+BODY_TIMEOUT = "1h"
+"""How long HAProxy buffers a cacheable response. The lane's own timeouts expire much earlier."""
 
 
-def ask_lines(gateway: Gateway, *when: str) -> tuple[Words, ...]:
-    """Look for an answer where one is kept, behind all that may refuse the request. Of equal calls that find none only
-    the first goes on to a node; the others wait. Where clients stay with one node each they get the head as that node has
-    it: another one may know more or less, and they would see the chain go back."""
-    if not are_there(gateway):
+def lookup_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
+    """Look the request up in the cache, after all rules that can refuse it. Identical misses are coalesced: the first goes
+    to a node and the others wait. A sticky client gets the head of its own node, because another node may be ahead or
+    behind, and the client would see the chain go backwards."""
+    if not is_enabled(gateway):
         return ()
     return (
-        set_var(Var.ANSWER, ANSWER, *when),
-        words("http-request", "lua.nodegate_wait", "if", *says("later")),
+        set_var(Var.CACHE, CACHE_LOOKUP, *when),
+        words("http-request", "lua.nodegate_wait", "if", *if_state("later")),
     )
 
 
-def divide_lines(gateway: Gateway) -> tuple[Words, ...]:
-    """Have the service beside HAProxy divide a batch for a paid node, where answers to some of its calls are kept, as it does with
-    those that the guard has it divide."""
-    if not (gateway.metered and are_there(gateway)):
+def split_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Have the relay split a partly cached batch for a paid node, like the batches that the guard marks for splitting."""
+    if not (gateway.metered and is_enabled(gateway)):
         return ()
     return (
-        set_var(Var.DIVIDED, DIVIDE, *if_said("divisible")),
-        set_var(Var.LINE, f"var({Var.LINE}),regsub(^..,{Outcome.SPLIT})", *if_found(Var.DIVIDED)),
+        set_var(Var.SPLIT, CACHE_SPLIT, *if_guard("divisible")),
+        set_var(Var.DECISION, f"var({Var.DECISION}),regsub(^..,{Outcome.SPLIT})", *if_found(Var.SPLIT)),
     )
 
 
-def are_there(gateway: Gateway) -> bool:
-    """Whether answers to any method are kept."""
+def is_enabled(gateway: GatewaySpec) -> bool:
     return any(policy.cached for policy in gateway.policies)
 
 
-def backends(gateway: Gateway) -> tuple[Backend, ...]:
-    """Where it is given, and counted."""
-    if not are_there(gateway):
+def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
+    if not is_enabled(gateway):
         return ()
-    tenth = cond(f"sc_http_req_cnt({TRACK_SHORT}),mod({FOR_ONE_UNIT})", "eq", 0)
-    give = words("http-request", "return", "status", 200, "content-type", "application/json",
-                 "hdr", "X-Cache", f"%[{_answer(0, 5)},rtrim(-)]", "lf-string", f"%[{_answer(6)}]")  # fmt: skip
+    tenth = cond(f"sc_http_req_cnt({TRACK_SHORT}),mod({HITS_PER_UNIT})", "eq", 0)
+    respond = words("http-request", "return", "status", 200, "content-type", "application/json",
+                 "hdr", "X-Cache", f"%[{_lookup_bytes(0, 5)},rtrim(-)]", "lf-string", f"%[{_lookup_bytes(6)}]")  # fmt: skip
     lines = (
         set_var(Var.VERDICT, "str(served)"),
         *(
-            [set_var(Var.LINE, f"{_answer(0, 5)},concat(,{Var.LINE}),lua.nodegate_logged")]
+            [set_var(Var.DECISION, f"{_lookup_bytes(0, 5)},concat(,{Var.DECISION}),lua.nodegate_logged")]
             if gateway.settings.gateway.access_log
             else []
         ),
         words("http-request", f"sc-inc-gpc(0,{TRACK_METHOD})"),
-        (*give, "unless", *tenth),
+        (*respond, "unless", *tenth),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", 1),
         words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", 1),
-        give,
+        respond,
     )
     return (Backend(name=BACKEND, lines=lines),)
 
 
-def keep_lines(gateway: Gateway, pool: str, lane: str, *, affine: bool) -> tuple[Words, ...]:
-    """What a lane does so that a node's answer is kept. `affine`: clients stay with one node each."""
-    if not gateway.guarded.gives_again(pool, lane):
+def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: bool) -> tuple[Words, ...]:
+    """A lane's rules for caching a node's response. `sticky`: the pool has sticky sessions."""
+    if not gateway.guarded.is_cached(pool, lane):
         return ()
-    asked, first, good = if_found(Var.ANSWER), says("first"), cond("status", 200)
+    cacheable, first, good = if_found(Var.CACHE), if_state("first"), cond("status", 200)
     return (
-        # Who waits has to see whether the first one is still there.
-        words("http-request", f"track-sc{TRACK_FIRST}", _answer(6, 16), "table", FIRST, "if", *first),
-        # What is packed for one client is of no use to another.
-        words("http-request", "del-header", "Accept-Encoding", "if", *asked),
-        # What goes to another node for the sake of a new block says nothing of the client's own one.
-        *([words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))] if affine else []),
-        words("http-response", "wait-for-body", "time", PATIENCE, "if", *asked, *good),
-        words("http-response", f"set-var({Var.KEPT})", KEEP, "if", *asked, *good),
-        words("http-response", "set-header", "X-Cache", "miss", "if", *says("first", "alone")),
-        # Whatever became of it, also where HAProxy itself answers.
-        words("http-after-response", f"set-var({Var.KEPT})", f"status,concat(|,{Var.ANSWER}),lua.nodegate_ended",
+        # Coalesced requests check this counter to see whether the first one is still in flight.
+        words("http-request", f"track-sc{TRACK_FIRST}", _lookup_bytes(6, 16), "table", FIRST, "if", *first),
+        # A response compressed for one client may be unusable for another.
+        words("http-request", "del-header", "Accept-Encoding", "if", *cacheable),
+        # A request diverted for a new block does not identify the client's own node.
+        *([words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))] if sticky else []),
+        words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),
+        words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *cacheable, *good),
+        words("http-response", "set-header", "X-Cache", "miss", "if", *if_state("first", "alone")),
+        # Runs for every outcome, including HAProxy's own responses.
+        words("http-after-response", f"set-var({Var.STORED})", f"status,concat(|,{Var.CACHE}),lua.nodegate_ended",
               "if", *first),
     )  # fmt: skip
 
 
-def says(*what: str) -> Words:
-    """The library says one of these words of the request."""
-    return cond(f"var({Var.ANSWER})", "-m", "beg", *what)
+def if_state(*states: str) -> Words:
+    return cond(f"var({Var.CACHE})", "-m", "beg", *states)
 
 
-def _answer(*span: int) -> str:
-    """Some bytes of what the library says."""
-    return f"var({Var.ANSWER}),bytes({','.join(map(str, span))})"
+def _lookup_bytes(*span: int) -> str:
+    return f"var({Var.CACHE}),bytes({','.join(map(str, span))})"

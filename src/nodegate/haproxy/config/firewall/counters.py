@@ -1,12 +1,12 @@
-"""Stick tables: what is counted, for whom, and the ceilings on connections."""
+"""Stick tables for rate limits, bans and statistics, and the per-client connection limit."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nodegate.haproxy.config.firewall.policies import LIMITS, PROXY, UNLIMITED, own_map
+from nodegate.haproxy.config.firewall.policies import LIMITS, PROXY, UNLIMITED, policy_map
 from nodegate.haproxy.config.firewall.sharing import table_words
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
 from nodegate.haproxy.config.language.variables import Var
@@ -26,10 +26,10 @@ COUNTERS = 8
 ) = range(COUNTERS)
 
 TRACK_FIRST = TRACK_BAN
-"""That of the first of equal calls. It has reached a lane, so no rule has refused it."""
+"""Tracks the first of several coalesced calls. The slot is free: a request that reaches a lane was not refused."""
 
 TRACK_BACKLOG = TRACK_RULE
-"""That of a lane's backlog (`shedding`). It is free in lanes, because only refusals count their rule."""
+"""Tracks a lane's backlog (`shedding`). The slot is free in lanes, because only refusals count their rule."""
 
 THROUGHPUT_SECONDS = 3
 """The window in which a lane's completed requests are counted."""
@@ -45,7 +45,7 @@ FIRST = "st_first"
 BACKLOGS = "st_backlogs"
 
 TABLES: Mapping[str, tuple[int, str, str, str]] = {
-    # name: (length of a key, entries, forgotten after, counters)
+    # name: (key length, entries, expiry, counters)
     CONNECTIONS: (48, "200k", "10m", "conn_cur"),
     CLIENTS: (112, "200k", "10m", "conn_cur,http_req_cnt,http_req_rate(10s),gpc(1),gpc_rate(1,10s),gpt0"),
     CLIENTS_1M: (112, "200k", "10m", "gpc(2),gpc_rate(2,1m)"),
@@ -61,25 +61,24 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     FIRST: (24, "50k", "10m", "conn_cur"),
     BACKLOGS: (12, "10k", "10m", f"conn_cur,conn_rate(1s),gpc0,gpc0_rate({THROUGHPUT_SECONDS}s)"),
 }
-"""Made always, so that any limit can change at run time. An entry costs about 200 bytes. A ban is forgotten so long
-after it was made, however long it is: 24 days at most, and HAProxy knows no more than 596 hours."""
+"""Always created, so that any limit can change at run time. An entry takes about 200 bytes. A ban's entry expires a fixed
+time after its creation: bans last at most 24 days, and HAProxy supports at most 596 hours."""
 
-OF_PROCESS = (CONNECTIONS, FIRST, BACKLOGS)
-"""Tables of what a process has under way: the next one has others."""
+PER_PROCESS_TABLES = (CONNECTIONS, FIRST, BACKLOGS)
+"""Tables of one process's in-flight work, which are not handed to its successor."""
 
-LIMITING = (CLIENTS, CLIENTS_1M, RATES)
-"""Tables that several gateways add up, each in entries of its own (`nodegate.haproxy.config.firewall.sharing`)."""
+RATE_LIMIT_TABLES = (CLIENTS, CLIENTS_1M, RATES)
+"""Tables that are summed across gateways, each of which writes its own entries (`sharing`)."""
 
 
-def tables(gateway: Gateway) -> tuple[Backend, ...]:
-    """The counters, each table in a backend of its name."""
+def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
     if not gateway.policies:
         return ()
     sharing = gateway.guarded.sharing
-    shared = {BANS, *(LIMITING if sharing.limits else ())}
+    shared = {BANS, *(RATE_LIMIT_TABLES if sharing.limits else ())}
 
     def peer_words(name: str) -> Words:
-        return () if name in OF_PROCESS else table_words(sharing, shared=name in shared)
+        return () if name in PER_PROCESS_TABLES else table_words(sharing, shared=name in shared)
 
     return tuple(
         Backend(name=name, lines=(stick_table(*columns, *peer_words(name)),))
@@ -87,19 +86,22 @@ def tables(gateway: Gateway) -> tuple[Backend, ...]:
     )
 
 
-MANY_CONNECTIONS = 300
-"""Connections that one client may still open when half of all are taken, where no policy sets a number."""
+BUSY_CONNECTION_LIMIT = 300
+"""Connections per client once half of `maxconn` is in use, if no policy sets a limit."""
 
 
-def connection_lines(gateway: Gateway) -> tuple[Words, ...]:
-    """Ceilings on connections, before anything of a request is read. The bound is the largest of all
-    policies, because nobody knows yet which one the request is for. Without one, a client gets as many of the `maxconn` as
-    there is room for: idle ones could lock all others out."""
+def connection_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Per-client connection limits, applied before the request is read. Its policy is still unknown, so the highest limit
+    of all policies applies. Without any, a client is limited only as `maxconn` fills up: its idle connections could
+    otherwise lock everyone else out."""
     if not gateway.policies:
         return ()
-    source, maxconn = f"var({Var.SESS_CLIENT})" if gateway.mapped else "src", gateway.settings.gateway.maxconn
+    source, maxconn = (
+        f"var({Var.SESS_CLIENT})" if gateway.has_ipv6 else "src",
+        gateway.settings.gateway.maxconn,
+    )
     exempt = [
-        cond(f"{source},map_ip({map_reference(own_map(name, policy.name))})", "-m", "str", value)
+        cond(f"{source},map_ip({map_reference(policy_map(name, policy.name))})", "-m", "str", value)
         for policy in gateway.policies
         for name, value in (("networks", "trusted"), ("proxies", PROXY))
     ]
@@ -107,11 +109,11 @@ def connection_lines(gateway: Gateway) -> tuple[Words, ...]:
     rule, tracked = ("tcp-request", "connection"), f"track-sc{TRACK_CONNECTIONS}"
     return (
         *(words(*rule, "accept", "if", *each) for each in exempt),
-        words(*rule, tracked, f"var({Var.SESS_WHO})", "table", CONNECTIONS),
+        words(*rule, tracked, f"var({Var.SESS_KEY})", "table", CONNECTIONS),
         words(*rule, f"set-var({Var.SESS_CONNECTIONS})", f"sc_conn_cur({TRACK_CONNECTIONS})"),
         words(*rule, "reject", "if", *cond(f"{bound},sub({Var.SESS_CONNECTIONS})", "lt", 0)),
         words(
-            *(*rule, "reject", "if", *cond(f"var({Var.SESS_CONNECTIONS})", "gt", MANY_CONNECTIONS)),
+            *(*rule, "reject", "if", *cond(f"var({Var.SESS_CONNECTIONS})", "gt", BUSY_CONNECTION_LIMIT)),
             *(*cond("fe_conn", "gt", maxconn // 2), *cond(bound, "ge", UNLIMITED)),
         ),
     )

@@ -1,5 +1,5 @@
-"""What kept answers hold for. With another generation of its pool no older answer is given any more; others end when the head
-moves, which the library knows from what it tells clients, too. Pure."""
+"""Cache invalidation. A new generation invalidates all of a pool's cached responses. Some also expire when the head
+moves, which the library learns from the responses to clients as well. Pure."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from hashlib import blake2b
 
 from nodegate.common.model import PoolView
 
-LONGEST_LEAD, FASTEST = 60.0, 0.1
-"""Seconds of blocks by which a head that a client was told may be above the last pass's, and seconds for a block until the
-pool's pace is known. A node that makes its height up would keep all answers of others from being given."""
+MAX_LEAD_SECONDS, DEFAULT_BLOCK_TIME = 60.0, 0.1
+"""How far a head served to a client may lead the last reconciliation's, in seconds of blocks, and the block time assumed
+until the pool's is known. Without this limit, a node with a bogus height would invalidate the other nodes' responses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SeenPool:
-    """A pool as the last pass saw it. It is `level` while all its serving nodes have reached its head, and `paid` while calls go to
-    a node whose provider counts them. The clients of an `affine` one stay with one node each."""
+class PoolSnapshot:
+    """A pool as of the last reconciliation. `level`: all serving nodes are at its head. `paid`: calls go to a metered
+    provider. `affine`: it has sticky sessions."""
 
     view: PoolView
     level: bool
@@ -28,16 +28,14 @@ class SeenPool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Generations:
-    """The generations of all pools. `restarts` counts by pool how often its chain went back or became another one:
-    then nothing holds any more. `since` (seconds since the epoch) tells one run of nodegate from the next, which has not
-    seen what happened in between."""
+    """The cache generations of all pools. `restarts` counts each pool's reorgs to a lower height and chain changes, which
+    invalidate everything. `since` (Unix time) distinguishes runs of nodegate, as a new run may have missed such events."""
 
     since: int
-    pools: Mapping[str, SeenPool] = field(default_factory=dict)
+    pools: Mapping[str, PoolSnapshot] = field(default_factory=dict)
     restarts: Mapping[str, int] = field(default_factory=dict)
 
-    def seen(self, pools: Mapping[str, SeenPool]) -> Generations:
-        """The generations after a pass."""
+    def updated(self, pools: Mapping[str, PoolSnapshot]) -> Generations:
         before = {name: pool.view for name, pool in self.pools.items()}
         restarts = {
             name: self.restarts.get(name, 0) + _restarted(before.get(name, pool.view), pool.view)
@@ -46,17 +44,17 @@ class Generations:
         return replace(self, pools=dict(pools), restarts=restarts)
 
     def numbers(self) -> dict[str, tuple[int, ...]]:
-        """By pool: its generation, the height that the pass saw, how many blocks above it clients may have been told, how long
-        a block lasts (ms; 0: not known), and 1 for each that holds of `level`, `affine` and `paid`."""
+        """By pool: generation, reconciled height, blocks by which a served head may lead it, block time (ms, 0 if unknown),
+        and the flags `level`, `affine` and `paid`."""
         found: dict[str, tuple[int, ...]] = {}
         for name, pool in self.pools.items():
             view = pool.view
-            what = f"{self.since} {self.restarts[name]} {view.chain}".encode()
-            generation = int.from_bytes(blake2b(what, digest_size=6).digest())
-            lead = math.ceil(LONGEST_LEAD / (view.step or FASTEST))
+            seed = f"{self.since} {self.restarts[name]} {view.chain}".encode()
+            generation = int.from_bytes(blake2b(seed, digest_size=6).digest())
+            lead = math.ceil(MAX_LEAD_SECONDS / (view.step or DEFAULT_BLOCK_TIME))
             block = 0 if view.step is None else max(1, round(view.step * 1000))
-            marks = (int(pool.level), int(pool.affine), int(pool.paid))
-            found[name] = (generation, view.height or 0, lead, block, *marks)
+            flags = (int(pool.level), int(pool.affine), int(pool.paid))
+            found[name] = (generation, view.height or 0, lead, block, *flags)
         return found
 
 

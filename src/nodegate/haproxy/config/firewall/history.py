@@ -1,23 +1,22 @@
-"""Reads of what a node may have pruned: when it says that there is nothing, the nodes with the longest history are asked.
+"""Reads of pruned data: on "not found", retry on the least-pruned nodes.
 
-A client's own node is asked first, because it knows best what the client has just sent. HAProxy cannot choose other nodes
-for a second try; a program in Lua (`history.lua`) asks them, through a listener of the gateway's own. REST says so by a 404, all
-others in the body. Answers that have something pass as they are.
+The client's own node is tried first, because it knows best what the client has just sent. HAProxy cannot retry on a
+different set of nodes, so `history.lua` does it through an internal listener. REST reports "not found" with a 404, other
+protocols in the body. All other responses are forwarded unchanged.
 """
 
 from __future__ import annotations
 
 from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.haproxy.config.firewall.policies import LONGEST_PAST, WHOLE_REQUEST, Guarded
-from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.language.conditions import cond, if_found, of_line, set_var
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, GuardedPools
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 
 FRONTEND = "history"
-"""The frontend for what a client's own node did not have."""
 
-NOTHING = "|".join(
+NOT_FOUND = "|".join(
     (
         r'"result": ?(null|\[\])',
         r'"error": ?\{[^{}]*[Nn]ot f(ou|i)nd',  # IOTA Rebased, of checkpoints and transactions
@@ -27,46 +26,45 @@ NOTHING = "|".join(
         "(9{99}){27}",  # IRI, of a transaction
     )
 )
-"""How a body says that there is nothing."""
+"""Matches a "not found" response body."""
 
 _MUTATION = "mutation"
 """A GraphQL query with this word may change the chain."""
 
-PATIENCE = "1h"
-"""How long HAProxy waits for the beginning of an answer. The lane's own limits end it long before."""
+BODY_TIMEOUT = "1h"
+"""How long HAProxy waits for the start of a response body. The lane's own timeouts expire much earlier."""
 
 
-def is_there(guarded: Guarded) -> bool:
-    """Whether any pool has such reads."""
+def is_enabled(guarded: GuardedPools) -> bool:
     return any(HISTORY_LANE in guarded.lanes(pool) for pool in guarded.names)
 
 
-def retry_lines(gateway: Gateway, pool: str, lane: str) -> tuple[Words, ...]:
-    """A backend's rules for its pool's reads. While no node has more history than others, its word is the truth."""
-    policy, shape = gateway.guarded.of(pool), gateway.guarded.lanes(pool).get(lane)
-    if policy is None or shape is None or not shape.historic:
+def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """A backend's history retry rules. While no node has more history than the others, "not found" is final."""
+    policy, lane_config = gateway.guarded.of(pool), gateway.guarded.lanes(pool).get(lane)
+    if policy is None or lane_config is None or not lane_config.historic:
         return ()
-    reads = cond(of_line("method"), "-m", "str", *shape.historic)
+    reads = cond(from_guard("method"), "-m", "str", *lane_config.historic)
     others = cond(f"nbsrv(pool_{pool}:{HISTORY_LANE})", "gt", 0)
-    older = if_found(Var.OLDER)
-    most = LONGEST_PAST if policy.buffer > LONGEST_PAST else WHOLE_REQUEST
+    older = if_found(Var.RETRY_PATH)
+    max_bytes = MAX_HISTORY_BYTES if policy.buffer > MAX_HISTORY_BYTES else MAX_BUFFERED_BYTES
     return (
-        set_var(Var.OLDER, "pathq", *reads, *others),
+        set_var(Var.RETRY_PATH, "pathq", *reads, *others),
         set_var(Var.HEADERS, "req.hdrs", *older),
-        # What is longer is not there as a whole.
-        set_var(Var.ASKED, "req.body", *older, *cond("method", "POST"), *cond("req.body_size", "le", WHOLE_REQUEST),
+        # A larger body is not fully buffered.
+        set_var(Var.RETRY_BODY, "req.body", *older, *cond("method", "POST"), *cond("req.body_size", "le", MAX_BUFFERED_BYTES),
                 "!", *cond("req.body", "-m", "sub", _MUTATION)),
-        words("http-request", "del-header", "Accept-Encoding", "if", *if_found(Var.ASKED)),
-        *nothing_lines(),
-        words("http-response", "lua.nodegate_history", gateway.paths.history_socket, pool, most, "if", *if_found(Var.NOTHING)),
+        words("http-request", "del-header", "Accept-Encoding", "if", *if_found(Var.RETRY_BODY)),
+        *not_found_lines(),
+        words("http-response", "lua.nodegate_history", gateway.paths.history_socket, pool, max_bytes, "if", *if_found(Var.NOT_FOUND)),
     )  # fmt: skip
 
 
-def nothing_lines() -> tuple[Words, ...]:
-    """Set `txn.nothing` if a node has nothing for a read in `txn.older`. To one in `txn.asked` it says so in the body."""
-    rule, asked = (f"set-var({Var.NOTHING})", "status"), (*if_found(Var.ASKED), *cond("status", 200))
+def not_found_lines() -> tuple[Words, ...]:
+    """Set `txn.nothing` on "not found" for a read marked by `txn.older`. With `txn.asked`, also check the body."""
+    rule, posted = (f"set-var({Var.NOT_FOUND})", "status"), (*if_found(Var.RETRY_BODY), *cond("status", 200))
     return (
-        words("http-response", "wait-for-body", "time", PATIENCE, "if", *asked),
-        words("http-response", *rule, "if", *asked, *cond("res.body", "-m", "reg", NOTHING)),
-        words("http-response", *rule, "if", *if_found(Var.OLDER), *cond("status", 404)),
+        words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *posted),
+        words("http-response", *rule, "if", *posted, *cond("res.body", "-m", "reg", NOT_FOUND)),
+        words("http-response", *rule, "if", *if_found(Var.RETRY_PATH), *cond("status", 404)),
     )

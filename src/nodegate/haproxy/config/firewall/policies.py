@@ -1,4 +1,4 @@
-"""The pools under a policy, and what the gateway has to know of each policy."""
+"""Compiled policies, and the pools that they apply to."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from hashlib import blake2b
 
 from nodegate.common.model.lanes import (
     ONCE_LANE,
+    LaneConfig,
     Lanes,
-    LaneShape,
 )
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.paths import map_reference
 
-OWN = ":"
-"""Stands in a policy's name between the kind and the pool that has a document of its own."""
+POOL_SEPARATOR = ":"
+"""Separates the kind from the pool in the name of a pool-specific policy."""
 
-LONGEST_POOL = 24
-"""Characters of a pool's name in that of a policy, which stands in the key of each account."""
+MAX_POOL_CHARS = 24
+"""Limit for the pool's name within a policy name, which is part of every account key."""
 
 GUARD = "guard"
 
@@ -28,87 +28,82 @@ LIMITS = "limits"
 
 TEXTS = "texts"
 SHARED_MAPS = (GUARD, LIMITS, TEXTS)
-"""Maps of all policies together; those of one policy are named by `own_map`."""
+"""Maps shared by all policies. `policy_map` names those of a single policy."""
 
-OWN_MAPS = ("networks", "proxies", "cors")
+POLICY_MAPS = ("networks", "proxies", "cors")
 
 PROXY = "1"
-"""What the map of trusted proxies says of one. Other values are of addresses that HAProxy would mistake for one."""
+"""The map value for a trusted proxy. Other values mark addresses that HAProxy would mistake for one."""
 
-WHOLE_REQUEST = 14_336
-"""Bytes of head and body together up to which HAProxy surely has all of a request, in buffers of the usual size: a batch of some 60
-calls. Longer ones go through the service beside it (`nodegate.haproxy.config.relay.large_bodies`), because larger buffers would cost
-every request."""
+MAX_BUFFERED_BYTES = 14_336
+"""The largest request (headers and body) that is sure to fit into a default buffer: a batch of about 60 calls. Larger
+ones go through the relay (`relay.large_bodies`), because larger buffers would slow down every request."""
 
-LONGEST_PAST = 98_304
-"""Bytes of the longest answer that takes the place of a node's 404: a block of HORNET as JSON."""
+MAX_HISTORY_BYTES = 98_304
+"""The largest response that can replace a node's 404: a HORNET block as JSON."""
 
-MOST_TRANSACTIONS = WHOLE_REQUEST // 2676
-"""Transactions of IRI in an answer in which HAProxy can replace those that a node does not have."""
+MAX_TRANSACTIONS = MAX_BUFFERED_BYTES // 2676
+"""IRI transactions per response up to which HAProxy can fill in those that a node lacks."""
 
 UNLIMITED = 2_000_000_000
-"""No limit, in numbers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Enforcement:
-    """What the gateway has to know of one compiled policy.
+class EnforcedPolicy:
+    """A compiled policy, as HAProxy enforces it. Everything except `maps` (by HAProxy's names) is static config.
 
-    `name` tells the policies of a gateway apart: the kind for the one that all pools of the kind have by default, and
-    `own_name` for a pool's own. Counters, limits and the guard's programs go by it.
-    A request that the guard refused costs `refused_units`;
-    refusals by the rules in `suspect` count towards a ban. `maps` are named as in HAProxy. `proxied` says whether any proxy is trusted, `buffer` is the least tune.bufsize in bytes. All but the maps is part of the skeleton.
+    `name` identifies its counters, limits and guard program: the kind for a default policy, `pool_policy_name` for a
+    pool-specific one. A request that the guard refuses costs `refused_units`, and refusals by the `suspect` rules count
+    towards a ban. `proxied`: it trusts at least one proxy. `buffer` is the minimum tune.bufsize in bytes.
     """
 
     name: str
     style: error_responses.Style
     version: str
-    lanes: Mapping[str, LaneShape]
+    lanes: Mapping[str, LaneConfig]
     refused_units: int
     suspect: tuple[str, ...]
     maps: Mapping[str, Mapping[str, str]]
     buffer: int
     proxied: bool = False
     cached: frozenset[str] = frozenset()
-    """The lanes of methods whose answers are given again."""
+    """The lanes that have cached methods."""
     subscriptions: bool = False
-    """The gateway itself has the subscriptions and filters, and ends the WebSockets that they come through."""
+    """The gateway serves subscriptions and filters itself, and terminates their WebSockets."""
 
     @property
     def kind(self) -> str:
-        """The kind of nodes that it is for."""
-        return self.name.partition(OWN)[0]
+        return self.name.partition(POOL_SEPARATOR)[0]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Guarded:
-    """The pools under a policy: `names` has by pool the name of its policy (pools it lacks are not guarded), `policies` are by
-    name."""
+class GuardedPools:
+    """The pools under a policy. `names` maps each to its policy's name, `policies` maps those names to policies."""
 
     names: Mapping[str, str] = field(default_factory=dict)
-    policies: Mapping[str, Enforcement] = field(default_factory=dict)
+    policies: Mapping[str, EnforcedPolicy] = field(default_factory=dict)
     crowded: frozenset[str] = frozenset()
-    """Pools of so many nodes that all classes share the pool's one backend."""
+    """Pools with so many nodes that all classes share a single backend."""
     plain: frozenset[str] = frozenset()
-    """Pools without a policy whose requests have no methods but HTTP's, or some of whose nodes refuse requests that others take;
-    what must not be sent twice has a lane there."""
+    """Pools without a policy that have a lane for non-idempotent requests: those with only HTTP methods, and those in
+    which some nodes refuse requests that others accept."""
     sharing: Sharing = field(default_factory=Sharing)
-    """With which other gateways bans and counters are shared."""
+    """The peers with which bans and counters are shared."""
 
     @property
-    def used(self) -> tuple[Enforcement, ...]:
-        """The policies of at least one pool, in order of name."""
+    def used(self) -> tuple[EnforcedPolicy, ...]:
+        """The policies that at least one pool uses, sorted by name."""
         return tuple(self.policies[name] for name in sorted(set(self.names.values())))
 
-    def of(self, pool: str) -> Enforcement | None:
+    def of(self, pool: str) -> EnforcedPolicy | None:
         """The policy of a pool, None when it has none."""
         name = self.names.get(pool)
         return None if name is None else self.policies[name]
 
-    def lanes(self, pool: str) -> Mapping[str, LaneShape]:
-        """The lanes of a pool beside its own backend or with it: those of its policy, none in a crowded pool."""
+    def lanes(self, pool: str) -> Mapping[str, LaneConfig]:
+        """The lanes of a pool, which may include the main lane: those of its policy, or none if it is crowded."""
         if pool in self.plain:
-            return {ONCE_LANE: LaneShape(concurrency=None, queue_timeout=None, once=True)}
+            return {ONCE_LANE: LaneConfig(concurrency=None, queue_timeout=None, once=True)}
         policy = self.of(pool)
         return {} if policy is None or pool in self.crowded else policy.lanes
 
@@ -116,20 +111,19 @@ class Guarded:
     def lanes_by_pool(self) -> Lanes:
         return {pool: self.lanes(pool) for pool in (*self.names, *self.plain)}
 
-    def gives_again(self, pool: str, lane: str) -> bool:
-        """Whether a lane has methods whose answers are given again. In a crowded pool all methods share one."""
+    def is_cached(self, pool: str, lane: str) -> bool:
+        """Whether a lane has cached methods. In a crowded pool, all methods share one lane."""
         policy = self.of(pool)
         if policy is None:
             return False
         return lane in policy.cached or (pool in self.crowded and bool(policy.cached))
 
     def maps(self) -> dict[str, dict[str, str]]:
-        """All maps that the rules refer to, by name."""
         if not self.used:
             return {}
         maps: dict[str, dict[str, str]] = {name: {} for name in SHARED_MAPS}
         for policy in self.used:
-            maps |= {own_map(name, policy.name): {} for name in OWN_MAPS}
+            maps |= {policy_map(name, policy.name): {} for name in POLICY_MAPS}
             for name, entries in policy.maps.items():
                 maps[name] = {**maps.get(name, {}), **entries}
         bounds = [int(policy.maps[LIMITS]["connections"]) for policy in self.used]
@@ -137,58 +131,54 @@ class Guarded:
         return {name: dict(sorted(entries.items())) for name, entries in maps.items()}
 
 
-def why_reload(before: Guarded, after: Guarded) -> str:
-    """What of a changed policy no running HAProxy can take on, in words."""
+def reload_reason(before: GuardedPools, after: GuardedPools) -> str:
     reasons = []
     for policy in after.used:
         old = before.policies.get(policy.name)
         if old is None:
-            reasons.append(f"{policy.name} had no policy so far")
+            reasons.append(f"{policy.name} had no policy before")
             continue
         if lanes := sorted(set(policy.lanes) ^ set(old.lanes)):
             reasons.append(f"the lanes of {policy.name} change: {', '.join(lanes)}")
-        elif _waits(policy) != _waits(old):
-            reasons.append(f"the time to wait for a place in a lane of {policy.name} changes")
-        elif _once(policy) != _once(old):
+        elif _queue_timeouts(policy) != _queue_timeouts(old):
+            reasons.append(f"the queue timeout of a lane of {policy.name} changes")
+        elif _once_lanes(policy) != _once_lanes(old):
             reasons.append(f"a lane of {policy.name} gets its first idempotent method or loses its last one")
         if policy.buffer != old.buffer:
-            reasons.append(f"the largest head of a request changes for {policy.name}")
+            reasons.append(f"the maximum header size changes for {policy.name}")
         if policy.subscriptions != old.subscriptions:
             reasons.append(f"{policy.name} gets its first subscriptions or loses its last ones")
         if policy.cached != old.cached:
             reasons.append(f"a lane of {policy.name} gets its first cached method or loses its last one")
         if policy.proxied != old.proxied:
             reasons.append(f"{policy.name} gets its first trusted proxy or loses its last one")
-    return "; ".join(reasons) or "the shape of the gateway changes"
+    return "; ".join(reasons) or "the static config changes"
 
 
-def _waits(policy: Enforcement) -> dict[str, float | None]:
+def _queue_timeouts(policy: EnforcedPolicy) -> dict[str, float | None]:
     return {name: lane.queue_timeout for name, lane in policy.lanes.items()}
 
 
-def _once(policy: Enforcement) -> set[str]:
+def _once_lanes(policy: EnforcedPolicy) -> set[str]:
     return {name for name, lane in policy.lanes.items() if lane.once}
 
 
-def own_name(kind: str, pool: str) -> str:
-    """The name of the policy that comes from the own document of `pool`."""
-    if len(pool) > LONGEST_POOL:
+def pool_policy_name(kind: str, pool: str) -> str:
+    if len(pool) > MAX_POOL_CHARS:
         digest = blake2b(pool.encode(), digest_size=4).hexdigest()
-        pool = f"{pool[: LONGEST_POOL - len(digest) - 1]}-{digest}"
-    return f"{kind}{OWN}{pool}"
+        pool = f"{pool[: MAX_POOL_CHARS - len(digest) - 1]}-{digest}"
+    return f"{kind}{POOL_SEPARATOR}{pool}"
 
 
-def is_own(policy: str) -> bool:
-    """Whether the policy of this name is a pool's own."""
-    return OWN in policy
+def is_pool_policy(policy: str) -> bool:
+    return POOL_SEPARATOR in policy
 
 
-def own_map(name: str, policy: str) -> str:
-    """The map `name` of one policy."""
+def policy_map(name: str, policy: str) -> str:
     return f"{name}-{policy}"
 
 
 def limit(key: str, spent: str = "", *, default: int = UNLIMITED) -> str:
-    """A number from the map of limits, less what is spent of it."""
+    """The sample for a value in the limits map, minus the variable `spent`."""
     less = f",sub({spent})" if spent else ""
     return f"{key},map_str_int({map_reference(LIMITS)},{default}){less}"

@@ -1,4 +1,4 @@
-"""What HAProxy loads for the guard: a native library, and a program in Lua."""
+"""The files that HAProxy loads for the guard: a native library and a Lua program."""
 
 from __future__ import annotations
 
@@ -8,36 +8,34 @@ from importlib import resources
 
 from nodegate.haproxy.config.firewall.counters import COUNTERS
 from nodegate.haproxy.config.firewall.policies import GUARD
-from nodegate.haproxy.config.firewall.sharing import name_line
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.firewall.sharing import localpeer_line
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.paths import map_reference
 from nodegate.haproxy.guard import library
 
-STREAMS = 20
-"""Requests at once on one HTTP/2 connection. A request takes a buffer while its body comes in, and counts for
-`client.max_concurrent` only after that: with HAProxy's 100, one client's connections held 250 MB."""
+MAX_STREAMS = 20
+"""Concurrent requests per HTTP/2 connection. A request holds a buffer while its body arrives, before it counts towards
+`client.max_concurrent`. With HAProxy's default of 100, one client's connections held 250 MB."""
 
 BEFORE_LUA = (
     words(".if", "version_atleast(3.1)"),
     words("tune.lua.bool-sample-conversion", "normal"),
     words(".endif"),
 )
-"""What `global` needs before any program in Lua: from 3.1 on HAProxy wants to be told how Lua sees booleans, with a word
-that 2.8 does not know."""
+"""Must precede all Lua programs in `global`. HAProxy 3.1 and newer want this setting, which 2.8 does not know."""
 
 PARTS = (
     ("nodegate.haproxy.guard", "guard.lua"),
-    ("nodegate.haproxy.guard", "answers.lua"),
+    ("nodegate.haproxy.guard", "cache/binding.lua"),
     ("nodegate.haproxy.config.firewall", "batch.lua"),
     ("nodegate.haproxy.config.firewall", "history.lua"),
     ("nodegate.haproxy.config.firewall", "provider_terms.lua"),
 )
 
 
-def process_lines(gateway: Gateway) -> tuple[Words, ...]:
-    """What `global` needs for the guard. Its files have whole paths: HAProxies before July 2025 do not find a program that is relative
-    to the configuration."""
+def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """The guard's `global` lines. Paths are absolute: releases before July 2025 do not find a Lua file by a relative one."""
     if not gateway.policies:
         return ()
     program, native = (gateway.paths.directory / name for name in (file_name(), library_name()))
@@ -46,30 +44,30 @@ def process_lines(gateway: Gateway) -> tuple[Words, ...]:
     return (
         words("lua-load-per-thread", program, map_reference(GUARD), native, pools, *binding),
         words("tune.stick-counters", COUNTERS),
-        words("tune.h2.fe.max-concurrent-streams", STREAMS),
-        # For the programs that ask nodes: nothing is sent again, whatever became of the answer.
+        words("tune.h2.fe.max-concurrent-streams", MAX_STREAMS),
+        # For Lua code that calls nodes: never retry, whatever the outcome.
         words("httpclient.retries", 0),
         words("httpclient.resolvers.disabled", "on"),
-        name_line(gateway.guarded.sharing),
+        localpeer_line(gateway.guarded.sharing),
     )
 
 
 @cache
 def source() -> str:
-    """The program's source: the parts of one program."""
+    """The Lua source: all parts, concatenated."""
     return "".join((resources.files(package) / name).read_text(encoding="utf-8") for package, name in PARTS)
 
 
 @cache
 def file_name() -> str:
-    """The name of the program's file, beside the configuration. It carries a digest, so that an upgrade reloads, and
-    an HAProxy that starts itself anew still finds the one it knows."""
+    """The name of the Lua file next to the configuration. Its digest makes an upgrade reload HAProxy, and lets an HAProxy
+    that re-executes itself still find its old file."""
     return f"guard-{_digest(source().encode())}.lua"
 
 
 @cache
 def library_name() -> str:
-    """The name of the library's copy there. Raises GuardUnavailable."""
+    """The name of the library's copy next to the configuration. Raises GuardUnavailable."""
     return f"guard-{_digest(library.content())}.so"
 
 

@@ -1,4 +1,4 @@
-"""The rules for a request that did not pass: count it, ban its client where that is due, and answer."""
+"""Refused requests: count the refusal, ban the client if it reaches the threshold, and send the error response."""
 
 from __future__ import annotations
 
@@ -12,68 +12,66 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_RULE,
     TRACK_SHORT,
 )
-from nodegate.haproxy.config.firewall.policies import TEXTS, Enforcement, limit
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.firewall.policies import TEXTS, EnforcedPolicy, limit
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
-    decided,
+    from_guard,
+    if_equals,
     if_found,
-    if_text,
-    of_line,
-    set_text,
+    if_outcome,
     set_var,
+    set_var_fmt,
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.guard.verdict import NO_ID, Outcome, RefusalField
+from nodegate.haproxy.guard.decision import NO_ID, Outcome, RefusalField
 
 STATUSES = (400, 401, 403, 404, 405, 408, 411, 413, 414, 415, 429, 431)
-"""Those that refusals have."""
+"""The HTTP statuses of refusals."""
 
 
 def refusals_name(policy: str) -> str:
-    """The backend that answers refusals and preflights of a policy."""
     return f"refusals:{policy}"
 
 
-def refusals(gateway: Gateway) -> tuple[Backend, ...]:
-    """One backend per policy that answers what did not pass."""
+def refusals(gateway: GatewaySpec) -> tuple[Backend, ...]:
     return tuple(
         Backend(name=refusals_name(policy.name), lines=_refusal_lines(gateway, policy))
         for policy in gateway.policies
     )
 
 
-def _refusal_lines(gateway: Gateway, policy: Enforcement) -> tuple[Words, ...]:
-    who, no = gateway.who, decided(Outcome.REFUSED)
+def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
+    client_key, refused = gateway.client_key, if_outcome(Outcome.REFUSED)
     speaks_grpc = any(gateway.guarded.names.get(pool) == policy.name for pool in gateway.grpc)
-    tracked = cond(of_line("account"), "-m", "found")
-    # Whoever asks again while he is banned is not banned for longer.
-    suspect = if_text(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
+    tracked = cond(from_guard("account"), "-m", "found")
+    # Requests during a ban do not extend it.
+    suspect = if_equals(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
     units = policy.refused_units
     bound = limit(f"str({policy.name}/ban/after)", Var.REFUSALS)
     shorter = cond(f"date,add({Var.PENALTY}),sub({Var.BANNED})", "gt", 0)
     by_guard, by_rule = if_found(Var.BY_GUARD), unless_found(Var.BY_GUARD)
     return (
         *_preflight(policy),
-        set_var(Var.BY_GUARD, "bool(true)", *no, *unless_found(Var.RULE)),
+        set_var(Var.BY_GUARD, "bool(true)", *refused, *unless_found(Var.RULE)),
         set_var(Var.STATUS, f"{_field(RefusalField.STATUS)},add(0)", *by_guard),
         set_var(Var.CODE, _field(RefusalField.CODE), *by_guard),
-        set_var(Var.REASON, of_line("reason"), *by_guard),
+        set_var(Var.REASON, from_guard("reason"), *by_guard),
         set_var(Var.RULE, _field(RefusalField.RULE), *by_guard),
-        # What HAProxy refuses by itself: `GatewayAnswer`.
+        # Refusals by HAProxy's own rules take their message from a map.
         set_var(Var.REASON, f"var({Var.RULE}),map_str({map_reference(TEXTS)})", *by_rule),
         set_var(Var.STATUS, f"var({Var.REASON}),field(1,|),add(0)", *by_rule),
         set_var(Var.RETRY, f"var({Var.REASON}),field(2,|)", *by_rule),
         set_var(Var.REASON, f"var({Var.REASON}),field(3,|)", *by_rule),
         set_var(Var.RULE, "str(policy)", *unless_found(Var.RULE)),
-        set_var(Var.REASON, "str(the gateway could not judge the request)", *unless_found(Var.REASON)),
-        set_var(Var.RETRY, f"var({who}),table_gpt0({BANS}),mul(1000),sub({Var.AT}),div(1000)", *if_text(Var.RULE, "banned")),
+        set_var(Var.REASON, "str(the gateway could not validate the request)", *unless_found(Var.REASON)),
+        set_var(Var.RETRY, f"var({client_key}),table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL}),div(1000)", *if_equals(Var.RULE, "banned")),
         set_var(Var.VERDICT, "str(refused)"),
-        # The answer of a service counts as a node's, which would be "served".
-        words("http-after-response", f"set-var({Var.VERDICT})", "str(refused)", "if", *if_text(Var.ID, "[")),
+        # A Lua service's response counts as a node's, and would be logged as "served".
+        words("http-after-response", f"set-var({Var.VERDICT})", "str(refused)", "if", *if_equals(Var.ID, "[")),
         words("http-request", f"track-sc{TRACK_RULE}", f"str({policy.name}/),concat(,{Var.RULE})", "table", RULES),
         words("http-request", f"sc-inc-gpc0({TRACK_RULE})"),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", units, "if", *tracked, *if_found(Var.BY_GUARD)),
@@ -81,38 +79,38 @@ def _refusal_lines(gateway: Gateway, policy: Enforcement) -> tuple[Words, ...]:
         words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *tracked, *suspect),
         set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *tracked, *suspect),
         set_var(Var.PENALTY, limit(f"str({policy.name}/ban/seconds)"), *cond(bound, "le", 0)),
-        words("http-request", f"track-sc{TRACK_BAN}", f"var({who})", "table", BANS, "if", *if_found(Var.PENALTY)),
-        # An operator may have banned the client for longer while this request was under way.
+        words("http-request", f"track-sc{TRACK_BAN}", f"var({client_key})", "table", BANS, "if", *if_found(Var.PENALTY)),
+        # An operator may have set a longer ban while this request was in flight.
         set_var(Var.BANNED, f"sc_get_gpt0({TRACK_BAN})", *if_found(Var.PENALTY)),
         set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *if_found(Var.PENALTY), *shorter),
         words("http-request", f"sc-set-gpt0({TRACK_BAN})", f"var({Var.UNTIL})", "if", *if_found(Var.UNTIL)),
         words("http-request", f"sc-inc-gpc0({TRACK_BAN})", "if", *if_found(Var.UNTIL)),
-        *(_grpc_answers() if speaks_grpc else _call_answers() if policy.style is error_responses.Style.JSON_RPC else _answers(policy.style)),
+        *(_grpc_responses() if speaks_grpc else _rpc_responses() if policy.style is error_responses.Style.JSON_RPC else _responses(policy.style)),
     )  # fmt: skip
 
 
-def _answers(style: error_responses.Style) -> tuple[Words, ...]:
-    """One answer for each status; 503 for what has none."""
+def _responses(style: error_responses.Style) -> tuple[Words, ...]:
+    """One response per status, with 503 as the fallback."""
     return (
         *(
-            _answer(
+            _response(
                 style,
                 status,
-                error_responses.body(style, status, _TEXT),
+                error_responses.body(style, status, _MESSAGE),
                 *cond(f"var({Var.STATUS})", "eq", status),
             )
             for status in STATUSES
         ),
-        _answer(style, 503, error_responses.body(style, 503, _TEXT)),
+        _response(style, 503, error_responses.body(style, 503, _MESSAGE)),
     )
 
 
-def _call_answers() -> tuple[Words, ...]:
-    """JSON-RPC: an answer with the call's own id, or one for each call of a batch that is refused as a whole. One refused call of a
-    batch comes here alone: the service beside HAProxy takes such a batch apart (`nodegate.relay.requests.batches`)."""
+def _rpc_responses() -> tuple[Words, ...]:
+    """JSON-RPC: a response with the call's id, or one per call if a whole batch is refused. A single refused call of a batch
+    arrives here on its own, because the relay splits such batches (`nodegate.relay.requests.batches`)."""
     style = error_responses.Style.JSON_RPC
-    error = error_responses.rpc_error(f"%[var({Var.CODE})]", _TEXT)
-    several, unwanted = (if_text(Var.ID, own_id) for own_id in ("[", NO_ID))
+    error = error_responses.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)
+    is_batch, no_id = (if_equals(Var.ID, own_id) for own_id in ("[", NO_ID))
     text = f'{{"jsonrpc":"2.0","id":%[var({Var.ID})],"error":%[var({Var.ERROR})]}}'
     return (
         set_var(
@@ -122,9 +120,9 @@ def _call_answers() -> tuple[Words, ...]:
             *cond(f"var({Var.STATUS})", "eq", 429),
         ),
         set_var(Var.CODE, f"int({SERVER_ERROR})", *unless_found(Var.CODE)),
-        set_var(Var.ID, f"{of_line('id')},{error_responses.ESCAPE_DEL}"),
-        set_text(Var.ERROR, error),
-        words("http-request", "use-service", "lua.nodegate_errors", "if", *several),
+        set_var(Var.ID, f"{from_guard('id')},{error_responses.ESCAPE_DEL}"),
+        set_var_fmt(Var.ERROR, error),
+        words("http-request", "use-service", "lua.nodegate_errors", "if", *is_batch),
         words(
             "http-request",
             "return",
@@ -134,20 +132,20 @@ def _call_answers() -> tuple[Words, ...]:
             "X-Nodegate-Rule",
             f"%[var({Var.RULE})]",
             "if",
-            *unwanted,
+            *no_id,
         ),
         *(
-            _answer(style, status, text, *cond(f"var({Var.STATUS})", "eq", status))
+            _response(style, status, text, *cond(f"var({Var.STATUS})", "eq", status))
             for status in (200, *STATUSES)
         ),
-        _answer(style, 503, text),
+        _response(style, 503, text),
     )
 
 
-def _grpc_answers() -> tuple[Words, ...]:
-    """gRPC's clients read its own status, in an answer without messages."""
+def _grpc_responses() -> tuple[Words, ...]:
+    """gRPC: a trailers-only response with a gRPC status."""
     codes = error_responses.GRPC_CODES
-    answer = (
+    response = (
         "http-request", "return", "status", 200,
         "hdr", "grpc-status", f"%[var({Var.CODE})]",
         "hdr", "grpc-message", f"%[var({Var.ERROR}),url_enc]",
@@ -160,44 +158,43 @@ def _grpc_answers() -> tuple[Words, ...]:
             set_var(Var.CODE, f"int({codes[status]})", *cond(f"var({Var.STATUS})", "eq", status))
             for status in STATUSES
         ),
-        set_text(Var.ERROR, f"%[var({Var.REASON})] (rule %[var({Var.RULE})])"),
-        words(*answer, *pushback, "if", *cond(f"var({Var.CODE})", "eq", codes[429])),
-        words(*answer),
+        set_var_fmt(Var.ERROR, f"%[var({Var.REASON})] (rule %[var({Var.RULE})])"),
+        words(*response, *pushback, "if", *cond(f"var({Var.CODE})", "eq", codes[429])),
+        words(*response),
     )
 
 
 def _field(field: RefusalField) -> str:
-    """The sample of a field of the guard's refusal."""
-    return f"var({Var.LINE}),field({field},|)"
+    return f"var({Var.DECISION}),field({field},|)"
 
 
-_TEXT = f"%[var({Var.REASON}),json(utf8s)] (rule %[var({Var.RULE}),json(utf8s)])"
+_MESSAGE = f"%[var({Var.REASON}),json(utf8s)] (rule %[var({Var.RULE}),json(utf8s)])"
 
 
-def _answer(style: error_responses.Style, status: int, text: str, *when: str) -> Words:
+def _response(style: error_responses.Style, status: int, text: str, *when: str) -> Words:
     after = error_responses.retry_after(style, f"%[var({Var.RETRY},1)]")
-    passing = ("hdr", "Retry-After", after) if status in {429, 503} else ()
+    retry = ("hdr", "Retry-After", after) if status in {429, 503} else ()
     return words(
         "http-request", "return", "status", status, "content-type", "application/json",
-        "hdr", "Cache-Control", "no-store", "hdr", "X-Nodegate-Rule", f"%[var({Var.RULE})]", *passing,
+        "hdr", "Cache-Control", "no-store", "hdr", "X-Nodegate-Rule", f"%[var({Var.RULE})]", *retry,
         "lf-string", text, *(("if", *when) if when else ()),
     )  # fmt: skip
 
 
-_OWN_HEADERS = "cache-control,x-api-key"
-"""Headers by which a client speaks to the gateway itself: pages in browsers may send them under any policy."""
+_GATEWAY_HEADERS = "cache-control,x-api-key"
+"""Headers addressed to the gateway itself. Browsers may send them under any policy."""
 
 
-def _preflight(policy: Enforcement) -> tuple[Words, ...]:
-    is_one = decided(Outcome.PREFLIGHT)
-    texts = f"map_str({map_reference(TEXTS)})"
+def _preflight(policy: EnforcedPolicy) -> tuple[Words, ...]:
+    is_preflight = if_outcome(Outcome.PREFLIGHT)
+    lookup = f"map_str({map_reference(TEXTS)})"
     return (
-        set_var(Var.VERDICT, "str(served)", *is_one),
+        set_var(Var.VERDICT, "str(served)", *is_preflight),
         words(
             "http-request", "return", "status", 204,
-            "hdr", "Access-Control-Allow-Methods", f"%[str({policy.name}/cors/methods),{texts}]",
-            "hdr", "Access-Control-Allow-Headers", f"%[str({policy.name}/cors/headers),{texts}],{_OWN_HEADERS}",
-            "hdr", "Access-Control-Max-Age", f"%[str({policy.name}/cors/age),{texts}]",
-            "hdr", "Vary", "Origin", "if", *is_one,
+            "hdr", "Access-Control-Allow-Methods", f"%[str({policy.name}/cors/methods),{lookup}]",
+            "hdr", "Access-Control-Allow-Headers", f"%[str({policy.name}/cors/headers),{lookup}],{_GATEWAY_HEADERS}",
+            "hdr", "Access-Control-Max-Age", f"%[str({policy.name}/cors/age),{lookup}]",
+            "hdr", "Vary", "Origin", "if", *is_preflight,
         ),
     )  # fmt: skip

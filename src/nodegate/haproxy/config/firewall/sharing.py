@@ -1,12 +1,11 @@
-"""Counters and bans that HAProxies share: with their successor at a reload, with other gateways all the time.
+"""Stick table replication: to the successor process on a reload, and continuously between gateways.
 
-Counters go over to the process that a reload starts only through a `peers` section, in which the old process connects
-to the new one as to a other. A socket of their own carries that, so that nobody else can speak there.
+Counters survive a reload only through a `peers` section, in which the old process connects to the new one as a peer. This
+uses a private socket, so that nothing else can connect.
 
-Of two gateways that write one entry of a shared table, the last one to write wins: 8 parallel clients were let
-through 717 times on a budget of 500. So each gateway writes entries of its own, whose keys end in its mark, reads
-those of the others too, and adds up: 502. What a table tells at once (bans) needs no marks.
-docs/decisions/0011-shared-limits.md has the measurements.
+When two gateways write the same entry, the last write wins: 8 parallel clients got 717 requests through on a budget of
+500. So each gateway writes its own entries, with its suffix on the key, and adds those of the others: 502 got through.
+Tables that need no sum (bans) have no suffixes. docs/decisions/0011-shared-limits.md has the measurements.
 """
 
 from __future__ import annotations
@@ -22,75 +21,75 @@ from nodegate.haproxy.config.language.variables import Var
 
 SECTION = "gateways"
 SUCCESSOR = "successor"
-LONE = "gateway"
-"""How a gateway that has no others calls itself."""
+STANDALONE_NAME = "gateway"
+"""The peer name of a standalone gateway."""
 
-MARK = "@"
-"""Stands between an account and the gateway that wrote the entry; accounts have none of their own."""
+SUFFIX_SEPARATOR = "@"
+"""Separates an account from the gateway that wrote the entry. Accounts never contain it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class OtherGateway:
-    """Another gateway's HAProxy: its name, and `ADDRESS:PORT`, an IP address."""
+class PeerGateway:
+    """Another gateway's HAProxy: its name and `IP:PORT`."""
 
     name: str
-    place: str
+    address: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sharing:
-    """With whom HAProxy shares counters. Without `listen` with nobody; `me` is this gateway's name.
+    """The peers with which HAProxy shares counters; none without `listen`. `me` is this gateway's name.
 
-    With `limits` budgets and rates count over all gateways; without, bans are shared only. `certificate` and
-    `authority` are PEM files, both or none.
+    With `limits`, budgets and rate limits apply across all gateways; otherwise only bans are shared. `certificate` and
+    `ca_file` are PEM files: set both or neither.
     """
 
     me: str = ""
     listen: str = ""
-    others: tuple[OtherGateway, ...] = ()
+    others: tuple[PeerGateway, ...] = ()
     limits: bool = True
     certificate: str = ""
-    authority: str = ""
+    ca_file: str = ""
 
     @property
-    def marks(self) -> tuple[str, ...]:
-        """The marks of the other gateways, where limits are shared."""
-        return tuple(mark(other.name) for other in self.others) if self.listen and self.limits else ()
+    def peer_suffixes(self) -> tuple[str, ...]:
+        """The key suffixes of the other gateways, if limits are shared."""
+        return tuple(key_suffix(other.name) for other in self.others) if self.listen and self.limits else ()
 
     @property
-    def own_mark(self) -> str:
-        """What this gateway's own entries end in, empty where limits are not shared."""
-        return mark(self.me) if self.listen and self.limits else ""
+    def own_suffix(self) -> str:
+        """This gateway's key suffix, empty if limits are not shared."""
+        return key_suffix(self.me) if self.listen and self.limits else ""
 
 
-def mark(name: str) -> str:
-    """A gateway's mark: short, because it stands in every key of a table with 200,000 of them."""
-    return MARK + blake2b(name.encode(), digest_size=4).hexdigest()
+def key_suffix(name: str) -> str:
+    """A gateway's key suffix. It is short because it is part of every key in tables of 200,000 entries."""
+    return SUFFIX_SEPARATOR + blake2b(name.encode(), digest_size=4).hexdigest()
 
 
-def unmarked(key: str) -> str:
+def strip_suffix(key: str) -> str:
     """The account of an entry, whichever gateway wrote it."""
-    return key.partition(MARK)[0]
+    return key.partition(SUFFIX_SEPARATOR)[0]
 
 
-def name_line(sharing: Sharing) -> Words:
-    """What `global` says of this gateway."""
-    return words("localpeer", sharing.me or LONE)
+def localpeer_line(sharing: Sharing) -> Words:
+    return words("localpeer", sharing.me or STANDALONE_NAME)
 
 
 def sections(sharing: Sharing, socket: Path) -> tuple[Peers, ...]:
-    """The `peers` sections: the one for this gateway's next process, which listens on `socket`, and the one for other
-    gateways, if there may be any. HAProxy has no way to change them at run time, so another gateway is a reload."""
+    """The `peers` sections: one on `socket` for the successor process, and one for other gateways if there can be any.
+    HAProxy cannot change them at run time, so adding a gateway needs a reload."""
     successor = Peers(
-        name=SUCCESSOR, lines=(words("bind", socket, "mode", "600"), words("server", sharing.me or LONE))
+        name=SUCCESSOR,
+        lines=(words("bind", socket, "mode", "600"), words("server", sharing.me or STANDALONE_NAME)),
     )
     return (successor, _gateways(sharing)) if sharing.listen else (successor,)
 
 
 def _gateways(sharing: Sharing) -> Peers:
-    secured = sharing.certificate and sharing.authority
-    files = ("ssl", "crt", sharing.certificate, "ca-file", sharing.authority, "verify", "required")
-    # Names in certificates are not looked at: who holds one of this authority's is a gateway.
+    secured = sharing.certificate and sharing.ca_file
+    files = ("ssl", "crt", sharing.certificate, "ca-file", sharing.ca_file, "verify", "required")
+    # Names in certificates are not checked: any certificate from this CA identifies a gateway.
     tls = words(*files) if secured else ()
     others = sorted(
         (other for other in sharing.others if other.name != sharing.me), key=lambda other: other.name
@@ -101,23 +100,22 @@ def _gateways(sharing: Sharing) -> Peers:
             words("bind", sharing.listen, *tls),
             *([words("default-server", *tls)] if tls else []),
             words("server", sharing.me),
-            *(words("server", other.name, other.place) for other in others),
+            *(words("server", other.name, other.address) for other in others),
         ),
     )
 
 
 def table_words(sharing: Sharing, *, shared: bool) -> Words:
-    """What a `stick-table` line ends in; `shared` tables are those that other gateways hear of, where there are any."""
+    """The `peers` argument of a `stick-table` line. `shared` tables are replicated to other gateways, if there are any."""
     return words("peers", SECTION if shared and sharing.listen else SUCCESSOR)
 
 
 def own_key(sample: str, sharing: Sharing) -> str:
-    """`sample` as the key of this gateway's own entry."""
-    return f"{sample},concat({sharing.own_mark})" if sharing.own_mark else sample
+    return f"{sample},concat({sharing.own_suffix})" if sharing.own_suffix else sample
 
 
 def spent_elsewhere(sample: str, counter: str, sharing: Sharing, *when: str) -> Iterable[Words]:
     """Lines that add to `txn.spent` what the other gateways counted for the key `sample`; `counter` is the
     converter that reads it from the table, such as `table_gpc_rate(0,st_clients)`."""
-    for other in sharing.marks:
+    for other in sharing.peer_suffixes:
         yield set_var(Var.SPENT, f"{sample},concat({other}),{counter},add({Var.SPENT})", *when)

@@ -21,13 +21,13 @@ from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.counters import BACKLOGS, THROUGHPUT_SECONDS, TRACK_BACKLOG, TRACK_SHORT
-from nodegate.haproxy.config.language.conditions import cond, if_found, if_said, set_var
+from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 
 MAX_BULK_CLIENTS = 8
-"""A bulk client has more requests in flight than the lane has at nodes, and more than one in so many of all in the lane. Many busy
-clients together are an overload like any other."""
+"""A bulk client has more requests in flight than the lane has at nodes, and more than 1/N of the lane's total. Many busy
+clients together are an ordinary overload."""
 
 TARGET_DELAY_SHARE = 0.1
 """The target delay as a share of the lane's queue timeout. It is at least `THROUGHPUT_SECONDS`."""
@@ -39,7 +39,7 @@ def shedding_lines(style: error_responses.Style, pool: str, queue_timeout: float
     target_delay = max(THROUGHPUT_SECONDS, round(queue_timeout * TARGET_DELAY_SHARE))
     max_retry = math.ceil(queue_timeout)
     in_flight = f"sc_conn_cur({TRACK_SHORT})"
-    yield words("http-request", "allow", "unless", *cond("queue", "gt", 0), *if_said("account"))
+    yield words("http-request", "allow", "unless", *cond("queue", "gt", 0), *if_guard("account"))
     yield set_var(Var.IN_LANE, "be_conn")
     yield set_var(Var.AT_NODES, f"queue,neg,add({Var.IN_LANE})")
     bulk = (
@@ -63,5 +63,4 @@ def shedding_lines(style: error_responses.Style, pool: str, queue_timeout: float
 
 
 def _counter(name: str) -> str:
-    """The sample of one of the lane's counters."""
     return f"be_id,table_{name}({BACKLOGS})"

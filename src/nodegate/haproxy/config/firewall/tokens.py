@@ -1,18 +1,18 @@
-"""Requests with a token (JWT) go to the node that issued it, because no other node takes it.
+"""Routes requests with a token (JWT) to the node that issued it, because no other node accepts it.
 
-The node's name is in the token. HAProxy only reads it: whether the token is genuine is for the node to say.
+The token names the node. HAProxy only reads it; the node verifies it.
 """
 
 from __future__ import annotations
 
 from nodegate.common.model.lanes import ISSUER_LANE
 from nodegate.common.model.runtime_maps import ISSUERS
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.language.conditions import (
     if_found,
     if_lane,
-    leave_if_ruled,
     set_var,
+    stop_if_refused,
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
@@ -20,14 +20,13 @@ from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
 
 
-def are_there(guarded: Guarded) -> bool:
-    """Whether any pool has requests that need a token."""
+def is_enabled(guarded: GuardedPools) -> bool:
     return any(ISSUER_LANE in guarded.lanes(pool) for pool in guarded.names)
 
 
-def issuer_lines(guarded: Guarded) -> tuple[Words, ...]:
-    """Find the server of the node that issued the token, and refuse the request where there is none."""
-    if not are_there(guarded):
+def issuer_lines(guarded: GuardedPools) -> tuple[Words, ...]:
+    """Look up the issuer's server, and refuse the request if there is none."""
+    if not is_enabled(guarded):
         return ()
     needed = if_lane(ISSUER_LANE)
     issuer = (
@@ -36,12 +35,12 @@ def issuer_lines(guarded: Guarded) -> tuple[Words, ...]:
     return (
         set_var(Var.ISSUER, issuer, *needed),
         set_var(Var.RULE, "str(token)", *needed, *unless_found(Var.ISSUER)),
-        leave_if_ruled(),
+        stop_if_refused(),
     )
 
 
 def server_lines(lane: str) -> tuple[Words, ...]:
-    """The lane's choice of a server. All of them have the weight 0: when the issuer is out, no other node is asked."""
+    """The issuer lane's server selection. All its servers have weight 0, so there is no failover if the issuer is down."""
     if lane != ISSUER_LANE:
         return ()
     return (words("use-server", f"%[var({Var.ISSUER})]", "if", *if_found(Var.ISSUER)),)

@@ -7,24 +7,24 @@ show as bytes in its buffer that belong to neither the request line, the headers
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.language.conditions import cond, decided, if_found, if_text, set_var
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, if_outcome, set_var
 from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.haproxy.guard.decision import Outcome
 
 _HEADER_OVERHEAD = len(": \r\n")
 """Bytes that `req.hdrs` has for each header and the buffer does not. Its final empty line equals the buffer's two end markers."""
 
 
-def refusal_lines(gateway: Gateway) -> tuple[Words, ...]:
+def refusal_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Set the rule `trailers` for a request that has some, or whose end did not fit into the buffer. gRPC calls and WebSockets
     stay open, and are exempt."""
     unsized = (
-        *decided(Outcome.FURTHER),
+        *if_outcome(Outcome.EXTRA_RULES),
         "!", *cond("req.hdr(content-length)", "-m", "found"),
         "!", *cond("req.hdr(upgrade)", "-m", "found"),
-        *(("!", *if_text(Var.POOL, *gateway.grpc)) if gateway.grpc else ()),
+        *(("!", *if_equals(Var.POOL, *gateway.grpc)) if gateway.grpc else ()),
     )  # fmt: skip
     parts = ("internal.htx_blk.size(first)", "req.hdrs,length", "req.body_len")
     surplus = cond(f"internal.htx.data,sub({Var.SIZE})", "gt", 0)

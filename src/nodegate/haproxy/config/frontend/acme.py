@@ -1,4 +1,4 @@
-"""The questions of an ACME server (RFC 8555, HTTP-01), which HAProxy hands to the ACME client of this machine."""
+"""ACME challenges (RFC 8555, HTTP-01), which HAProxy forwards to the local ACME client."""
 
 from __future__ import annotations
 
@@ -8,21 +8,20 @@ from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, wo
 from nodegate.haproxy.config.language.variables import Var
 
 BACKEND = "challenges"
-"""Its server is the ACME client: no node, and nothing for the planner."""
+"""Its server is the ACME client, not a node, so the planner ignores it."""
 
 ACME_CLIENT = ("127.0.0.1", 1002)
-"""Where the client answers while it requests a certificate. Only root may listen below port 1024: with any other port,
-every user of the machine could get certificates for its name."""
+"""Where the client listens while it requests a certificate. Only root can bind ports below 1024; with a higher port, any
+local user could get certificates for this host."""
 
-CONNECTIONS = 20
-"""An ACME server asks from a few places at once; the clients' share is left alone."""
+MAX_CONNECTIONS = 20
+"""An ACME server connects from only a few addresses at once. This leaves the clients' connections alone."""
 
-MEANT = cond("path_beg", "/.well-known/acme-challenge/")
-"""The condition that a request is such a question."""
+IS_CHALLENGE = cond("path_beg", "/.well-known/acme-challenge/")
 
 
 def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
-    """The address in plain HTTP, if `gateway.acme` asks for one that is not the clients' own."""
+    """The plain HTTP listener, if `gateway.acme` is not one of the client addresses."""
     if gateway.acme is None or gateway.acme in gateway.listen:
         return ()
     return (
@@ -30,9 +29,9 @@ def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
             name="acme",
             lines=(
                 words("bind", gateway.acme),
-                words("maxconn", CONNECTIONS),
+                words("maxconn", MAX_CONNECTIONS),
                 words("timeout", "client", "5s"),
-                words("http-request", "deny", "deny_status", 404, "unless", *MEANT),
+                words("http-request", "deny", "deny_status", 404, "unless", *IS_CHALLENGE),
                 words("default_backend", BACKEND),
             ),
         ),
@@ -40,14 +39,17 @@ def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
 
 
 def frontend_lines(gateway: GatewaySettings) -> tuple[Words, ...]:
-    """On the clients' addresses: a port before them may lead here, or a redirect from port 80."""
+    """Allow challenges on the client listeners too: port forwarding or a redirect from port 80 may lead there."""
     if gateway.acme is None:
         return ()
-    return (set_var(Var.VERDICT, "str(served)", *MEANT), words("http-request", "allow", "if", *MEANT))
+    return (
+        set_var(Var.VERDICT, "str(served)", *IS_CHALLENGE),
+        words("http-request", "allow", "if", *IS_CHALLENGE),
+    )
 
 
 def backends(gateway: GatewaySettings) -> tuple[Backend, ...]:
-    """The backend of the ACME client. `server-template`, because lines of `server` are those of nodes."""
+    """The ACME client's backend. It uses `server-template`, because `server` lines are reserved for nodes."""
     if gateway.acme is None:
         return ()
     host, port = ACME_CLIENT

@@ -1,4 +1,4 @@
-"""Where a request goes: HAProxy takes the first line that fits. The rules before them (`request_rules`) have left word in variables."""
+"""Backend selection: HAProxy takes the first matching `use_backend`, based on the variables that `request_rules` set."""
 
 from __future__ import annotations
 
@@ -10,104 +10,106 @@ from nodegate.haproxy.config.backend.backends import SAFE_METHODS
 from nodegate.haproxy.config.firewall import cache
 from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.frontend import acme, registration
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
-    decided,
+    from_guard,
+    guard_flag,
+    if_equals,
     if_found,
+    if_guard,
     if_lane,
-    if_said,
-    if_text,
-    of_line,
-    place,
+    if_outcome,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import METHODS, map_reference
 from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
-from nodegate.haproxy.guard.verdict import Outcome, Place
+from nodegate.haproxy.guard.decision import DecisionField, Outcome
 
-NAMED = f"pool_%[var({Var.POOL})]"
-"""The pool's backend by a variable, for lanes that not every pool has: HAProxy takes no other name without a backend."""
+DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
+"""The pool's backend as a dynamic name, for lanes that some pools lack: HAProxy rejects a static name without a backend."""
 
-POOLS_ON_A_LINE = 50
-"""Names of pools in one condition: a line has at most `syntax.MAX_WORDS` words."""
+POOLS_PER_LINE = 50
+"""Pool names per condition: a line has at most `syntax.MAX_WORDS` words."""
 
 
-def destination_lines(gateway: Gateway, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
-    """The choices of a frontend; `speaks_grpc` and `returned` are those of `request_rules`. What the service for gRPC has had does not go
-    there again, but may be for the nodes with the longest history."""
+def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
+    """A frontend's `use_backend` rules; see `request_rules` for the arguments. A gRPC call that returns from the relay does
+    not go there again, but may go to the history lane."""
     settings, pools = gateway.settings, gateway.pools
-    pool = f"pool_{pools[0]}" if len(pools) == 1 else NAMED
+    pool = f"pool_{pools[0]}" if len(pools) == 1 else DYNAMIC_POOL
     if settings.gateway.acme is not None:
-        yield _to(acme.BACKEND, *acme.MEANT)
-    if registration.is_on(settings):
-        yield _to(registration.BACKEND, *registration.meant(settings))
+        yield _to(acme.BACKEND, *acme.IS_CHALLENGE)
+    if registration.is_enabled(settings):
+        yield _to(registration.BACKEND, *registration.matches(settings))
     if speaks_grpc and returned:
-        yield _to(f"{NAMED}:{HISTORY_LANE}", *if_found(Var.GRPC), *grpc.passes())
+        yield _to(f"{DYNAMIC_POOL}:{HISTORY_LANE}", *if_found(Var.GRPC), *grpc.if_admitted())
     elif speaks_grpc:
         yield _to(grpc.BACKEND, *if_found(Var.GRPC))
     if gateway.policies:
-        yield from _judged(gateway, pool)
+        yield from _by_decision(gateway, pool)
     if gateway.guarded.plain:
         yield from _once(gateway, pool)
     yield _to(pool)
 
 
-def _judged(gateway: Gateway, pool: str) -> Iterator[Words]:
-    """By the guard's verdict. What did not pass goes to the refusals before any pool, also when a rule failed to evaluate: the
-    default is a refusal. docs/decisions/0007-enforcement.md tells why it is so."""
+def _by_decision(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+    """Route by the guard's decision. Refusals come before any pool, and a request is also refused if a rule failed to
+    evaluate (fail closed). See docs/decisions/0007-enforcement.md."""
     under = [(policy, gateway.under(policy)) for policy in gateway.policies]
-    crowded = [(name, if_text(Var.POOL, name)) for name in sorted(gateway.guarded.crowded)]
-    if cache.are_there(gateway):
-        yield _to(cache.BACKEND, *cache.says("hit", "stale"))
+    crowded = [(name, if_equals(Var.POOL, name)) for name in sorted(gateway.guarded.crowded)]
+    if cache.is_enabled(gateway):
+        yield _to(cache.BACKEND, *cache.if_state("hit", "stale"))
     for policy, here in under:
         yield _to(refusals_name(policy.name), *if_found(Var.RULE), *here)
-    # Most requests go here: the guard has nothing more to say of them.
-    yield _to(pool, *if_said("main"))
+    # The fast path for most requests.
+    yield _to(pool, *if_guard("main"))
     for name, here in crowded:
-        yield _to(f"pool_{name}", *decided(Outcome.ASIDE), *here)
+        yield _to(f"pool_{name}", *if_outcome(Outcome.OTHER_LANE), *here)
     for lane in _open_lanes(gateway):
         yield _to(f"{pool}:{lane}", *if_lane(lane))
-    yield _to(f"{pool}:%[{of_line('lane')}]", *decided(Outcome.ASIDE))
-    # What no node gets as it is, and what is refused.
+    yield _to(f"{pool}:%[{from_guard('lane')}]", *if_outcome(Outcome.OTHER_LANE))
+    # Requests for the relay, and the remaining refusals.
     for policy, here in under:
-        yield _to(large_bodies.BACKEND + policy.name, *decided(*large_bodies.OUTCOMES), *here)
+        yield _to(large_bodies.BACKEND + policy.name, *if_outcome(*large_bodies.OUTCOMES), *here)
     closed = sorted(name for name in gateway.pools if not gateway.settings.pool(name).websocket)
-    opened = ("!", *if_text(Var.POOL, *closed)) if closed else ()
+    opened = ("!", *if_equals(Var.POOL, *closed)) if closed else ()
     for policy, here in under:
         if policy.subscriptions:
             own = subscriptions.BACKEND + policy.name
             yield _to(own, *if_lane(SUBSCRIPTIONS_LANE), *here)
-            yield _to(own, *decided(Outcome.UPGRADE), *opened, *here)
+            yield _to(own, *if_outcome(Outcome.UPGRADE), *opened, *here)
     for policy, here in under:
-        yield _to(refusals_name(policy.name), "!", *decided(Outcome.FURTHER, Outcome.UPGRADE), *here)
-    # What has met the rules for rates, keys and headers, and goes to a node after all.
+        yield _to(refusals_name(policy.name), "!", *if_outcome(Outcome.EXTRA_RULES, Outcome.UPGRADE), *here)
+    # Requests that went through the rules for rate limits, keys and headers, and go to a node.
     for name, here in crowded:
         yield _to(f"pool_{name}", *here)
-    yield _to(f"{NAMED}:{UPGRADE_LANE}", *decided(Outcome.UPGRADE))
+    yield _to(f"{DYNAMIC_POOL}:{UPGRADE_LANE}", *if_outcome(Outcome.UPGRADE))
     yield _to(
-        f"{pool}:%[{of_line('lane')}]", *decided(Outcome.FURTHER), *cond(place(Place.ASIDE), "-m", "str", 1)
+        f"{pool}:%[{from_guard('lane')}]",
+        *if_outcome(Outcome.EXTRA_RULES),
+        *cond(guard_flag(DecisionField.OTHER_LANE), "-m", "str", 1),
     )
 
 
-def _open_lanes(gateway: Gateway) -> tuple[str, ...]:
-    """Lanes of a gateway's one pool that take all nodes, and so most calls: to compare a name costs a sixth of putting one
-    together. Those that take the most at once come first."""
+def _open_lanes(gateway: GatewaySpec) -> tuple[str, ...]:
+    """On a single-pool gateway, the lanes that include all nodes and so get most calls, highest concurrency first.
+    Comparing a lane's name costs a sixth of building a backend's name."""
     lanes = {
-        name: shape.concurrency or math.inf
-        for name, shape in gateway.guarded.lanes(gateway.sole).items()
-        if name not in {MAIN_LANE, UPGRADE_LANE} and not shape.feature
+        name: lane_config.concurrency or math.inf
+        for name, lane_config in gateway.guarded.lanes(gateway.sole_pool).items()
+        if name not in {MAIN_LANE, UPGRADE_LANE} and not lane_config.feature
     }
     return tuple(sorted(lanes, key=lambda name: (-lanes[name], name)))
 
 
-def _once(gateway: Gateway, pool: str) -> Iterator[Words]:
-    """What must not be sent twice has a lane of its own in pools without a guard that knows it."""
+def _once(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+    """Send non-idempotent requests to their own lane, in pools that have no guard to do so."""
     known = f"var({Var.POOL}),concat(/,{Var.METHOD}),map_str({map_reference(METHODS)})"
     others = [name for name in gateway.pools if name not in gateway.guarded.plain]
-    for start in range(0, len(others), POOLS_ON_A_LINE):
-        yield _to(pool, *if_text(Var.POOL, *others[start : start + POOLS_ON_A_LINE]))
+    for start in range(0, len(others), POOLS_PER_LINE):
+        yield _to(pool, *if_equals(Var.POOL, *others[start : start + POOLS_PER_LINE]))
     named = ("or", *cond(known, "-m", "found")) if gateway.method_keys else ()
     yield words("use_backend", f"{pool}:{ONCE_LANE}", "unless", *cond("method", *SAFE_METHODS), *named)
 

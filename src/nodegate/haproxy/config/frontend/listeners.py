@@ -1,4 +1,4 @@
-"""The frontends: for clients, for what comes back from the service beside HAProxy, and for metrics."""
+"""The frontends: for clients, for requests that return from the relay, and for metrics."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from nodegate.haproxy.config.firewall import history
 from nodegate.haproxy.config.firewall.counters import connection_lines
 from nodegate.haproxy.config.frontend import proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import CERTIFICATE
 from nodegate.haproxy.config.relay import grpc, handover
-from nodegate.haproxy.config.relay.headers import STREAM, VERDICT
+from nodegate.haproxy.config.relay.headers import DECISION, STREAM
 
 RESERVED_CONNECTIONS = 50
 """Connections on top of `gateway.maxconn`, so that a full gateway can still be measured."""
 
-KEPT_IDLE = 0.75
-"""Share of `gateway.maxconn` up to which clients may keep their connections after an answer."""
+KEEP_ALIVE_SHARE = 0.75
+"""Share of `gateway.maxconn` up to which idle client connections are kept alive."""
 
 CLEAR_HTTP2 = words("no", "option", "disable-h2-upgrade")
-"""A frontend takes HTTP/2 without TLS: HAProxy knows its preface."""
+"""Makes a frontend accept HTTP/2 without TLS (h2c), which HAProxy detects by its preface."""
 
 _UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
 """The converter that turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.1`) into that IPv4 address, as text."""
@@ -35,52 +35,51 @@ _UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
 _HOST = re.compile(r"\*|[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 
 
-def clients(gateway: Gateway) -> Frontend:
-    """Where clients come in."""
+def clients(gateway: GatewaySpec) -> Frontend:
     options = gateway.settings.gateway
     return Frontend(
         name="clients",
         lines=(
-            *(_bind(options, place) for place in options.listen),
+            *(_bind(options, address) for address in options.listen),
             words("maxconn", options.maxconn),
             CLEAR_HTTP2,
             *_client_address(gateway),
             *connection_lines(gateway),
             *proxy_headers.id_lines(gateway),
-            *_identity(options, proxy_headers.id_text(gateway)),
+            *_request_id(options, proxy_headers.id_format(gateway)),
             *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),
-            _room(options.maxconn),
+            _close_when_busy(options.maxconn),
         ),
     )
 
 
-def _room(maxconn: int) -> Words:
-    """Keep no connection idle once many are taken: those who wait to be let in have more to ask than who has his answer."""
+def _close_when_busy(maxconn: int) -> Words:
+    """Disable keep-alive near `maxconn`: clients that wait to connect matter more than those that have their response."""
     return words(
         "http-after-response", "set-header", "Connection", "close",
-        "if", "{", "fe_conn", "gt", int(maxconn * KEPT_IDLE), "}", "!{", "status", 101, "}",
+        "if", "{", "fe_conn", "gt", int(maxconn * KEEP_ALIVE_SHARE), "}", "!{", "status", 101, "}",
     )  # fmt: skip
 
 
-def calls(gateway: Gateway) -> Frontend:
-    """Where the parts of batches come in again, and long bodies with their verdict. Their client is the one that sent the
-    whole, and so are their ids."""
+def calls(gateway: GatewaySpec) -> Frontend:
+    """The frontend for calls that the relay sends back: parts of batches, and large bodies with their decision. They keep
+    the client and id of the original request."""
     options = gateway.settings.gateway
     return Frontend(
         name=handover.CALLS,
         lines=(
             words("bind", gateway.paths.calls_socket, "mode", "600"),
             words("maxconn", options.maxconn),
-            *_identity(options, f"%[var({Var.REQUEST_ID})]"),
-            set_var(Var.LINE, f"req.fhdr({VERDICT}),b64dec"),
+            *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
+            set_var(Var.DECISION, f"req.fhdr({DECISION}),b64dec"),
             *handover.client_lines(),
             *request_rules(gateway, speaks_grpc=False, returned=True),
         ),
     )
 
 
-def grpc_calls(gateway: Gateway) -> Frontend:
-    """Where gRPC calls come in again from the service that has them."""
+def grpc_calls(gateway: GatewaySpec) -> Frontend:
+    """The frontend for gRPC calls that the relay sends back."""
     options = gateway.settings.gateway
     return Frontend(
         name=grpc.FRONTEND,
@@ -88,7 +87,7 @@ def grpc_calls(gateway: Gateway) -> Frontend:
             words("bind", gateway.paths.grpc_socket, "mode", "600"),
             words("bind", gateway.paths.grpc_streams_socket, "mode", "600", "name", STREAM),
             words("maxconn", options.maxconn),
-            *_identity(options, f"%[var({Var.REQUEST_ID})]"),
+            *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
             *grpc.return_lines(gateway),
             *handover.client_lines(),
             *request_rules(gateway, speaks_grpc=True, returned=True),
@@ -96,8 +95,8 @@ def grpc_calls(gateway: Gateway) -> Frontend:
     )
 
 
-def history_reads(gateway: Gateway) -> Frontend:
-    """Where reads come in again that a node had nothing for, and get a 404 for nothing. They were judged and counted before."""
+def history_reads(gateway: GatewaySpec) -> Frontend:
+    """The frontend for history retries, which are already validated and counted. Any "not found" becomes a 404."""
     return Frontend(
         name=history.FRONTEND,
         lines=(
@@ -106,35 +105,33 @@ def history_reads(gateway: Gateway) -> Frontend:
             *handover.client_lines(),
             set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})"),
             set_var(Var.POOL, f"var({Var.ROUTE})"),
-            set_var(Var.ASKED, "method", *cond("method", "POST")),
-            *history.nothing_lines(),
-            words("http-response", "set-status", 404, "if", *if_found(Var.NOTHING)),
+            set_var(Var.RETRY_BODY, "method", *cond("method", "POST")),
+            *history.not_found_lines(),
+            words("http-response", "set-status", 404, "if", *if_found(Var.NOT_FOUND)),
             words("use_backend", f"pool_%[var({Var.POOL})]:{HISTORY_LANE}"),
         ),
     )
 
 
-def _client_address(gateway: Gateway) -> Iterator[Words]:
-    """Who asks, worked out once for each connection. An IPv4 address that came through an IPv6 listener is that
-    IPv4 address. `sess.who` is how it is counted."""
-    rule, plain = ("tcp-request", "connection"), f",{_UNMAPPED}" if gateway.mapped else ""
+def _client_address(gateway: GatewaySpec) -> Iterator[Words]:
+    """Set the client's address and key (`sess.who`) once per connection. IPv4-mapped IPv6 addresses become IPv4."""
+    rule, plain = ("tcp-request", "connection"), f",{_UNMAPPED}" if gateway.has_ipv6 else ""
     yield words(*rule, f"set-var({Var.SESS_CLIENT})", f"src,concat(){plain}")
     if gateway.policies:
-        yield words(*rule, f"set-var({Var.SESS_WHO})", f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()")
+        yield words(*rule, f"set-var({Var.SESS_KEY})", f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()")
 
 
-def _bind(gateway: GatewaySettings, place: str) -> Words:
-    """The listener at `place`."""
-    host, _, _ = place.rpartition(":")
+def _bind(gateway: GatewaySettings, address: str) -> Words:
+    host, _, _ = address.rpartition(":")
     if _HOST.fullmatch(host) is None:
-        raise Unsafe(f"gateway.listen: {place!r} is not an address or host name with a port")
+        raise Unsafe(f"gateway.listen: {address!r} is not an address or host name with a port")
     tls = ("ssl", "crt", CERTIFICATE, "alpn", "h2,http/1.1") if gateway.tls_certificate else ()
-    return words("bind", place, *tls)
+    return words("bind", address, *tls)
 
 
-def _identity(options: GatewaySettings, text: str) -> Iterator[Words]:
-    """An id of our own, or of a trusted proxy (`origin`): one that clients choose would let them forge each other's
-    traces. Nodes get it from their pool's backend."""
+def _request_id(options: GatewaySettings, text: str) -> Iterator[Words]:
+    """The request id: ours, or a trusted proxy's (`proxy_headers`). Ids chosen by clients would let them forge each other's
+    traces. The pool's backend forwards it to nodes."""
     header = options.request_id_header
     if header or options.access_log:
         yield words("unique-id-format", text)
@@ -142,11 +139,11 @@ def _identity(options: GatewaySettings, text: str) -> Iterator[Words]:
         yield words("http-after-response", "set-header", header, "%[unique-id]")
 
 
-def exporter(gateway: Gateway) -> Frontend:
-    """HAProxy's own metrics, for the admin API alone: it asks for a token, this socket cannot. And which
-    version of a policy the thread that answers obeys."""
+def exporter(gateway: GatewaySpec) -> Frontend:
+    """HAProxy's own metrics, and the policy version that the responding thread enforces. Only the admin API uses this
+    socket, because the API can require a token and the socket cannot."""
 
-    def answer(path: str, kind: str, text: str) -> Words:
+    def respond(path: str, kind: str, text: str) -> Words:
         content = ("status", 200, "content-type", "text/plain", kind, text)
         return words("http-request", "return", *content, "if", *cond("path", path))
 
@@ -156,9 +153,9 @@ def exporter(gateway: Gateway) -> Frontend:
             words("bind", gateway.paths.exporter_socket, "mode", "600"),
             words("maxconn", RESERVED_CONNECTIONS // 2),
             words("http-request", "use-service", "prometheus-exporter", "if", *cond("path", "/metrics")),
-            answer("/healthz", "string", "ok"),
+            respond("/healthz", "string", "ok"),
             *(
-                answer(f"/policy/{policy.name}", "lf-string", f"%[lua.nodegate_policy({policy.name})]")
+                respond(f"/policy/{policy.name}", "lf-string", f"%[lua.nodegate_policy({policy.name})]")
                 for policy in gateway.policies
             ),
             words("http-request", "deny", "deny_status", 404),

@@ -1,57 +1,58 @@
-"""The access log: one JSON object per request, written by HAProxy itself into a file that it was given open.
+"""The access log: one JSON object per request, which HAProxy writes to an inherited file descriptor.
 
-Nothing of it passes through Python. Texts go through `json(utf8s)`, which escapes what JSON cannot hold, so a
-client cannot break a line. What has no value is "-", and -1 for a phase that was not reached.
+Strings go through `json(utf8s)`, so a client cannot break a line. A missing value is "-", and a phase that was not
+reached is -1.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.language.conditions import of_line, set_var, unless_found
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import from_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 
 DESCRIPTOR = 3
-"""The file descriptor that HAProxy inherits; it survives reloads, since the master starts itself anew."""
+"""The file descriptor that HAProxy inherits. It survives reloads, because the master re-executes itself."""
 
-LONGEST = 4000
-"""Bytes of a line. What fits into a pipe's page (4096) is written as a whole or not at all; a
-byte of a body takes six at most."""
+MAX_LINE_BYTES = 4000
+"""Writes of up to a pipe's page (4096 bytes) are atomic. Each logged byte of a body adds at most six more."""
 
 # The last three of 13 digits are the milliseconds.
-_TIME = f"%[var({Var.AT}),div(1000),utime(%Y-%m-%dT%H:%M:%S)].%[var({Var.AT}),concat(),bytes(10,3)]Z"
+_TIME = (
+    f"%[var({Var.ARRIVAL}),div(1000),utime(%Y-%m-%dT%H:%M:%S)].%[var({Var.ARRIVAL}),concat(),bytes(10,3)]Z"
+)
 
 
-def _text(sample: str) -> str:
-    """What a client or an operator may have written: it may hold anything."""
+def _escaped(sample: str) -> str:
+    """A string that a client or an operator controls, and that must be escaped."""
     return f'"%[{sample},json(utf8s)]"'
 
 
-def _word(sample: str) -> str:
-    """Addresses and names, which have no character that JSON would want escaped. Escaping costs CPU."""
+def _unescaped(sample: str) -> str:
+    """An address or name, which needs no escaping. Escaping costs CPU."""
     return f'"%[{sample}]"'
 
 
 UNKNOWN_CALL = '"key":"-","method":"-","class":"-","lane":"-","cost":0'
-"""What a line says of a call that nobody has judged; the guard says as much of others."""
+"""The fields for a call that the guard has not validated. The guard supplies them for all others."""
 
 FIELDS: dict[str, str] = {
     "time": f'"{_TIME}"',
-    "id": _word("unique-id"),
-    "client": _word(f"var({Var.SESS_CLIENT})"),
-    "peer": _word(f"var({Var.SESS_CLIENT})"),
-    "pool": _word(f"var({Var.POOL},-)"),
-    "kind": _word(f"var({Var.POLICY},-),field(1,:)"),
+    "id": _unescaped("unique-id"),
+    "client": _unescaped(f"var({Var.SESS_CLIENT})"),
+    "peer": _unescaped(f"var({Var.SESS_CLIENT})"),
+    "pool": _unescaped(f"var({Var.POOL},-)"),
+    "kind": _unescaped(f"var({Var.POLICY},-),field(1,:)"),
     "http": '"%HM"',
-    "path": _text(f"var({Var.PATH},-)"),
+    "path": _escaped(f"var({Var.PATH},-)"),
     "": UNKNOWN_CALL,
-    "verdict": _word(f"var({Var.VERDICT},failed)"),
-    "rule": _word(f"var({Var.RULE})"),
-    "reason": _text(f"var({Var.REASON})"),
+    "verdict": _unescaped(f"var({Var.VERDICT},failed)"),
+    "rule": _unescaped(f"var({Var.RULE})"),
+    "reason": _escaped(f"var({Var.REASON})"),
     "status": "%ST",
-    "node": _word("srv_name"),
+    "node": _unescaped("srv_name"),
     "bytes_in": "%U",
     "bytes_out": "%B",
     "queue_ms": "%Tw",
@@ -61,66 +62,71 @@ FIELDS: dict[str, str] = {
     "retries": '"%rc"',
     "termination": '"%ts"',
 }
-"""The fields of a line, with what HAProxy writes for each. `nodegate.core.views.why` explains them, `termination` first. What
-has no name are several."""
+"""The fields of a line, and their log-format values. The unnamed entry expands to several fields. `nodegate.core.views.why`
+explains a line, starting from `termination`."""
 
 NO_REQUEST: dict[str, str] = FIELDS | {
     "time": '"%[date,utime(%Y-%m-%dT%H:%M:%S)].000Z"',
     **dict.fromkeys(("pool", "kind", "http", "path"), '"-"'),
     "verdict": '"refused"',
     "rule": '"bad-request"',
-    "reason": '"what came is no HTTP"',
+    "reason": '"the request is not valid HTTP"',
 }
-"""The same for what HAProxy could not read as a request: there are no variables then."""
+"""The fields for input that HAProxy could not parse as a request, when no variables are set."""
 
-_UNJUDGED = UNKNOWN_CALL.replace('"method":"-"', f'"method":{_word(f"var({Var.METHOD},-)")}')
+_UNVALIDATED = UNKNOWN_CALL.replace('"method":"-"', f'"method":{_unescaped(f"var({Var.METHOD},-)")}')
 
 _BODY = f"var({Var.BODY}),json(utf8s)"
 
 
-def log_lines(gateway: Gateway, *, returned: bool) -> Iterator[Words]:
-    """What a line says and where it goes, and what has to be remembered of every request for it before anything changes: when it
-    came, which bans are compared with too, its path as the client wrote it, and the beginning of its body. Calls that are `returned`
-    by the service beside HAProxy may have come through a WebSocket."""
+def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
+    """The log's format and target, and the rules that save values before they change: the arrival time (also compared with
+    bans), the original path, and the start of the body. Calls `returned` by the relay may have come through a WebSocket."""
     options = gateway.settings.gateway
     if options.access_log or gateway.policies:
-        yield set_var(Var.AT, "date(0,ms)")
-        # An answer is a node's unless a rule says otherwise.
+        yield set_var(Var.ARRIVAL, "date(0,ms)")
+        # A response counts as a node's unless a rule overrides this.
         yield words("http-response", f"set-var({Var.VERDICT})", "str(served)")
     if not options.access_log:
         return
     bodies = options.log_bodies
     fields = FIELDS | _call(gateway)
     if returned:
-        fields["websocket"] = _word(f"var({Var.CONNECTION})")
+        fields["websocket"] = _unescaped(f"var({Var.CONNECTION})")
     if bodies:
         fields["body"] = f'"%[{_BODY}]"'
-        # Runs of 27 trytes and more say who owns what: they are shortened.
+        # Runs of 27 or more trytes reveal who owns what, so they are redacted.
         yield set_var(Var.BODY, f"req.body,bytes(0,{bodies}),regsub([A-Z9]{{27}}[A-Z9]*,~,g)")
     yield set_var(Var.PATH, "path,bytes(0,256)")
-    if gateway.policies and not gateway.everywhere:
+    if gateway.policies and not gateway.all_guarded:
         # Pools without a policy have methods, too.
         yield words(
-            "http-after-response", f"set-var-fmt({Var.LINE})", _UNJUDGED, "if", *unless_found(Var.LINE)
+            "http-after-response",
+            f"set-var-fmt({Var.DECISION})",
+            _UNVALIDATED,
+            "if",
+            *unless_found(Var.DECISION),
         )
-    yield words("log", f"fd@{DESCRIPTOR}", "len", LONGEST + 6 * bodies, "format", "raw", "local0", "info")
+    yield words(
+        "log", f"fd@{DESCRIPTOR}", "len", MAX_LINE_BYTES + 6 * bodies, "format", "raw", "local0", "info"
+    )
     yield words("log-format", _line(fields))
     yield words("error-log-format", _line(NO_REQUEST))
 
 
-def _call(gateway: Gateway) -> dict[str, str]:
-    """Who asks for what, and who answers. What all requests have in common is written down."""
-    fields = {"client": _word(f"var({gateway.client})"), "node": _word(gateway.node)}
-    if gateway.sole:
-        fields["pool"] = f'"{gateway.sole}"'
+def _call(gateway: GatewaySpec) -> dict[str, str]:
+    """The fields for client, call and node. Values that are the same for all requests are written as constants."""
+    fields = {"client": _unescaped(f"var({gateway.client})"), "node": _unescaped(gateway.node)}
+    if gateway.sole_pool:
+        fields["pool"] = f'"{gateway.sole_pool}"'
     if gateway.uniform:
         fields["kind"] = f'"{gateway.policies[0].kind}"'
     if gateway.policies:
-        fields["time"] = _word(f"var({Var.AT}),lua.nodegate_time")
+        fields["time"] = _unescaped(f"var({Var.ARRIVAL}),lua.nodegate_time")
         unknown = UNKNOWN_CALL.replace('"', '\\"')
-        fields[""] = f'%[var({Var.LINE},"{unknown}"),{of_line("call").partition(",")[2]}]'
+        fields[""] = f'%[var({Var.DECISION},"{unknown}"),{from_guard("call").partition(",")[2]}]'
     else:
-        fields[""] = _UNJUDGED
+        fields[""] = _UNVALIDATED
     return fields
 
 

@@ -1,63 +1,62 @@
-"""The headers of a proxy in front: the client's scheme, and the id that a request already has."""
+"""Headers from a trusted proxy in front of the gateway: the client's scheme and the request id."""
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
+    if_equals,
     if_found,
-    if_text,
-    set_text,
     set_var,
+    set_var_fmt,
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.config.language.variables import Var
 
 REQUEST_ID = "%[date(0,us),hex]%[rand,hex]"
-"""The moment in µs and a random number, 32 hex digits: half the price of a UUID."""
+"""The time in µs and a random number, as 32 hex digits. It costs half as much as a UUID."""
 
-_TAKEN_ID = "^[A-Za-z0-9._:/+=@-]{1,128}$"
-"""Ids of others that are kept. The access log writes them as they are."""
+_VALID_ID = "^[A-Za-z0-9._:/+=@-]{1,128}$"
+"""The ids accepted from proxies. The access log writes them unescaped."""
 _PROTO = "^([^,]*[; ])?proto=[^a-z]?([a-z]+).*$"
 """The scheme that the first element of `Forwarded` names."""
 
 
-def id_text(gateway: Gateway) -> str:
-    """A request's id. What could not be read as a request has no variables, and no id where they make it."""
+def id_format(gateway: GatewaySpec) -> str:
+    """The request id's format. With trusted proxies it comes from a variable, so unparsable requests have no id."""
     return f"%[var({Var.REQUEST_ID},-)]" if gateway.trusted_proxies else REQUEST_ID
 
 
-def id_lines(gateway: Gateway) -> tuple[Words, ...]:
-    """Keep the id that a trusted proxy gave."""
+def id_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Keep the request id set by a trusted proxy."""
     proxies, header = gateway.trusted_proxies, gateway.settings.gateway.request_id_header
     if not proxies:
         return ()
     given = f"req.fhdr({header})"
-    taken = (*cond("src", "-m", "ip", *proxies), *cond(given, "-m", "reg", _TAKEN_ID))
+    taken = (*cond("src", "-m", "ip", *proxies), *cond(given, "-m", "reg", _VALID_ID))
     return (
-        set_text(Var.REQUEST_ID, REQUEST_ID),
+        set_var_fmt(Var.REQUEST_ID, REQUEST_ID),
         *([set_var(Var.REQUEST_ID, given, *taken)] if header else []),
     )
 
 
-def scheme_lines(gateway: Gateway) -> tuple[Words, ...]:
-    """`txn.proto`: how the client spoke, http or https. Of a trusted proxy that says it in one header, that counts for
-    the other one too."""
+def scheme_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Set `txn.proto` to the client's scheme, http or https. A trusted proxy may report it in either header."""
     if gateway.services is None:
         return ()
     own, proxies = "https" if gateway.services.rules.tls else "http", gateway.trusted_proxies
     if not proxies:
         return (set_var(Var.PROTO, f"str({own})"),)
-    believed, unsaid = if_found(Var.BELIEVED), unless_found(Var.PROTO)
+    trusted, unset = if_found(Var.TRUSTED), unless_found(Var.PROTO)
     forwarded = f'req.fhdr(forwarded),lower,regsub("{_PROTO}","\\\\2")'
     return (
-        set_var(Var.BELIEVED, "bool(true)", *cond("src", "-m", "ip", *proxies)),
-        set_var(Var.PROTO, "req.fhdr(x-forwarded-proto),lower", *believed),
+        set_var(Var.TRUSTED, "bool(true)", *cond("src", "-m", "ip", *proxies)),
+        set_var(Var.PROTO, "req.fhdr(x-forwarded-proto),lower", *trusted),
         set_var(
-            Var.PROTO, forwarded, *believed, *unsaid, *cond("req.fhdr(forwarded)", "-i", "-m", "reg", _PROTO)
+            Var.PROTO, forwarded, *trusted, *unset, *cond("req.fhdr(forwarded)", "-i", "-m", "reg", _PROTO)
         ),
-        set_var(Var.PROTO, "str(http)", *if_text(Var.PROTO, "ws")),
-        set_var(Var.PROTO, "str(https)", *if_text(Var.PROTO, "wss")),
-        set_var(Var.PROTO, f"str({own})", *unsaid),
+        set_var(Var.PROTO, "str(http)", *if_equals(Var.PROTO, "ws")),
+        set_var(Var.PROTO, "str(https)", *if_equals(Var.PROTO, "wss")),
+        set_var(Var.PROTO, f"str({own})", *unset),
     )

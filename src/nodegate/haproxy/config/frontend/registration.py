@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.addresses import own_place
+from nodegate.common.addresses import local_host_port
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 
 BACKEND = "registration"
-"""Its server is the page's listener: no node, and nothing for the planner."""
+"""Its server is the page's listener, not a node, so the planner ignores it."""
 
 
 def frontend_lines(settings: Settings) -> Iterator[Words]:
@@ -20,13 +20,12 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
     The client's address is added to X-Forwarded-For instead of replacing it: the page walks back over the
     proxies that it trusts.
     """
-    if not is_on(settings):
+    if not is_enabled(settings):
         return
-    options, here = settings.gateway, meant(settings)
+    options, here = settings.gateway, matches(settings)
     yield words("http-request", "add-header", "X-Forwarded-For", f"%[var({Var.SESS_CLIENT})]", "if", *here)
     yield set_var(Var.VERDICT, "str(served)", *here)
-    # Links and forms have tokens, and whoever has one is that owner. So the kind of page ends the path in the access log, and a form
-    # is not told at all.
+    # Links and forms carry owners' bearer tokens. So the logged path ends at the page's name, and bodies are not logged.
     if options.access_log:
         segments = (settings.portal.path or "").count("/") + 2
         yield set_var(Var.PATH, f"path,field(1,/%,{segments}),bytes(0,256)", *here)
@@ -36,8 +35,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
 
 
 def backends(settings: Settings) -> tuple[Backend, ...]:
-    """The backend of the page. `server-template`, because lines of `server` are those of nodes."""
-    if not is_on(settings):
+    """The page's backend. It uses `server-template`, because `server` lines are reserved for nodes."""
+    if not is_enabled(settings):
         return ()
     return (
         Backend(
@@ -45,18 +44,24 @@ def backends(settings: Settings) -> tuple[Backend, ...]:
             lines=(
                 words("timeout", "server", "30000ms"),
                 words("retries", 0),
-                words("server-template", "page", 1, own_place(settings.portal.listen or ""), "maxconn", 100),
+                words(
+                    "server-template",
+                    "page",
+                    1,
+                    local_host_port(settings.portal.listen or ""),
+                    "maxconn",
+                    100,
+                ),
             ),
         ),
     )
 
 
-def meant(settings: Settings) -> Words:
-    """The condition that a request is for the page."""
+def matches(settings: Settings) -> Words:
     path = settings.portal.path
     return (*cond("path", path), "or", *cond("path_beg", f"{path}/"))
 
 
-def is_on(settings: Settings) -> bool:
+def is_enabled(settings: Settings) -> bool:
     """Whether the page is reached through the clients' listener."""
     return bool(settings.portal.listen and settings.portal.path)

@@ -1,7 +1,7 @@
-"""All that HAProxy does with a request before it goes to a node, in this order.
+"""Everything that HAProxy does with a request before it goes to a node, in order.
 
-HAProxy's rules know no jump, only an end: an answer, or an `allow` behind which no further rule of the frontend is run.
-So the order is the program, and each place has its reason. Parts that a gateway does not need have no lines.
+HAProxy's rules cannot jump. They can only end, with a response or with an `allow` that skips the frontend's remaining
+rules. So the order matters, and each position has a reason. Features that a gateway does not use add no lines.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.firewall import rules
 from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
-from nodegate.haproxy.config.gateway import Gateway
-from nodegate.haproxy.config.language.conditions import cond, if_text, set_var
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay import grpc
 from nodegate.haproxy.config.service_routes.rules import forwarding_lines
 
 
-def request_rules(gateway: Gateway, *, speaks_grpc: bool, returned: bool = False) -> Iterator[Words]:
-    """The rules of a frontend that knows who asks. `speaks_grpc`: it may be gRPC. `returned`: the requests come back from the service
-    beside HAProxy, with the route that was found before, and perhaps a verdict."""
+def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = False) -> Iterator[Words]:
+    """The rules of a frontend that has identified the client. `speaks_grpc`: requests may be gRPC. `returned`: they come
+    back from the relay, with their route and possibly a decision."""
     settings, options = gateway.settings, gateway.settings.gateway
-    # Whatever ends the rules, the request has a line in the log.
+    # First, so that the request is logged whichever rule ends it.
     yield from log_format.log_lines(gateway, returned=returned)
     if gateway.proxied:
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
-    if not gateway.everywhere:
+    if not gateway.all_guarded:
         yield words("http-request", "deny", "deny_status", 405, "if", *cond("method", "CONNECT", "TRACE"))
-    # An ACME server and the registration page are in no pool, and under no policy.
+    # ACME challenges and the registration page have no pool and no policy.
     yield from acme.frontend_lines(options)
     yield from registration.frontend_lines(settings)
-    # The pool comes first of all that depends on it: the policy, and the path that the guard sees, which is the nodes' own.
+    # The pool determines the policy, and the path that the guard sees, which is the path sent to nodes.
     yield from pool_lookup.lookup_lines(gateway, returned=returned)
     if gateway.policies:
         # Before the first refusal, which a page of an allowed origin may read.
@@ -41,40 +41,40 @@ def request_rules(gateway: Gateway, *, speaks_grpc: bool, returned: bool = False
     if speaks_grpc:
         yield from grpc.call_lines(gateway)
     yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
-    # After the last rule that reads what the client or a proxy said of itself: that is replaced here.
+    # Replaces the forwarding headers, so it must follow the last rule that reads them.
     yield from forwarding_lines(gateway)
     if gateway.policies:
-        yield from rules.pass_lines(gateway, returned=returned)
+        yield from rules.admitted_lines(gateway, returned=returned)
     yield from _method_lines(gateway)
     yield from destination_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
 
 
-def _admission_lines(gateway: Gateway, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
-    """Wait for the body, judge the request, and apply the client's limits."""
+def _admission_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
+    """Wait for the body, validate the request, and apply the client's limits."""
     options = gateway.settings.gateway
-    # gRPC's calls are judged by their path, and a client that keeps its side of a stream open would have to wait for a refusal: their
-    # bodies are waited for after that, so that they can be sent twice.
+    # gRPC calls are validated by path, and a client that keeps its stream open must not wait for a refusal. So their bodies
+    # are buffered only after validation, which still allows retries.
     late = bool(speaks_grpc and gateway.policies and not options.log_bodies)
     wait = words("http-request", "wait-for-body", "time", milliseconds(options.client_timeout))
     if late:
-        yield (*wait, "unless", *grpc.is_here(gateway))
+        yield (*wait, "unless", *grpc.if_grpc_pool(gateway))
     elif gateway.policies or options.log_bodies:
-        # The guard judges whole bodies only, and the log may show them.
+        # The guard validates only complete bodies, and the log may include them.
         yield words("option", "http-buffer-request")
     if gateway.policies:
-        yield from rules.judge_lines(gateway, returned=returned)
+        yield from rules.validation_lines(gateway, returned=returned)
     if speaks_grpc and not returned:
         # Before the call is counted: that happens when it comes back from the relay.
         yield from grpc.relay_lines(gateway)
     if gateway.policies:
         yield from rules.limit_lines(gateway)
     if late:
-        yield (*wait, "if", *grpc.is_here(gateway), *grpc.passes())
+        yield (*wait, "if", *grpc.if_grpc_pool(gateway), *grpc.if_admitted())
 
 
-def _method_lines(gateway: Gateway) -> Iterator[Words]:
-    """Find out the method where the choice of the lane depends on it and no guard does so."""
+def _method_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Extract the method where the lane depends on it and there is no guard."""
     for pool, key in gateway.method_keys.items():
-        here = if_text(Var.POOL, pool)
+        here = if_equals(Var.POOL, pool)
         yield words("http-request", "wait-for-body", "time", "10s", "if", *here)
         yield set_var(Var.METHOD, f"req.body,json_query('$.{key}')", *here)

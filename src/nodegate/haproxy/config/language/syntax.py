@@ -1,7 +1,7 @@
 """HAProxy's configuration as typed sections, and the one renderer that turns them into text.
 
-Nothing decides here: a section is an ordered list of directives, a directive a list of words. Every word
-is quoted on its own, so a value can neither end its line nor become a second word.
+There is no logic here: a section is an ordered list of directives, and a directive is a list of words. Every word is
+quoted separately, so a value can neither end its line nor become a second word.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ MAX_WORDS = 64
 
 
 class Expanded(str):
-    """A word in which HAProxy puts a variable of its environment. A user's text of the same characters is not equal to it, and
-    stays text."""
+    """A word in which HAProxy expands an environment variable. Never equal to a user's string, which stays literal."""
 
     __slots__ = ()
 
@@ -36,13 +35,14 @@ class Expanded(str):
     __hash__ = str.__hash__
 
 
-GUARD, LIMIT, TURN, ANSWER, KEEP, DIVIDE, SERVER_WITH = (
+GUARD, LIMIT, QUEUE_OFFSET, CACHE_LOOKUP, CACHE_STORE, CACHE_SPLIT, SERVER_WITH_BLOCK = (
     Expanded(f"${{NODEGATE_{name.upper()}-lua.nodegate_{name}}}")
     for name in ("guard", "limit", "turn", "answer", "keep", "divide", "server_with")
 )
-"""The samples by which HAProxy asks the guard: its verdict, the limit that a request breaks, its place in queues, an
-answer that is given again, whether one is kept, which calls of a batch have one, and which server has the newest block that a request needs. HAProxy has them from its environment, where the guard has written them by the time that it reads the rules. The master of
-HAProxy 3.1 and newer reads them without the guard: what stands behind the dash spares it a warning for each."""
+"""The samples that call the guard: its decision, the limit that a request exceeds, its queue priority, cache lookup, cache
+store, which calls of a batch are cached, and which server has the newest block that a request needs. The guard puts them
+into HAProxy's environment before the rules are parsed. From 3.1 on, the master parses the rules without the guard; the
+default after the dash avoids a warning for each."""
 
 _PLAIN = re.compile(r"[A-Za-z0-9_.,:;/@%+=\[\]{}()<>*^|!?&~-]+")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
@@ -56,17 +56,16 @@ def words(*parts: object) -> Words:
 
 
 def stick_table(length: int, size: str, expire: str, store: str, *more: str) -> Words:
-    """Counters by texts of up to `length` bytes."""
     return words(
         "stick-table", "type", "string", "len", length, "size", size, "expire", expire, "store", store, *more
     )
 
 
 def quote(word: str) -> str:
-    """`word` as exactly one word of a configuration line.
+    """Quote `word` as exactly one word of a configuration line.
 
-    Single quotes take everything literally, `$` and `\\` too. Raises Unsafe for what no quoting can carry:
-    control characters (a line break would start a new directive) and text that is not Unicode.
+    Single quotes make everything literal, including `$` and `\\`. Raises Unsafe for what cannot be quoted: control
+    characters (a line break would start a new directive) and invalid Unicode.
     """
     if _CONTROL.search(word) or not _is_unicode(word):
         raise Unsafe(f"{word!r} has a character that HAProxy's configuration cannot carry: remove it")
@@ -78,12 +77,11 @@ def quote(word: str) -> str:
 
 
 def literal(text: str) -> str:
-    """`text` for a place where HAProxy expects a log-format: `%` stands for itself."""
     return text.replace("%", "%%")
 
 
 def section_name(name: str) -> str:
-    """`name` if HAProxy takes it as the name of a section or a server. Raises Unsafe otherwise."""
+    """Return `name` if it is valid for a section or a server. Raises Unsafe otherwise."""
     if _NAME.fullmatch(name) is None:
         raise Unsafe(f"{name!r} is not a name for HAProxy: use letters, digits, '.', '_', ':' and '-'")
     return name
@@ -91,34 +89,29 @@ def section_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Section:
-    """A section of the file that has a name."""
-
     name: str
     lines: tuple[Words, ...] = ()
 
 
 class Peers(Section):
-    """`peers NAME`: other HAProxies that share counters. Their lines are no `server` lines of a backend, and
-    no server is ever added to them."""
+    """`peers NAME`: other HAProxies that share counters. Its `server` lines are not nodes, and none is ever added."""
 
 
 class Userlist(Section):
-    """`userlist NAME`: who may use what asks for a name and a password."""
+    """`userlist NAME`: the users for basic authentication."""
 
 
 class Frontend(Section):
-    """`frontend NAME`: where clients come in."""
+    """`frontend NAME`: accepts client connections."""
 
 
 class Backend(Section):
-    """`backend NAME`: servers that answer for each other. The servers come and go, so they are no part of
-    this: `insert_servers` adds their lines to the text."""
+    """`backend NAME`: interchangeable servers. They change at run time, so `insert_servers` adds them to the text later."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """A whole configuration. `process` are the lines of `global`, `defaults` what all frontends and backends start from.
-    Sections appear in the text in the order of the fields."""
+    """A whole configuration. `process` holds the lines of `global`. Sections are rendered in the order of the fields."""
 
     process: tuple[Words, ...] = ()
     defaults: tuple[Words, ...] = ()
@@ -129,9 +122,8 @@ class Config:
 
 
 def to_text(config: Config) -> str:
-    """The configuration file without servers. Raises Unsafe when a value cannot be written or a name
-    occurs twice."""
-    _refuse_twins(config)
+    """The configuration file without servers. Raises Unsafe for an unwritable value or a duplicate name."""
+    _reject_duplicates(config)
     named: tuple[tuple[str, Sequence[Section]], ...] = (
         ("peers", config.peers),
         ("userlist", config.users),
@@ -146,22 +138,19 @@ def to_text(config: Config) -> str:
 
 @lru_cache(maxsize=16_384)  # the backends of a thousand pools have nearly the same lines
 def line_text(directive: Words) -> str:
-    """One directive as it stands in its section, without the line's end."""
+    """Render one indented directive, without a newline."""
     if not 0 < len(directive) <= MAX_WORDS:
         raise Unsafe(f"a directive has 1 to {MAX_WORDS} words, this one {len(directive)}: {directive[:4]}")
     return "    " + " ".join(quote(word) for word in directive)
 
 
-def skeleton_digest(config: Config) -> str:
-    """Digest (24 hex digits) of all that only a reload can change: everything but the servers."""
+def hash_config(config: Config) -> str:
+    """The config hash (24 hex digits) of everything that needs a reload to change: all but the servers."""
     return hashlib.sha256(to_text(config).encode()).hexdigest()[:24]
 
 
 def insert_servers(text: str, servers: Mapping[str, Sequence[str]]) -> str:
-    """`text` with the lines of `servers` (by backend) at the end of their backends.
-
-    Servers of a backend that the text does not have are left out: nothing could lead to them.
-    """
+    """Append `servers` (by backend) to their backends in `text`. Omits the unreachable ones of missing backends."""
     blocks = []
     for block in text.split("\n\n"):
         kind, _, name = block.partition("\n")[0].partition(" ")
@@ -189,11 +178,11 @@ def _block(header: Words, lines: Sequence[Words]) -> str:
     return "\n".join([" ".join(header), *(line_text(line) for line in lines)]) + "\n"
 
 
-def _refuse_twins(config: Config) -> None:
+def _reject_duplicates(config: Config) -> None:
     for sections in (config.frontends, config.backends):
         names = Counter(section.name for section in sections)
-        if twins := {name for name, count in names.items() if count > 1}:
-            raise Unsafe(f"two sections are named {', '.join(sorted(twins))}")
+        if duplicates := {name for name, count in names.items() if count > 1}:
+            raise Unsafe(f"two sections are named {', '.join(sorted(duplicates))}")
 
 
 def _is_unicode(text: str) -> bool:

@@ -1,7 +1,4 @@
-"""The variables of HAProxy's program.
-
-A name means one thing in all of the configuration and in the programs in Lua, because the rules of a frontend share them.
-"""
+"""All HAProxy variables. A frontend's rules share them, so each has one meaning throughout the configuration and Lua."""
 
 from __future__ import annotations
 
@@ -9,45 +6,45 @@ from enum import StrEnum
 
 
 class Var(StrEnum):
-    """What each one says, beside the module that it is for in the first place. Others may write it, too: search `set.*Var.NAME`.
+    """Grouped by the module that mainly uses them. Others may set them too: search for `set.*Var.NAME`.
 
-    Those that begin with `sess` hold for a connection, the others for a request and its answer."""
+    `sess` variables last for a connection, `txn` variables for a request and its response. Lua and Zig use the values."""
 
-    # `frontends`: who asks, and which pool it is for.
-    SESS_CLIENT = "sess.client"  # the address of the connection, as text
-    SESS_WHO = "sess.who"  # how that client is counted: an IPv6 client by its /64
-    CLIENT = "txn.client"  # who asks: the connection's address, or what trusted proxies say
-    ROUTE = "txn.route"  # what a map of routes says: POOL/DEPTH/KIND
+    # `listeners` and `pool_lookup`: the client and the pool.
+    SESS_CLIENT = "sess.client"  # the connection's address, as a string
+    SESS_KEY = "sess.who"  # the key by which that client is counted: the /64 for IPv6
+    CLIENT = "txn.client"  # the connection's address, or the one that trusted proxies report
+    ROUTE = "txn.route"  # the value from a routes map: POOL/DEPTH/KIND
     POOL = "txn.pool"
-    DEPTH = "txn.depth"  # segments of the path to cut
-    POLICY = "txn.policy"  # the name of the policy that holds (`firewall.policies`); not there in pools without one
+    DEPTH = "txn.depth"  # path segments to strip
+    POLICY = "txn.policy"  # the policy's name (`firewall.policies`); unset in pools without one
     VERDICT = "txn.verdict"  # served or refused, for the log
 
     # `log_format`.
-    AT = "txn.at"  # when the request came, in ms
-    BODY = "txn.body"  # the beginning of the body
-    PATH = "txn.path"  # the path as the client wrote it
+    ARRIVAL = "txn.at"  # the arrival time, in ms
+    BODY = "txn.body"  # the start of the body
+    PATH = "txn.path"  # the original path
 
-    # `origin`: what a proxy in front says.
+    # `proxy_headers`.
     REQUEST_ID = "txn.request_id"
-    BELIEVED = "txn.believed"  # the proxy is trusted
-    PROTO = "txn.proto"  # how the client spoke, http or https
+    TRUSTED = "txn.believed"  # the proxy is trusted
+    PROTO = "txn.proto"  # the client's scheme, http or https
 
     # `firewall.counters`.
-    SESS_CONNECTIONS = "sess.connections"  # those of the client
+    SESS_CONNECTIONS = "sess.connections"  # the client's open connections
 
     # `firewall.rules`.
-    LINE = "txn.line"  # the guard's verdict (`nodegate.haproxy.guard.verdict`)
-    CORS = "txn.cors"  # what Access-Control-Allow-Origin is to say
-    WHO = "txn.who"  # how the client is counted where proxies are trusted
+    DECISION = "txn.line"  # the guard's decision (`nodegate.haproxy.guard.decision`)
+    CORS = "txn.cors"  # the value for Access-Control-Allow-Origin
+    CLIENT_KEY = "txn.who"  # the key by which the client is counted, if proxies are trusted
     SIZE = "txn.size"  # bytes of the buffered request without its trailers
-    SPENT = "txn.spent"  # what is used of the limit that is looked at
+    SPENT = "txn.spent"  # usage of the limit being checked
     METHOD = "txn.method"  # the method's name
-    RATED = "txn.rated"  # the key of the method's counters, where it has rates
-    PAIR = "txn.pair"  # account and method, where they have some
-    RULE = "txn.rule"  # the one behind a refusal, which ends the frontend's rules, or behind a node's failure
+    RATED = "txn.rated"  # the key of the method's counters, if it has rate limits
+    PAIR = "txn.pair"  # account and method, for per-client rate limits
+    RULE = "txn.rule"  # the rule behind a refusal, which ends the frontend's rules, or behind a node error
 
-    # `own_service`.
+    # `relay.handover`.
     CONNECTION = "txn.connection"  # the WebSocket that the call came through
 
     # `firewall.shedding`: numbers of requests.
@@ -57,59 +54,59 @@ class Var(StrEnum):
     COMPLETED = "txn.completed"  # found a queue, and were completed recently
 
     # `firewall.history`.
-    OLDER = "txn.older"  # path and query of a read that the node may have pruned
+    RETRY_PATH = "txn.older"  # path and query of a read that the node may have pruned
     HEADERS = "txn.headers"  # its headers
-    ASKED = "txn.asked"  # its body
-    NOTHING = "txn.nothing"  # the node has nothing for it
+    RETRY_BODY = "txn.asked"  # its body
+    NOT_FOUND = "txn.nothing"  # the node responded "not found"
 
     ISSUER = "txn.issuer"  # `firewall.tokens`: the server of the node that issued the token
 
     # `firewall.refusals`.
-    BY_GUARD = "txn.by_guard"  # it was the guard that refused
+    BY_GUARD = "txn.by_guard"  # the guard refused the request
     STATUS = "txn.status"
     REASON = "txn.reason"
-    CODE = "txn.code"  # JSON-RPC's
-    RETRY = "txn.retry"  # seconds after which to come back
-    ID = "txn.id"  # that of the JSON-RPC call, as JSON, or `[` for a batch
-    ERROR = "txn.error"  # JSON-RPC's, as JSON; gRPC's, as text
-    REFUSALS = "txn.refusals"  # the account's within a minute that count towards a ban
-    PENALTY = "txn.penalty"  # seconds of the ban that is due
-    BANNED = "txn.banned"  # until when the client is banned already
-    UNTIL = "txn.until"  # until when it is from now on
+    CODE = "txn.code"  # the JSON-RPC or gRPC error code
+    RETRY = "txn.retry"  # seconds for Retry-After
+    ID = "txn.id"  # the JSON-RPC call's id as JSON, or `[` for a batch
+    ERROR = "txn.error"  # the JSON-RPC error as JSON, or the gRPC message
+    REFUSALS = "txn.refusals"  # the account's refusals in the last minute that count towards a ban
+    PENALTY = "txn.penalty"  # seconds of the ban to impose
+    BANNED = "txn.banned"  # the end of an existing ban
+    UNTIL = "txn.until"  # the end of the new ban
 
     # `firewall.cache`.
-    ANSWER = "txn.answer"  # the answer, or what the cache needs of the request later on (`guard/cache.zig`)
-    KEPT = "txn.kept"  # nothing: the answer is kept while this would be set
-    DIVIDED = "txn.divided"  # which calls of a batch have answers, where it is divided for them
+    CACHE = "txn.answer"  # the cached response, or state that the cache needs later (`guard/cache/`)
+    STORED = "txn.kept"  # never set: evaluating its sample stores the response
+    SPLIT = "txn.divided"  # which calls of a batch are cached, if it is split for that reason
 
-    TOLD = "txn.told"  # `subscriptions`: the block that subscribers are about to hear of
+    ANNOUNCED = "txn.told"  # `subscriptions`: the block about to be announced to subscribers
 
     # `affinity`.
-    HOME = "txn.home"  # the client whose node the request goes to, or a lot
+    HASH_KEY = "txn.home"  # the value hashed to pick a node: the client's key, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
 
     # `backends`.
-    MOVED = "txn.moved"  # the request waited too long, and was given to a second node
+    MOVED = "txn.moved"  # the request was slow, and failed over to a second node
 
     # `service_routes.rules`.
-    CAME = "txn.came"  # the path as it came, where only slashes are doubled in it
-    DECODED = "txn.decoded"  # the path that routes are compared with
-    PLACE = "txn.place"  # the key that is looked up
-    SERVICE = "txn.service"  # no route of the file takes the request
-    HOST = "txn.host"  # the Host header, as routes with ports are compared with it
+    RAW_PATH = "txn.came"  # the original path, if it differs only by doubled slashes
+    DECODED = "txn.decoded"  # the path that is matched against routes
+    MAP_KEY = "txn.place"  # the key that is looked up
+    SERVICE = "txn.service"  # no route in the settings matches the request
+    HOST = "txn.host"  # the Host header, for matching routes with ports
     FLAT = "txn.flat"  # the route for the path without doubled slashes
-    LOT = "txn.lot"  # the shared route that a lot is drawn for
-    DRAWN = "txn.drawn"  # the number of the lot
-    HOW = "txn.how"  # the treatment of the request
-    CUT = "txn.cut"  # characters to cut from the path
-    REST = "txn.rest"  # the path for the node
+    WEIGHTED = "txn.lot"  # the weighted route to pick a target from
+    BUCKET = "txn.drawn"  # the random bucket number
+    TREATMENT = "txn.how"  # the id of the route's treatment
+    STRIP = "txn.cut"  # characters to strip from the path
+    NEW_PATH = "txn.rest"  # the path for the node
     PREPEND = "txn.prepend"
     REDIRECT = "txn.redirect"  # the status of the redirect
-    X = "txn.x"  # what a redirect takes over of the request
+    X = "txn.x"  # parts of the request that a redirect reuses
     Y = "txn.y"
     LOCATION = "txn.location"
-    HERE = "txn.here"  # the place that was asked for
-    AGAIN = "txn.again"  # the redirect would lead to that very place
+    URL = "txn.here"  # the requested URL
+    LOOP = "txn.again"  # the redirect would lead to that same URL
     QUERY = "txn.query"
 
     # `service_routes.access`.
@@ -118,28 +115,28 @@ class Var(StrEnum):
     AUTH = "txn.auth"  # the authentication scheme
 
     # `service_routes.rules`: for the headers that nodes get.
-    SCHEME = "txn.scheme"  # how the client spoke, as `Forwarded` has it
+    SCHEME = "txn.scheme"  # the client's scheme, for `Forwarded`
     GIVEN = "txn.given"  # a trusted proxy has set the header
     TO_HOST = "txn.to_host"  # the Host header for the node
 
     # `providers`.
     NODE = "txn.node"  # the id of the node that was chosen
-    UPSTREAM = "txn.upstream"  # what its requests look like (`providers.Upstream`)
-    TLS_NAME = "txn.tls_name"  # the node's, where it is no IP address
+    UPSTREAM = "txn.upstream"  # how to rewrite its requests (`rewriting.Upstream`)
+    TLS_NAME = "txn.tls_name"  # the SNI name, unless the node has only an IP address
     KEY_FORMS = "txn.key_forms"  # the strings to mask in the node's responses (`key_mask`)
 
-    # `provider_terms`.
-    TERMS = "txn.terms"  # what the node's provider grants (`provider_terms.Term`)
-    METER = "txn.meter"  # the node and this process, for which calls are counted
+    # `providers.quotas`.
+    TERMS = "txn.terms"  # the provider's limits (`quotas.Term`)
+    METER = "txn.meter"  # the key of the call counter: the node and this process
     NOW = "txn.now"  # seconds since the epoch
-    COUNTED = "txn.counted"  # calls of the request
-    REFUSAL = "txn.refusal"  # why the node does not get it
-    CALLED = "txn.called"  # what the request calls
+    COUNTED = "txn.counted"  # the number of calls in the request
+    REFUSAL = "txn.refusal"  # why the request is not sent to the node
+    CALLED = "txn.called"  # the request's method counts
 
-    GRPC = "txn.grpc"  # `grpc`: the service for gRPC has the call; of calls that come back: nodes with history do
+    GRPC = "txn.grpc"  # `grpc`: the call goes to the relay or, if it returns from there, to the history lane
     GRPC_WEB = "txn.grpc_web"  # the content type of a gRPC-Web request
 
     # `health`.
-    READY = "txn.ready"  # nodes that are
+    READY = "txn.ready"  # the number of ready nodes
     WANTED = "txn.wanted"
-    LEFT = "txn.left"  # how many more there are than wanted
+    LEFT = "txn.left"  # ready minus wanted

@@ -101,7 +101,7 @@ function KeyMask:forwardable(message)
 end
 
 -- HAProxy can miss the moment at which its buffer has been sent, so a timer backs that up while bytes wait. A timer that has
--- expired would fire for ever, and can only be replaced.
+-- expired would fire forever, and can only be replaced.
 local RETRY_MS, NEVER_MS = 20, 1700000000
 
 function KeyMask:http_payload(_, message)

@@ -35,7 +35,6 @@ def frontend_lines(secrets_map: str) -> tuple[Words, ...]:
 
 @cache
 def source() -> str:
-    """The filter's Lua source."""
     return (resources.files("nodegate.haproxy.config.providers") / "key_mask.lua").read_text(encoding="utf-8")
 
 

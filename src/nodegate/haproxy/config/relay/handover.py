@@ -1,25 +1,25 @@
-"""The way to the gateway's own service beside HAProxy, and back: calls of WebSockets, long bodies, the parts of what is divided.
+"""Handover to the relay and back, for WebSocket calls, large bodies and the parts of split requests.
 
-What comes back is judged, priced, limited, logged and sent on like any other request of the same client. Headers say who that
-client is. Nobody but the gateway can write to those listeners.
+A returning request is validated, charged, rate limited, logged and forwarded like any other of the same client, which
+headers identify. Only the gateway can connect to those listeners.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import set_var
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, ID, ROUTE
 
 CALLS = "calls"
-"""The frontend for what comes back."""
+"""The frontend for returning requests."""
 
 
-def own_service(name: str, gateway: Gateway, headers: Mapping[str, str], *lines: Words) -> Backend:
-    """A backend that is the service. It hears in headers whose request it is, and what `headers` say."""
+def relay_backend(name: str, gateway: GatewaySpec, headers: Mapping[str, str], *lines: Words) -> Backend:
+    """A backend for the relay. It sends the headers that identify the request, and `headers`."""
     return Backend(
         name=name,
         lines=(
@@ -28,18 +28,18 @@ def own_service(name: str, gateway: Gateway, headers: Mapping[str, str], *lines:
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),  # the client's
             *(
                 words("http-request", "set-header", header, text)
-                for header, text in {**identity(gateway), **headers}.items()
+                for header, text in {**identity_headers(gateway), **headers}.items()
             ),
             *lines,
             words("http-response", "del-header", "Server"),
-            # `server-template`, because lines of `server` are those of nodes.
+            # `server-template`, because `server` lines are reserved for nodes.
             words("server-template", "service", 1, f"unix@{gateway.paths.subscriptions_socket}"),
         ),
     )
 
 
-def identity(gateway: Gateway) -> dict[str, str]:
-    """The headers that tell whose a request is, there and on its way back. All are always set: clients could send them."""
+def identity_headers(gateway: GatewaySpec) -> dict[str, str]:
+    """The headers that identify a request, to the relay and back. All are always set, since clients could forge them."""
     policy = gateway.policies[0].name if gateway.uniform else f"%[var({Var.POLICY})]"
     return {
         CLIENT: f"%[var({gateway.client})]",
@@ -50,12 +50,12 @@ def identity(gateway: Gateway) -> dict[str, str]:
 
 
 def client_lines() -> tuple[Words, ...]:
-    """Whose call it is: what the frontend for clients knows from the connection."""
+    """Restore from headers what the client frontend knows from the connection."""
     return (
-        # Some ways to pick a node look at the connection's address.
+        # Some load balancing algorithms use the source address.
         words("http-request", "set-src", f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT, f"req.hdr({CLIENT})"),
-        set_var(Var.SESS_WHO, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
+        set_var(Var.SESS_KEY, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),

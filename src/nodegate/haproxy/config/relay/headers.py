@@ -1,5 +1,5 @@
-"""Headers between HAProxy and the programs beside it, which send requests back in a client's name. Only the gateway can
-write to the listeners that believe them."""
+"""Internal headers between HAProxy and the relay, which sends requests back on behalf of clients. Only the gateway can
+connect to the listeners that trust them."""
 
 CLIENT = "x-nodegate-client"
 """The client's address."""
@@ -8,55 +8,54 @@ ID = "x-nodegate-id"
 """The id of the request that the call came with."""
 
 ROUTE = "x-nodegate-route"
-"""The route that was found for it; its prefix is cut already."""
+"""The request's route. Its prefix is already stripped."""
 
 CONNECTION = "x-nodegate-connection"
 """The WebSocket that the call came through; empty for others."""
 
-WHO = "x-nodegate-who"
-"""How the client is counted."""
+CLIENT_KEY = "x-nodegate-who"
+"""The key by which the client is counted."""
 
 POOL = "x-nodegate-pool"
 
 NODE = "x-nodegate-node"
-"""The node that answered, for those who ask in the gateway's own name."""
+"""The node that responded to one of the gateway's own requests."""
 
-TOLD = "x-nodegate-told"
-"""The number of the block that subscribers are about to hear of, hashes that came with it, and the `ANSWERED` of the node that has
-it."""
+ANNOUNCED = "x-nodegate-told"
+"""The block about to be announced to subscribers: its number, its hashes, and the `RESPONDER` of a node that has it."""
 
 SERVER = "x-nodegate-server"
 """The server that HAProxy has chosen."""
 
-ANSWERED = "x-nodegate-answered"
-"""The id and the name of the server that answered, for those who ask in the gateway's own name."""
+RESPONDER = "x-nodegate-answered"
+"""The id and name of the server that responded to one of the gateway's own requests."""
 
-VERDICT = "x-nodegate-verdict"
-"""The guard's verdict on a body that HAProxy does not have as a whole, in base64."""
+DECISION = "x-nodegate-verdict"
+"""The guard's decision on a body that HAProxy cannot buffer completely, in base64."""
 
 RATED = "x-nodegate-rated"
-"""The request has been counted for its method's rates, if this is not empty."""
+"""Not empty if the request has already been counted for its method's rate limits."""
 
 HEIGHTS = "x-nodegate-heights"
-"""How far the pool's nodes are, as the guard knows it."""
+"""The heights of the pool's nodes, as known to the guard."""
 
-DIVIDED = "x-nodegate-divided"
-"""Which calls of a batch have answers in the cache, 0 or 1 for each, if the batch is divided for them."""
+CACHED_CALLS = "x-nodegate-divided"
+"""Which calls of a batch are cached (0 or 1 for each), if it is split for that reason."""
 
 LOGGED = "x-nodegate-logged"
-"""The answer has a line in the access log already."""
+"""The response is already in the access log."""
 
 WORKER = "x-nodegate-worker"
 """The process id of the HAProxy that carries the request."""
 
 GRPC = "x-nodegate-grpc"
-"""Why a gRPC call goes by way of the service (`nodegate.haproxy.config.relay.grpc`)."""
+"""Why a gRPC call goes through the relay (`nodegate.haproxy.config.relay.grpc`)."""
 
 CALL, STREAM = "call", "stream"
-"""What `GRPC` says of a call: whether it stays open."""
+"""The values of `GRPC`: a short call, or a stream that stays open."""
 
-OLDER = "x-nodegate-older"
-"""The call is for the nodes with the longest history: another one did not have what it asks for."""
+HISTORY_RETRY = "x-nodegate-older"
+"""The call is for the least-pruned nodes, because another node did not have the data."""
 
-MOST = "x-nodegate-most"
+SUBSCRIPTION_LIMIT = "x-nodegate-most"
 """How many subscriptions and filters the client may have."""

@@ -1,54 +1,53 @@
-"""Bodies that do not fit into HAProxy's buffers: a service beside it reads them whole and has them judged.
+"""Large request bodies, which exceed HAProxy's buffers: the relay reads them and has the guard validate them.
 
-HAProxy's rules see a request's head and the beginning of its body. Larger buffers would cost each request, however short.
-So the service (`nodegate.relay.requests.dispatch`) sends such a request back with the guard's verdict, through the listener for
-the parts of batches. There all other rules apply, and HAProxy passes the body on to a node as it comes. Calls for which nodes
-are asked more than once take the same way: HAProxy has no rule that takes a request apart.
+HAProxy's rules see only a request's headers and the start of its body, and larger buffers would slow down every request.
+So the relay (`nodegate.relay.requests.dispatch`) sends such a request back with the guard's decision, through the frontend
+`calls`. There all other rules apply, and HAProxy streams the body to a node. Requests that need several calls to nodes
+take the same path, because HAProxy cannot split a request.
 """
 
 from __future__ import annotations
 
 from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.firewall.policies import Enforcement
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Backend, words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.handover import own_service
-from nodegate.haproxy.config.relay.headers import DIVIDED, HEIGHTS, LOGGED, RATED, WHO
-from nodegate.haproxy.guard.verdict import Outcome
+from nodegate.haproxy.config.relay.handover import relay_backend
+from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT_KEY, HEIGHTS, LOGGED, RATED
+from nodegate.haproxy.guard.decision import Outcome
 
 BACKEND = "bodies:"
-"""What the names of the service's backends begin with, one for each policy. Their servers are no nodes."""
+"""The name prefix of the relay's backends, one per policy. Their servers are not nodes."""
 
-OUTCOMES = (Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.SEVERAL)
-"""What the guard says of requests whose body is not whole, and of those for which nodes are asked more than once."""
+OUTCOMES = (Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.FAN_OUT)
+"""The guard's outcomes for incomplete bodies, and for requests that need several calls to nodes."""
 
-_LONGEST = "2h"
-"""The lanes' own time limits end a request before."""
+_SERVER_TIMEOUT = "2h"
+"""The lanes' own timeouts expire first."""
 
 
-def backends(gateway: Gateway) -> tuple[Backend, ...]:
-    """The service, once for each policy."""
+def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     return tuple(_backend(gateway, policy) for policy in gateway.policies)
 
 
-def _backend(gateway: Gateway, policy: Enforcement) -> Backend:
+def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     headers = {
-        WHO: f"%[var({gateway.who})]",
+        CLIENT_KEY: f"%[var({gateway.client_key})]",
         HEIGHTS: f"%[var({Var.POOL}),lua.nodegate_heights]",
         RATED: f"%[var({Var.RATED})]",
-        DIVIDED: f"%[var({Var.DIVIDED})]",
+        CACHED_CALLS: f"%[var({Var.SPLIT})]",
     }
     logged = cond(f"res.hdr({LOGGED})", "-m", "found")
     lines = (
-        words("timeout", "server", _LONGEST),
+        words("timeout", "server", _SERVER_TIMEOUT),
         words("http-reuse", "never"),
         # Not even for the same client: if the relay dies on a reused connection, HAProxy closes the client's without a response.
         words("option", "http-server-close"),
-        # Its line has what the guard found, and the node.
+        # The second trip's log line has the guard's findings and the node.
         words("http-response", "set-log-level", "silent", "if", *logged),
         words("http-response", "del-header", LOGGED),
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
-    return own_service(BACKEND + policy.name, gateway, headers, *lines)
+    return relay_backend(BACKEND + policy.name, gateway, headers, *lines)

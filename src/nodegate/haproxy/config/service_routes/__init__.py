@@ -1,1 +1,1 @@
-"""Routes that services bring along, as Fabio's users know them: maps, the rules that obey them, and who may use them."""
+"""Fabio-compatible routes declared by services: their maps, frontend rules and access control."""

@@ -1,4 +1,4 @@
-"""Who may use a route of services: by address and by password."""
+"""Access control for service routes: IP allowlists and denylists, and basic authentication."""
 
 from __future__ import annotations
 
@@ -7,28 +7,25 @@ from hashlib import sha256
 from importlib import resources
 
 from nodegate.common.settings import FabioSettings
-from nodegate.haproxy.config.language.conditions import cond, if_found, if_text, set_var
+from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Userlist, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
 from nodegate.haproxy.config.service_routes import maps
 from nodegate.haproxy.config.service_routes.maps import Services, Users, treatment_of
 
-SPEAKERS = 8
-"""Addresses of X-Forwarded-For that an access rule looks at; with more of them the request is denied."""
+MAX_FORWARDED_HOPS = 8
+"""X-Forwarded-For addresses that an access rule checks. A request with more is denied."""
 
 APR1 = "$apr1$"
-"""How passwords begin that HAProxy's lists of users cannot hold: Apache's own MD5, which `htpasswd` writes by default. A program in
-Lua (`apr1.lua`) checks them."""
+"""The prefix of Apache MD5 hashes, the default of `htpasswd`. Userlists cannot hold them, so `apr1.lua` checks them."""
 
 
 def auth_name(scheme: str) -> str:
-    """The list of users of an authentication scheme."""
     return f"auth:{scheme}"
 
 
 def userlists(services: Services) -> tuple[Userlist, ...]:
-    """The users of each authentication scheme."""
     lists = []
     for scheme, users in services.users:
         held = [(user, secret) for user, secret in users if not secret.startswith(APR1)]
@@ -38,13 +35,12 @@ def userlists(services: Services) -> tuple[Userlist, ...]:
 
 
 def has_program(users: Users) -> bool:
-    """Whether any user's password needs the program in Lua."""
     return any(secret.startswith(APR1) for _, each in users for _, secret in each)
 
 
 @cache
 def program(users: Users) -> str:
-    """The program, with the hashes of these users."""
+    """The Lua source, with the hashes of these users."""
     lines = [
         f"  [{_quoted(f'{scheme}/{user}')}] = {_quoted(secret)},"
         for scheme, each in users
@@ -56,60 +52,60 @@ def program(users: Users) -> str:
 
 
 def program_name(users: Users) -> str:
-    """The name of the program's file, beside the configuration. It carries a digest, so that other users are another configuration."""
+    """The name of the Lua file next to the configuration. Its digest makes a change of users reload HAProxy."""
     return f"secret-apr1-{sha256(program(users).encode()).hexdigest()[:12]}.lua"
 
 
 def _quoted(text: str) -> str:
-    """`text` as Lua writes it, whatever is in it."""
     return '"' + "".join(f"\\{byte:03}" for byte in text.encode()) + '"'
 
 
 def access_lines() -> tuple[Words, ...]:
-    """By the address of the connection and each of X-Forwarded-For. What is no address is on no list: `allow`
-    denies it."""
+    """Check the connection's address and each one in X-Forwarded-For. An invalid one is on no list, so `allow` denies it."""
     rule = if_found(Var.ACCESS)
     lines = [
-        set_var(Var.ACCESS, treatment_of("access"), *if_found(Var.HOW)),
-        _denied("if", *if_text(Var.ACCESS, "closed")),
-        _denied("if", *rule, *cond("req.hdr_cnt(x-forwarded-for)", "gt", SPEAKERS)),
-        # HAProxy takes what stands in quotes for one value, commas and all: addresses could hide in there.
+        set_var(Var.ACCESS, treatment_of("access"), *if_found(Var.TREATMENT)),
+        _denied("if", *if_equals(Var.ACCESS, "closed")),
+        _denied("if", *rule, *cond("req.hdr_cnt(x-forwarded-for)", "gt", MAX_FORWARDED_HOPS)),
+        # HAProxy treats a quoted string as one value even if it has commas, so addresses could hide in it.
         _denied("if", *rule, *cond("req.fhdr(x-forwarded-for)", "-m", "sub", '"')),
     ]
-    for number in range(SPEAKERS + 1):
-        speaker = "src" if number == 0 else f"req.hdr_ip(x-forwarded-for,{number})"
-        there = () if number == 0 else cond("req.hdr_cnt(x-forwarded-for)", "ge", number)
+    for number in range(MAX_FORWARDED_HOPS + 1):
+        address = "src" if number == 0 else f"req.hdr_ip(x-forwarded-for,{number})"
+        present = () if number == 0 else cond("req.hdr_cnt(x-forwarded-for)", "ge", number)
         listed = cond(
-            f"var({Var.HOW}),concat(/,{Var.NETWORK}),map_str({map_reference(maps.ACCESS)})", "-m", "found"
+            f"var({Var.TREATMENT}),concat(/,{Var.NETWORK}),map_str({map_reference(maps.ACCESS)})",
+            "-m",
+            "found",
         )
         lines += [
             words("http-request", f"unset-var({Var.NETWORK})", "if", *rule),
-            set_var(Var.NETWORK, f"{speaker},map_ip({map_reference(maps.NETWORKS)})", *rule, *there),
-            _denied("if", *if_text(Var.ACCESS, "allow"), *there, "!", *listed),
-            _denied("if", *if_text(Var.ACCESS, "deny"), *there, *listed),
+            set_var(Var.NETWORK, f"{address},map_ip({map_reference(maps.NETWORKS)})", *rule, *present),
+            _denied("if", *if_equals(Var.ACCESS, "allow"), *present, "!", *listed),
+            _denied("if", *if_equals(Var.ACCESS, "deny"), *present, *listed),
         ]
     return tuple(lines)
 
 
 def _denied(*when: str) -> Words:
-    answer = ("status", 403, "content-type", "text/plain", "string", "access denied")
-    return words("http-request", "return", *answer, *when)
+    response = ("status", 403, "content-type", "text/plain", "string", "access denied")
+    return words("http-request", "return", *response, *when)
 
 
 def authentication_lines(services: Services, fabio: FabioSettings) -> tuple[Words, ...]:
-    """Basic authentication by the scheme that the treatment names; one that nobody knows lets nobody in."""
+    """Basic authentication with the scheme that the treatment names. An unknown scheme denies everyone."""
     others = {
         scheme: ("!", *cond(f"lua.nodegate_apr1({scheme})", "-m", "bool"))
         for scheme, users in services.users
         if has_program(((scheme, users),))
     }
     return (
-        set_var(Var.AUTH, treatment_of("auth"), *if_found(Var.HOW)),
+        set_var(Var.AUTH, treatment_of("auth"), *if_found(Var.TREATMENT)),
         *(
             words("http-request", "auth", "realm", scheme.realm or name, "if",
-                  *if_text(Var.AUTH, name), "!", *cond(f"http_auth({auth_name(name)})"), *others.get(name, ()))
+                  *if_equals(Var.AUTH, name), "!", *cond(f"http_auth({auth_name(name)})"), *others.get(name, ()))
             for name, scheme in sorted(fabio.auth.items())
         ),
         words("http-request", "deny", "deny_status", 401, "if", *if_found(Var.AUTH),
-              *(word for name in sorted(fabio.auth) for word in ("!", *if_text(Var.AUTH, name)))),
+              *(word for name in sorted(fabio.auth) for word in ("!", *if_equals(Var.AUTH, name)))),
     )  # fmt: skip

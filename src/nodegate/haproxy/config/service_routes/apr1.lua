@@ -1,9 +1,9 @@
--- Passwords as `htpasswd` hashes them by default ($apr1$, 1000 rounds of MD5), which crypt(3) does not know.
--- USERS, before this text, has the hashes by SCHEME/USER.
+-- Verifies `htpasswd`'s default hashes ($apr1$, 1000 rounds of MD5), which crypt(3) does not support.
+-- USERS, prepended to this file, maps SCHEME/USER to the hash.
 
 local DIGITS = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 local ORDER = { { 1, 7, 13 }, { 2, 8, 14 }, { 3, 9, 15 }, { 4, 10, 16 }, { 5, 11, 6 } }
-local KNOWN_AT_MOST = 1000
+local MAX_CACHED = 1000
 
 local function encoded(value, length)
   local text = ""
@@ -29,14 +29,14 @@ local function hashed(password, salt, md5)
       .. (round % 7 > 0 and password or "") .. (odd and sum or password))
   end
   text = ""
-  for _, place in ipairs(ORDER) do
-    local value = sum:byte(place[1]) * 65536 + sum:byte(place[2]) * 256 + sum:byte(place[3])
+  for _, indexes in ipairs(ORDER) do
+    local value = sum:byte(indexes[1]) * 65536 + sum:byte(indexes[2]) * 256 + sum:byte(indexes[3])
     text = text .. encoded(value, 4)
   end
   return "$apr1$" .. salt .. "$" .. text .. encoded(sum:byte(12), 2)
 end
 
--- What was right once is not worked out again: that takes milliseconds. No password is kept, only a digest of it.
+-- Successful checks are cached, because one takes milliseconds. The cache holds digests, never passwords.
 local known, count = {}, 0
 
 core.register_fetches("nodegate_apr1", function(txn, scheme)
@@ -47,7 +47,7 @@ core.register_fetches("nodegate_apr1", function(txn, scheme)
   if known[mark] then return true end
   local function md5(text) return txn.c:digest(text, "md5") end
   if hashed(password, wanted:match("^%$apr1%$([^$]*)%$"), md5) ~= wanted then return false end
-  if count >= KNOWN_AT_MOST then known, count = {}, 0 end
+  if count >= MAX_CACHED then known, count = {}, 0 end
   known[mark], count = true, count + 1
   return true
 end)

@@ -1,8 +1,8 @@
-"""Routes of services in HAProxy: the maps that hold them, as Fabio would order them.
+"""The maps that hold service routes, in Fabio's order of precedence.
 
-A request that no route of the file takes is looked up by host and path, then by the hosts that are globs, then
-by path alone. What a lookup finds reads as in the routes map: `POOL/TREATMENT[/KIND]`, with `0` for no
-treatment, or `~LOT` for a route that is shared out by lot. All of it changes at run time.
+A request that matches no route in the settings is looked up by host and path, then by glob hosts, then by path alone.
+Values look like those of the routes map: `POOL/TREATMENT[/KIND]`, with `0` for no treatment, or `~NAME` for a weighted
+route. All of this can change at run time.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from itertools import chain, repeat
 from nodegate.common.routes import (
     ANY,
     IN_HOST,
+    MatchOptions,
     PlacedRoute,
-    Rules,
-    Treatment,
+    RouteActions,
     host_key,
     host_matches,
     in_order,
@@ -29,40 +29,39 @@ from nodegate.common.routes import (
     to_regex,
 )
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.firewall.policies import Guarded
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
 
 SERVICES = "services"
 SERVICE_GLOBS = "service_globs"
-LOTS = "lots"
+BUCKETS = "lots"
 TREATMENTS = "treatments"
 STRIPS = "strips"
 NETWORKS = "route_networks"
 ACCESS = "route_access"
 
-LOT_SIZE = 1000
-"""Lots of a shared route: shares are kept to a thousandth."""
+BUCKET_COUNT = 1000
+"""Random buckets per weighted route, so weights have a precision of 0.1 %."""
 
 CATCH_ALL = "*"
-"""The key, in the routes map, of what takes whatever nothing else does."""
+"""The key of the catch-all route in the routes map."""
 
 AFTER_REDIRECT = "!"
-"""Before keys that count for a request which a redirect would send to where it came from."""
+"""The prefix of the keys used when a redirect would lead back to the requested URL."""
 
 Entries = dict[str, str]
 Users = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
-"""By authentication scheme the users with their password's hash, as crypt(3) writes it."""
+"""By authentication scheme: the users and their password hashes, in crypt(3) format."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Services:
-    """The routes of services, and which parts of the rules they need: globs, hosts with ports, treatments, access
-    rules, redirects, lots. Parts that no route needs are left out of the configuration. `rest`: the pool `main` is
-    there to take what no route takes."""
+    """Service routes, and the features that they need: globs, hosts with ports, treatments, access rules (`guarded`),
+    redirects, weights (`shared`). Unused features add no rules. `rest`: the pool `main` exists as the catch-all."""
 
     routes: tuple[PlacedRoute, ...]
-    rules: Rules
+    rules: MatchOptions
     pools: frozenset[str]
     globs: bool = False
     ports: bool = False
@@ -74,10 +73,9 @@ class Services:
     users: Users = ()
 
 
-def rules_of(settings: Settings) -> Rules:
-    """How requests are compared with routes, by the settings."""
+def rules_of(settings: Settings) -> MatchOptions:
     fabio = settings.fabio
-    return Rules(
+    return MatchOptions(
         matcher=fabio.matcher,
         tls=settings.gateway.tls_certificate is not None,
         exact_port=fabio.strict or fabio.matcher == "glob",
@@ -86,7 +84,7 @@ def rules_of(settings: Settings) -> Rules:
 
 
 def services_of(routes: Sequence[PlacedRoute], settings: Settings, users: Users = ()) -> Services:
-    """The routes with what they need. `users` are those of each authentication scheme."""
+    """Determine which features the routes need. `users` are those of each authentication scheme."""
     rules = rules_of(settings)
     hosts = [normal_host(route.host, tls=rules.tls) for route in routes]
     treatments = [variant.treatment for route in routes for variant in route.variants]
@@ -104,24 +102,23 @@ def services_of(routes: Sequence[PlacedRoute], settings: Settings, users: Users 
     )
 
 
-def maps_of(services: Services, guarded: Guarded) -> dict[str, Entries]:
-    """The maps that the rules for `services` refer to, by name."""
+def maps_of(services: Services, guarded: GuardedPools) -> dict[str, Entries]:
     kinds = {pool: policy.kind for pool in services.pools if (policy := guarded.of(pool)) is not None}
     made = _maps(services, tuple(sorted(kinds.items())))
     return {name: dict(entries) for name, entries in made.items()}
 
 
-@lru_cache(maxsize=4)  # the same routes are asked for with every pass
+@lru_cache(maxsize=4)  # every reconciliation requests the same routes
 def _maps(services: Services, kinds: tuple[tuple[str, str], ...]) -> Mapping[str, Entries]:
-    making = _Making(rules=services.rules, kinds=dict(kinds))
-    making.tables(services.routes, "")
+    builder = _MapBuilder(rules=services.rules, kinds=dict(kinds))
+    builder.add_routes(services.routes, "")
     if services.redirects:
-        making.tables([route for route in services.routes if not _redirects(route)], AFTER_REDIRECT)
-    maps = {} if services.rules.matcher == "glob" else {SERVICES: making.services}
+        builder.add_routes([route for route in services.routes if not _redirects(route)], AFTER_REDIRECT)
+    maps = {} if services.rules.matcher == "glob" else {SERVICES: builder.services}
     if services.globs:
-        maps[SERVICE_GLOBS] = making.globs
+        maps[SERVICE_GLOBS] = builder.globs
     if services.shared:
-        maps[LOTS] = making.lots
+        maps[BUCKETS] = builder.buckets
     if services.treated:
         treatments = {v.treatment.id: v.treatment for route in services.routes for v in route.variants}
         maps[TREATMENTS] = {
@@ -141,17 +138,14 @@ def _redirects(route: PlacedRoute) -> bool:
 
 
 @dataclass(slots=True)
-class _Making:
-    """Maps in the making."""
-
-    rules: Rules
+class _MapBuilder:
+    rules: MatchOptions
     kinds: Mapping[str, str]
     services: Entries = field(default_factory=dict)
     globs: Entries = field(default_factory=dict)
-    lots: Entries = field(default_factory=dict)
+    buckets: Entries = field(default_factory=dict)
 
-    def tables(self, routes: Iterable[PlacedRoute], mark: str) -> None:
-        """Enter the routes, each key with `mark` before it."""
+    def add_routes(self, routes: Iterable[PlacedRoute], prefix: str) -> None:
         by_host: dict[str, list[PlacedRoute]] = {}
         for route in in_order(routes, self.rules):
             assert isinstance(route, PlacedRoute)
@@ -159,11 +153,11 @@ class _Making:
         patterns = [host for host in by_host if is_glob_host(host, self.rules)]
         for host, each in by_host.items():
             if self.rules.matcher == "glob":
-                self._enter_pattern(host, each, mark, whole=True)
+                self._add_patterns(host, each, prefix, whole=True)
             elif host in patterns:
-                self._enter_pattern(host, each, mark, whole=False)
+                self._add_patterns(host, each, prefix, whole=False)
             else:
-                self._enter_plain(host, self._with_greater(host, each, patterns, by_host), mark)
+                self._add_prefixes(host, self._with_greater(host, each, patterns, by_host), prefix)
 
     def _with_greater(
         self, host: str, own: list[PlacedRoute], patterns: list[str], by_host: Mapping[str, list[PlacedRoute]]
@@ -178,22 +172,22 @@ class _Making:
         ]
         return [route for pattern in greater for route in by_host[pattern]] + own
 
-    def _enter_plain(self, host: str, routes: list[PlacedRoute], mark: str) -> None:
-        """By the longest prefix. A path that an earlier route takes anyway is not entered: it would win."""
+    def _add_prefixes(self, host: str, routes: list[PlacedRoute], prefix: str) -> None:
+        """Add routes for longest-prefix matching. Skip a path that an earlier route covers, as it would wrongly win."""
         seen: list[tuple[str, str]] = []
         for route in routes:
             path = self._cased(route.path)
             if any(path.startswith(earlier) and earlier_host != route.host for earlier, earlier_host in seen):
                 continue
             seen.append((path, route.host))
-            self.services.setdefault(f"{mark}{host}{path}", self._value(route))
+            self.services.setdefault(f"{prefix}{host}{path}", self._value(route))
 
-    def _enter_pattern(self, host: str, routes: list[PlacedRoute], mark: str, *, whole: bool) -> None:
-        """In order: the first that matches counts."""
-        place = to_regex(host, IN_HOST) if is_glob_host(host, self.rules) else re.escape(host)
+    def _add_patterns(self, host: str, routes: list[PlacedRoute], prefix: str, *, whole: bool) -> None:
+        """Add routes as regular expressions, in order: the first match wins."""
+        host_regex = to_regex(host, IN_HOST) if is_glob_host(host, self.rules) else re.escape(host)
         for route in routes:
             path = to_regex(route.path, ANY) + "$" if whole else re.escape(self._cased(route.path))
-            self.globs.setdefault(f"^{mark}{place}{path}", self._value(route))
+            self.globs.setdefault(f"^{prefix}{host_regex}{path}", self._value(route))
 
     def _cased(self, path: str) -> str:
         return path.lower() if self.rules.matcher == "iprefix" else path
@@ -206,21 +200,21 @@ class _Making:
         if len(values) == 1:
             return values[0]
         name = hashlib.sha256(f"{route.host}{route.path}".encode()).hexdigest()[:10]
-        # Lots in proportion to the shares; whoever has a share has at least one.
-        counts = [max(1, round(variant.share * LOT_SIZE)) for variant in route.variants]
-        counts[counts.index(max(counts))] += LOT_SIZE - sum(counts)
+        # Buckets in proportion to the weights, and at least one for each target.
+        counts = [max(1, round(variant.share * BUCKET_COUNT)) for variant in route.variants]
+        counts[counts.index(max(counts))] += BUCKET_COUNT - sum(counts)
         drawn = chain.from_iterable(map(repeat, values, counts))
-        self.lots |= {f"{name}/{number}": value for number, value in enumerate(drawn)}
+        self.buckets |= {f"{name}/{number}": value for number, value in enumerate(drawn)}
         return f"~{name}"
 
 
 def treatment_of(key: str) -> str:
-    """What gives the value of `key` (see `treatment_entries`) of the request's treatment."""
-    return f"var({Var.HOW}),concat(/{key}),map_str({map_reference(TREATMENTS)})"
+    """The sample for `key` (see `treatment_entries`) of the request's treatment."""
+    return f"var({Var.TREATMENT}),concat(/{key}),map_str({map_reference(TREATMENTS)})"
 
 
-def treatment_entries(treatment: Treatment) -> Entries:
-    """What the rules look up of one treatment, by the last part of the key."""
+def treatment_entries(treatment: RouteActions) -> Entries:
+    """A treatment's map entries, by the last part of their key."""
     access = (
         "closed" if treatment.closed else "allow" if treatment.allow else "deny" if treatment.deny else ""
     )
@@ -238,8 +232,8 @@ def treatment_entries(treatment: Treatment) -> Entries:
 
 
 def location_entries(url: str) -> Entries:
-    """The address of a redirect in pieces: texts `a`, `b`, `c`, and between them `x` and `y`, each `host` or
-    `path`. `query` says that the request's query goes along. `/$path` is `$path`, which begins with a slash."""
+    """Split a redirect URL into literals `a`, `b`, `c` and the placeholders `x`, `y` between them (`host` or `path`).
+    `query` means that the query string is kept. `/$path` equals `$path`, which begins with a slash."""
     url = url.replace("/$path", "$path")
     scheme, slashes, rest = url.rpartition("://")
     if slashes and "/" not in rest and "$path" not in rest:
@@ -251,9 +245,9 @@ def location_entries(url: str) -> Entries:
     return entries
 
 
-def access_entries(treatments: Mapping[str, Treatment]) -> tuple[Entries, Entries]:
-    """Networks and who lists them. An address is looked up once, which finds the smallest network around it; a
-    second lookup, `TREATMENT/NETWORK`, finds whether that one lies within one of the treatment's."""
+def access_entries(treatments: Mapping[str, RouteActions]) -> tuple[Entries, Entries]:
+    """The two maps for access rules. The first lookup finds the smallest listed network that contains an address. The
+    second, by `TREATMENT/NETWORK`, finds whether that network lies within one of the treatment's."""
     lists = {
         name: [ipaddress.ip_network(text) for text in (*each.allow, *each.deny)]
         for name, each in treatments.items()

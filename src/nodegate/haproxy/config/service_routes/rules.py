@@ -1,15 +1,15 @@
-"""The frontend's rules for routes of services. docs/decisions/0010-fabio-routes.md tells why they are so."""
+"""The frontend's rules for service routes. See docs/decisions/0010-fabio-routes.md."""
 
 from __future__ import annotations
 
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
+    if_equals,
     if_found,
-    if_text,
-    set_text,
     set_var,
+    set_var_fmt,
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
@@ -23,38 +23,38 @@ _HOST = "req.hdr(host),host_only,lower,rtrim(.)"
 _PATH = f"var({Var.DECODED})"
 
 
-MOST_HEADERS = 1000
-"""Headers of one request. HAProxy takes 101 unless told otherwise, Fabio as many as fit."""
-REWRITING = 4096
-"""Bytes of a buffer that the request's headers may not fill: what HAProxy keeps free, and the headers that are added."""
+MAX_HEADERS = 1000
+"""Headers per request. HAProxy's default is 101, while Fabio accepts as many as fit."""
+REWRITE_BYTES = 4096
+"""Buffer space that request headers may not use: HAProxy's reserve, and the headers that are added."""
 
 
 def process_lines(services: Services, paths: Paths) -> tuple[Words, ...]:
-    """What `global` needs: the normalising of paths counts as experimental in HAProxy."""
+    """The `global` lines. Path normalisation is experimental in HAProxy."""
     program = str(paths.directory / access.program_name(services.users))
     return (
         words("expose-experimental-directives"),
-        words("tune.http.maxhdr", MOST_HEADERS),
+        words("tune.http.maxhdr", MAX_HEADERS),
         *([words("lua-load-per-thread", program)] if access.has_program(services.users) else []),
     )
 
 
-def buffer(services: Services | None, settings: Settings) -> int:
-    """Bytes of a buffer that takes the headers of requests to services, in whole KiB; 0 without routes of services."""
+def buffer_size(services: Services | None, settings: Settings) -> int:
+    """The buffer size in bytes, rounded up to KiB, for the headers of requests to services; 0 without service routes."""
     if services is None or not services.routes:
         return 0
-    return -(-(settings.fabio.max_header_bytes + REWRITING) // 1024) * 1024
+    return -(-(settings.fabio.max_header_bytes + REWRITE_BYTES) // 1024) * 1024
 
 
 def path_lines() -> tuple[Words, ...]:
-    """One spelling for each path before anything is looked up, else `/open/../closed` would be matched as one
-    thing and understood by a node as another. What stays ambiguous is refused. `txn.came` is the path as it came where
-    only slashes are doubled in it: `_as_it_came` looks whether it may be passed on."""
+    """Normalise the path before any lookup. Otherwise `/open/../closed` would match one route and mean another to the node.
+    Paths that stay ambiguous are refused. If only slashes are doubled, `txn.came` keeps the original path, and
+    `_restore_slashes` decides whether to forward it."""
     dotted = "(^|[/\\\\])\\.\\.?([/\\\\]|$)"
     doubled, dots = cond("path", "-m", "sub", "//"), cond("path", "-m", "sub", "/.")
     encoded = (*cond("path", "-m", "sub", "%"), *cond("path,url_dec", "-m", "sub", "//"))
     return (
-        set_var(Var.CAME, "path,regsub(^//+,/)", *doubled, *cond("path", "-m", "reg", "[^/]//"), "!", *dots),
+        set_var(Var.RAW_PATH, "path,regsub(^//+,/)", *doubled, *cond("path", "-m", "reg", "[^/]//"), "!", *dots),
         words("http-request", "normalize-uri", "path-merge-slashes", "if", *doubled),
         words("http-request", "normalize-uri", "path-strip-dot", "if", *dots),
         words("http-request", "normalize-uri", "path-strip-dotdot", "full", "if", *cond("path", "-m", "sub", "/..")),
@@ -62,31 +62,31 @@ def path_lines() -> tuple[Words, ...]:
         _refused(*cond("path", "-m", "sub", "%00")),
         _refused(*cond("req.hdr(host)", "-m", "sub", "/")),
         set_var(Var.DECODED, "path,url_dec"),
-        set_var(Var.CAME, "path", *unless_found(Var.CAME), *encoded),
-        set_var(Var.DECODED, f"var({Var.DECODED}),regsub(//+,/,g)", *if_found(Var.CAME)),
+        set_var(Var.RAW_PATH, "path", *unless_found(Var.RAW_PATH), *encoded),
+        set_var(Var.DECODED, f"var({Var.DECODED}),regsub(//+,/,g)", *if_found(Var.RAW_PATH)),
     )  # fmt: skip
 
 
 def declared_lookups(path: str) -> tuple[Words, ...]:
-    """Find the route of the file that takes `path` (a sample): by host and path, then by path alone."""
+    """Find the route in the settings that matches `path` (a sample): by host and path, then by path alone."""
     lookup, missing = f"map_beg({map_reference(ROUTES)})", unless_found(Var.ROUTE)
     return (
-        set_text(Var.PLACE, f"%[{_HOST}]%[{path}]/", *missing),
-        set_var(Var.ROUTE, f"var({Var.PLACE}),{lookup}", *missing),
-        set_text(Var.PLACE, f"%[{path}]/", *missing),
-        set_var(Var.ROUTE, f"var({Var.PLACE}),{lookup}", *missing),
+        set_var_fmt(Var.MAP_KEY, f"%[{_HOST}]%[{path}]/", *missing),
+        set_var(Var.ROUTE, f"var({Var.MAP_KEY}),{lookup}", *missing),
+        set_var_fmt(Var.MAP_KEY, f"%[{path}]/", *missing),
+        set_var(Var.ROUTE, f"var({Var.MAP_KEY}),{lookup}", *missing),
     )
 
 
 def lookup_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
-    """Find `txn.route` where no route of the file did; `txn.service` says so."""
+    """Look up `txn.route` among the service routes if none in the settings matched, which `txn.service` records."""
     rules, lines = services.rules, [set_var(Var.SERVICE, "bool(true)", *unless_found(Var.ROUTE))]
     path = _cased(_PATH, services)
     if services.ports:
         port = ":443" if rules.tls else ":80"
         lines.append(set_var(Var.HOST, f"{FULL_HOST},regsub({port}$,),rtrim(.)", *if_found(Var.SERVICE)))
     lines += _lookups(services, path)
-    lines += _as_it_came(services)
+    lines += _restore_slashes(services)
     lines += _resolve(services)
     if services.redirects:
         lines += _redirected(services, path)
@@ -96,39 +96,38 @@ def lookup_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
 
 
 def treatment_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
-    """What is done to the request before it is passed on: access, authentication, redirect, path."""
+    """Apply the route's treatment: access rules, authentication, redirect and path rewriting."""
     if not services.treated:
         return ()
     return (
         *(access.access_lines() if services.guarded else ()),
         *access.authentication_lines(services, settings.fabio),
-        # Answer with the redirect, or go on with the new path.
-        set_text(Var.QUERY, "?%[query]", *cond(treatment_of("query"), "-m", "found"), *cond("query", "-m", "found")),
+        # Return the redirect, or continue with the new path.
+        set_var_fmt(Var.QUERY, "?%[query]", *cond(treatment_of("query"), "-m", "found"), *cond("query", "-m", "found")),
         *(
             words("http-request", "redirect", "location", f"%[var({Var.LOCATION})]%[var({Var.QUERY})]", "code", code,
                   "if", *cond(f"var({Var.REDIRECT})", "eq", code))
             for code in (301, 302, 303, 307, 308)
         ),
-        words("http-request", "set-path", f"%[var({Var.REST})]", "if", *if_found(Var.HOW)),
+        words("http-request", "set-path", f"%[var({Var.NEW_PATH})]", "if", *if_found(Var.TREATMENT)),
     )  # fmt: skip
 
 
-def forwarding_lines(gateway: Gateway) -> tuple[Words, ...]:
-    """Who asked, and how: the headers that Fabio sets. What clients say of it themselves counts only from
-    trusted proxies (`origin`). A `Connection` header that names one of them would have the next hop remove it, so none
-    is passed on."""
+def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Set the forwarding headers that Fabio sets. Incoming values count only from trusted proxies (`proxy_headers`). The
+    `Connection` header is dropped, because the next hop would remove any header that it names."""
     services, trusted = gateway.services, gateway.trusted_proxies
     if services is None:
         return ()
     port = 443 if services.rules.tls else 80
     sent = "req.hdr(host),port_only"
     socket = cond("req.hdr(upgrade)", "-i", "-m", "str", "websocket")
-    own = if_text(Var.PROTO, "https" if services.rules.tls else "http")
+    own = if_equals(Var.PROTO, "https" if services.rules.tls else "http")
     element = f"proto=%[var({Var.SCHEME})]; by=%[dst]; httpproto=http/%[req.ver]{'; tlsver=%[ssl_fc_protocol,lower]' if services.rules.tls else ''}"
     lines = [
         words("http-request", "del-header", "Connection"),
         words("http-request", "set-header", "Connection", "upgrade", "if", *socket),
-        # `Forwarded` names the scheme of a WebSocket, as Fabio has it; the other header has only two words.
+        # As in Fabio, `Forwarded` has ws or wss for a WebSocket. X-Forwarded-Proto has only http or https.
         set_var(Var.SCHEME, f"var({Var.PROTO})"),
         set_var(Var.SCHEME, f"str({'wss' if services.rules.tls else 'ws'})", *socket, *own),
         *_forwarded_header("Forwarded", f"for=%[var({gateway.client})]; {element}", "%[req.fhdr(forwarded)]; by=%[dst]; httpproto=http/%[req.ver]", trusted),
@@ -138,13 +137,13 @@ def forwarding_lines(gateway: Gateway) -> tuple[Words, ...]:
         words("http-request", "set-header", "X-Forwarded-Proto", f"%[var({Var.PROTO})]"),
         *_forwarded_header("X-Forwarded-Port", str(port), "", trusted),
     ]  # fmt: skip
-    believed = ("!", *if_found(Var.BELIEVED)) if trusted else ()
-    has_port = (*cond(sent, "gt", 0), *believed)
+    untrusted = ("!", *if_found(Var.TRUSTED)) if trusted else ()
+    has_port = (*cond(sent, "gt", 0), *untrusted)
     lines.append(words("http-request", "set-header", "X-Forwarded-Port", f"%[{sent}]", "if", *has_port))
     if services.treated:
         lines += [
-            words("http-request", "set-header", "X-Forwarded-Prefix", f"%[{treatment_of('strip')}]", "if", *if_found(Var.CUT)),
-            set_var(Var.TO_HOST, treatment_of("host"), *if_found(Var.HOW)),
+            words("http-request", "set-header", "X-Forwarded-Prefix", f"%[{treatment_of('strip')}]", "if", *if_found(Var.STRIP)),
+            set_var(Var.TO_HOST, treatment_of("host"), *if_found(Var.TREATMENT)),
             words("http-request", "set-header", "Host", f"%[var({Var.TO_HOST})]", "if", *if_found(Var.TO_HOST)),
         ]  # fmt: skip
     return tuple(lines)
@@ -157,15 +156,15 @@ def _refused(*when: str) -> Words:
     return words("http-request", "deny", "deny_status", 400, "if", *when)
 
 
-def _forwarded_header(name: str, own: str, more: str, trusted: tuple[str, ...]) -> tuple[Words, ...]:
-    """One header: ours, or what a trusted proxy said, with `more` (empty: as it is) in its place."""
+def _forwarded_header(name: str, own: str, extended: str, trusted: tuple[str, ...]) -> tuple[Words, ...]:
+    """Set a header to `own`. If a trusted proxy sent it, set it to `extended` instead, or keep it if that is empty."""
     if not trusted:
         return (words("http-request", "set-header", name, own),)
-    given = (*if_found(Var.BELIEVED), *cond(f"req.fhdr({name.lower()})", "-m", "found"))
+    given = (*if_found(Var.TRUSTED), *cond(f"req.fhdr({name.lower()})", "-m", "found"))
     return (
         words("http-request", f"unset-var({Var.GIVEN})"),
         set_var(Var.GIVEN, "bool(true)", *given),
-        *([words("http-request", "set-header", name, more, "if", *given)] if more else []),
+        *([words("http-request", "set-header", name, extended, "if", *given)] if extended else []),
         words("http-request", "set-header", name, own, "if", *unless_found(Var.GIVEN)),
     )
 
@@ -175,92 +174,96 @@ def _found_in(sample: str) -> Words:
 
 
 def _cased(path: str, services: Services) -> str:
-    """`path` (a sample) as routes are compared with it."""
+    """The sample `path`, lowercased if routes match case-insensitively."""
     return f"{path},lower" if services.rules.matcher == "iprefix" else path
 
 
-def _as_it_came(services: Services) -> list[Words]:
-    """Pass doubled slashes on where they make no difference: the path as it came takes the same route. Else the node
-    gets the path that was looked up, or nothing where that cannot be written down."""
-    came, same = if_found(Var.CAME), cond(f"var({Var.ROUTE}),strcmp({Var.FLAT})", "eq", 0)
+def _restore_slashes(services: Services) -> list[Words]:
+    """Forward doubled slashes if the original path matches the same route. Otherwise the node gets the normalised path, or
+    the request is refused if that cannot be expressed."""
+    has_raw, same = if_found(Var.RAW_PATH), cond(f"var({Var.ROUTE}),strcmp({Var.FLAT})", "eq", 0)
     return [
-        set_var(Var.FLAT, f"var({Var.ROUTE})", *came),
-        words("http-request", f"unset-var({Var.ROUTE})", "if", *came),
-        *declared_lookups(f"var({Var.CAME})"),
-        *_lookups(services, _cased(f"var({Var.CAME}),url_dec", services)),
-        words("http-request", "set-path", f"%[var({Var.CAME})]", "if", *came, *same),
+        set_var(Var.FLAT, f"var({Var.ROUTE})", *has_raw),
+        words("http-request", f"unset-var({Var.ROUTE})", "if", *has_raw),
+        *declared_lookups(f"var({Var.RAW_PATH})"),
+        *_lookups(services, _cased(f"var({Var.RAW_PATH}),url_dec", services)),
+        words("http-request", "set-path", f"%[var({Var.RAW_PATH})]", "if", *has_raw, *same),
         _refused(*if_found(Var.FLAT), "!", *same, *cond("path,url_dec", "-m", "sub", "//")),
-        words("http-request", f"unset-var({Var.ROUTE})", "if", *came),
-        set_var(Var.ROUTE, f"var({Var.FLAT})", *came),
+        words("http-request", f"unset-var({Var.ROUTE})", "if", *has_raw),
+        set_var(Var.ROUTE, f"var({Var.FLAT})", *has_raw),
     ]
 
 
-def _lookups(services: Services, path: str, mark: str = "") -> list[Words]:
-    """All lookups in order; each one only as long as there is no route."""
+def _lookups(services: Services, path: str, prefix: str = "") -> list[Words]:
+    """All lookups in order. Each runs only while no route has been found."""
     rules = services.rules
     hosts = [f"%[var({Var.HOST})]"] if services.ports else []
     hosts += [] if rules.exact_port else [f"%[{_HOST}]"]
     lines: list[Words] = []
     for number, host in enumerate((*hosts, "")):
-        lines.append(set_text(Var.PLACE, f"{mark}{host}%[{path}]", *unless_found(Var.ROUTE)))
+        lines.append(set_var_fmt(Var.MAP_KEY, f"{prefix}{host}%[{path}]", *unless_found(Var.ROUTE)))
         if rules.matcher != "glob":
-            lines.append(_found_in(f"var({Var.PLACE}),map_beg({map_reference(maps.SERVICES)})"))
+            lines.append(_found_in(f"var({Var.MAP_KEY}),map_beg({map_reference(maps.SERVICES)})"))
         if rules.matcher == "glob" or (services.globs and number == len(hosts) - 1):
-            lines.append(_found_in(f"var({Var.PLACE}),map_reg({map_reference(maps.SERVICE_GLOBS)})"))
+            lines.append(_found_in(f"var({Var.MAP_KEY}),map_reg({map_reference(maps.SERVICE_GLOBS)})"))
     return [*lines, _found_in(f"str({maps.CATCH_ALL}),map_str({map_reference(ROUTES)})")]
 
 
 def _resolve(services: Services) -> list[Words]:
-    """From what a lookup found to one pool and one treatment, and the path that the treatment makes."""
+    """Resolve a lookup's result to one pool, one treatment and the rewritten path."""
     lines: list[Words] = []
     if services.shared:
-        drawn = cond(f"var({Var.ROUTE})", "-m", "beg", "~")
-        lots = f"var({Var.LOT}),concat(/,{Var.DRAWN}),map_str({map_reference(maps.LOTS)})"
+        weighted = cond(f"var({Var.ROUTE})", "-m", "beg", "~")
+        buckets = f"var({Var.WEIGHTED}),concat(/,{Var.BUCKET}),map_str({map_reference(maps.BUCKETS)})"
         lines += [
-            set_var(Var.LOT, f"var({Var.ROUTE}),ltrim(~)", *drawn),
-            set_var(Var.DRAWN, f"rand({maps.LOT_SIZE}),concat()", *drawn),
-            set_var(Var.ROUTE, lots, *drawn),
+            set_var(Var.WEIGHTED, f"var({Var.ROUTE}),ltrim(~)", *weighted),
+            set_var(Var.BUCKET, f"rand({maps.BUCKET_COUNT}),concat()", *weighted),
+            set_var(Var.ROUTE, buckets, *weighted),
         ]
     if services.treated:
-        # Pools of the file have a number here, treatments a name.
+        # Pools from the settings have a number in this field, treatments a name.
         is_treated = cond(f"var({Var.ROUTE}),field(2,/)", "-m", "beg", "t")
-        lines += [set_var(Var.HOW, f"var({Var.ROUTE}),field(2,/)", *is_treated), *_new_path()]
+        lines += [set_var(Var.TREATMENT, f"var({Var.ROUTE}),field(2,/)", *is_treated), *_new_path()]
     return lines
 
 
 def _new_path() -> list[Words]:
-    """`txn.rest`: the path without the prefix to strip (HAProxy cuts constant lengths only, so it is done by
-    powers of two) and with the one to prepend."""
-    how, cut = if_found(Var.HOW), if_found(Var.CUT)
-    bits = [(bit, cond(f"var({Var.CUT}),and({bit})", "eq", bit)) for bit in (64, 32, 16, 8, 4, 2, 1)]
+    """Set `txn.rest` to the path with its prefix replaced, by powers of two: HAProxy strips only constant lengths."""
+    treated, cut = if_found(Var.TREATMENT), if_found(Var.STRIP)
+    bits = [(bit, cond(f"var({Var.STRIP}),and({bit})", "eq", bit)) for bit in (64, 32, 16, 8, 4, 2, 1)]
     return [
-        set_text(Var.PLACE, f"%[var({Var.HOW})]%[path]", *how),
-        set_var(Var.CUT, f"var({Var.PLACE}),map_beg_int({map_reference(maps.STRIPS)})", *how),
-        set_var(Var.REST, "path", *how),
-        *(set_var(Var.REST, f"var({Var.REST}),bytes({bit})", *cut, *has_it) for bit, has_it in bits),
-        set_text(Var.REST, f"/%[var({Var.REST})]", *cut, "!", *cond(f"var({Var.REST})", "-m", "beg", "/")),
-        set_var(Var.PREPEND, treatment_of("prepend"), *how),
-        set_text(Var.REST, f"%[var({Var.PREPEND})]%[var({Var.REST})]", *if_found(Var.PREPEND)),
+        set_var_fmt(Var.MAP_KEY, f"%[var({Var.TREATMENT})]%[path]", *treated),
+        set_var(Var.STRIP, f"var({Var.MAP_KEY}),map_beg_int({map_reference(maps.STRIPS)})", *treated),
+        set_var(Var.NEW_PATH, "path", *treated),
+        *(set_var(Var.NEW_PATH, f"var({Var.NEW_PATH}),bytes({bit})", *cut, *has_it) for bit, has_it in bits),
+        set_var_fmt(
+            Var.NEW_PATH,
+            f"/%[var({Var.NEW_PATH})]",
+            *cut,
+            "!",
+            *cond(f"var({Var.NEW_PATH})", "-m", "beg", "/"),
+        ),
+        set_var(Var.PREPEND, treatment_of("prepend"), *treated),
+        set_var_fmt(Var.NEW_PATH, f"%[var({Var.PREPEND})]%[var({Var.NEW_PATH})]", *if_found(Var.PREPEND)),
     ]
 
 
 def _redirected(services: Services, path: str) -> list[Words]:
-    """Where a redirect leads. One that leads to the very place that was asked for is none: then the routes that
-    are no redirects count."""
-    code, again, (a, b, c) = if_found(Var.REDIRECT), if_found(Var.AGAIN), map(treatment_of, "abc")
+    """Compute the redirect's target. If it is the requested URL itself, look up again among the routes without redirects."""
+    code, loops, (a, b, c) = if_found(Var.REDIRECT), if_found(Var.LOOP), map(treatment_of, "abc")
     lines = [
-        set_var(Var.REDIRECT, treatment_of("code"), *if_found(Var.HOW)),
+        set_var(Var.REDIRECT, treatment_of("code"), *if_found(Var.TREATMENT)),
         *(
             set_var(name, sample, *code, *cond(treatment_of(key), "-m", "str", part))
             for name, key in ((Var.X, "x"), (Var.Y, "y"))
-            for part, sample in (("path", f"var({Var.REST})"), ("host", "req.hdr(host)"))
+            for part, sample in (("path", f"var({Var.NEW_PATH})"), ("host", "req.hdr(host)"))
         ),
-        set_text(Var.LOCATION, f"%[{a}]%[var({Var.X})]%[{b}]%[var({Var.Y})]%[{c}]", *code),
-        set_text(Var.HERE, f"%[var({Var.PROTO})]://%[req.hdr(host)]%[path]", *code),
-        set_var(Var.AGAIN, "bool(true)", *code, *cond(f"var({Var.LOCATION}),strcmp({Var.HERE})", "eq", 0)),
+        set_var_fmt(Var.LOCATION, f"%[{a}]%[var({Var.X})]%[{b}]%[var({Var.Y})]%[{c}]", *code),
+        set_var_fmt(Var.URL, f"%[var({Var.PROTO})]://%[req.hdr(host)]%[path]", *code),
+        set_var(Var.LOOP, "bool(true)", *code, *cond(f"var({Var.LOCATION}),strcmp({Var.URL})", "eq", 0)),
         *(
-            words("http-request", f"unset-var({name})", "if", *again)
-            for name in (Var.ROUTE, Var.HOW, Var.REDIRECT, Var.CUT, Var.PREPEND, Var.LOT)
+            words("http-request", f"unset-var({name})", "if", *loops)
+            for name in (Var.ROUTE, Var.TREATMENT, Var.REDIRECT, Var.STRIP, Var.PREPEND, Var.WEIGHTED)
         ),
     ]
     lines += _lookups(services, path, maps.AFTER_REDIRECT)

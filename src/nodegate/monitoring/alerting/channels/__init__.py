@@ -1,5 +1,5 @@
-"""The kinds of channel by which alerts are sent. Each is one class, found by an entry point of the group
-`nodegate.alert_channels` whose name is the kind, so that another package can add one without a change here."""
+"""Alert channels. Each kind is one class, registered under its name in the entry point group
+`nodegate.alert_channels`, so that other packages can add kinds."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ from pydantic import SecretStr
 from nodegate.common.errors import Malformed, NodegateError, Unavailable
 from nodegate.common.kind_names import ALERT_CHANNELS, load
 from nodegate.common.model import Instant
-from nodegate.common.redaction import for_commands
+from nodegate.common.redaction import subprocess_environ
 from nodegate.common.settings import ChannelSettings, Settings
 from nodegate.common.settings.alerts import url_fault
 from nodegate.common.settings.mail import MailSettings
-from nodegate.common.systemfile.text import Unusable, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.core.views.events import TestRow
 from nodegate.monitoring.alerting.notices import Document, test_document
 
 Environment = Callable[[], Mapping[str, str]]
-"""What programs inherit, as it is now: nodes may name new variables with keys at any time."""
+"""Returns the current environment for child processes: nodes may name new key variables at any time."""
 
 
 def _inherited() -> Mapping[str, str]:
-    return for_commands(os.environ)
+    return subprocess_environ(os.environ)
 
 
 class Channel(ABC):
-    """Sends documents to one receiver. Settings that do not fit `needs`, `takes` and the two checks are refused with
-    their line, before a channel is made."""
+    """Sends documents to one receiver. Settings that violate `needs`, `takes`, `url_fault` or `missing` are rejected with
+    their line number before a channel is created."""
 
     needs: ClassVar[tuple[str, ...]] = ("url", "url_file")
-    """Settings of which exactly one must be given: `url` (of any scheme that `url_fault` lets pass), `url_file`, `to`, `command`.
+    """Settings of which exactly one is required: `url` (any scheme that `url_fault` accepts), `url_file`, `to`, `command`.
     A kind that needs another one adds it to `nodegate.common.settings.alerts.ChannelSettings`."""
     takes: ClassVar[tuple[str, ...]] = ()
-    """Settings that may be given besides; all kinds have `timeout`, `severity` and `resolved`."""
+    """Optional settings; all kinds also have `timeout`, `severity` and `resolved`."""
 
     def __init__(
         self,
@@ -46,23 +46,24 @@ class Channel(ABC):
         mail: MailSettings = MailSettings(),  # noqa: B008 -- frozen
         environ: Environment = _inherited,
     ) -> None:
-        """`mail` is for those that send mails, `environ` for those that start programs."""
+        """`mail` is for channels that send mail, `environ` for those that run programs."""
         self.settings, self.mail, self.environ = settings, mail, environ
 
     @staticmethod
     def url_fault(url: str) -> str | None:
-        """What is wrong with this URL, None when nothing is. The URL is not repeated: it may be a secret."""
+        """Validate the URL; return the problem or None. The message omits the URL, which may be secret."""
         return url_fault(url)
 
     @staticmethod
     def missing(settings: Settings) -> str | None:
-        """What has to be set or installed first, None when nothing has."""
+        """Describe a missing setting or dependency; None if there is none."""
         return None
 
     @abstractmethod
     async def deliver(self, document: Document, number: str) -> None:
-        """Send one document, which may tell of many alerts, and in a test of none (docs/alerts.md lists its members; `title` is one
-        line, `text` all there is to say). `number` is the same for every attempt. Raises NodegateError when it was not accepted: it is tried again, except after Refused."""
+        """Send one document, which covers many alerts, or none in a test (docs/alerts.md lists its fields; `title` is
+        one line, `text` the full message). `number` is the same for every attempt. Raises NodegateError if it was not
+        accepted; it is then retried, except after Refused."""
 
     def url(self) -> str:
         """The URL, read at each use, so that a changed file needs no restart. Raises Unavailable."""
@@ -73,12 +74,11 @@ class Channel(ABC):
 
 
 class _Unusable(Channel):
-    """Stands for a channel whose package does not work: its alerts wait, and the reason is shown."""
+    """Placeholder for a channel whose package is broken: its alerts stay queued, and the reason is shown."""
 
     fault = ""
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises Unavailable, always."""
         raise Unavailable(self.fault)
 
 
@@ -102,7 +102,6 @@ def _channel_of(settings: ChannelSettings, mail: MailSettings, environ: Environm
 
 
 async def try_channel(name: str, channel: Channel, gateway: str, now: Instant) -> TestRow:
-    """Send a test alert, and say how that went."""
     try:
         await channel.deliver(test_document(name, gateway, now), f"test-{now:.3f}")
     except NodegateError as error:
@@ -111,15 +110,15 @@ async def try_channel(name: str, channel: Channel, gateway: str, now: Instant) -
 
 
 def read_secret(value: SecretStr | None, file: Path | None) -> str | None:
-    """What stands in the settings, or in the file that they name. Raises Unavailable."""
+    """Read a secret from the settings, or from the file that they name. Raises Unavailable."""
     if file is None:
         return None if value is None else value.get_secret_value()
     try:
         return read_text(file).strip()
-    except Unusable as error:
+    except UnusableFile as error:
         raise Unavailable(f"{file}: {error}") from error
 
 
 def on_one_line(text: str) -> str:
-    """What a receiver or a program said, for messages and logs."""
+    """Flatten a receiver's or program's output to one printable line, for messages and logs."""
     return " ".join("".join(char if char.isprintable() else " " for char in text).split())

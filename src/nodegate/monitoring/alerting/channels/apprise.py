@@ -1,4 +1,4 @@
-"""Alerts for whatever the library apprise knows: ntfy, Telegram, Teams, PagerDuty, Discord, Matrix and many more."""
+"""The apprise channel: ntfy, Telegram, Teams, PagerDuty, Discord, Matrix and many other services."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from nodegate.common.errors import Unavailable, install_command
-from nodegate.common.redaction import Redactor, with_parts
+from nodegate.common.redaction import Redactor, with_url_parts
 from nodegate.common.settings import Settings
 from nodegate.monitoring.alerting.channels import Channel, on_one_line
 from nodegate.monitoring.alerting.notices import Document, as_text
@@ -21,42 +21,41 @@ _TYPES = {"critical": "failure", "warning": "warning", "info": "info"}
 
 
 class AppriseChannel(Channel):
-    """One service, by apprise's URL for it."""
+    """One service, identified by its apprise URL."""
 
     @staticmethod
     def url_fault(url: str) -> str | None:
-        """Only its form: to load all that apprise knows takes a second."""
+        """Check only the syntax: loading all apprise plug-ins takes a second."""
         if re.match(r"[A-Za-z0-9]+://\S", url):
             return None
-        return "must be a URL as apprise has them, such as ntfys://ntfy.example.org/alerts"
+        return "must be an apprise URL, such as ntfys://ntfy.example.org/alerts"
 
     @staticmethod
     def missing(settings: Settings) -> str | None:
-        """The library comes with an extra."""
         if find_spec("apprise") is not None:
             return None
         return f"a channel of kind 'apprise' needs the extra `alerts`: {install_command('apprise>=2.4,<3')}"
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises Unavailable, with apprise's own words, unless the service took it within `timeout` seconds."""
+        """Raises Unavailable, with apprise's message, unless the service accepts it within `timeout` seconds."""
         url = self.url()
-        apprise = await asyncio.to_thread(_loaded, url)
+        apprise = await asyncio.to_thread(_load, url)
         title, _, text = as_text(document).partition("\n")
-        over = document["status"] == "resolved"
+        resolved = document["status"] == "resolved"
         result = await apprise.async_notify(
             title=title, body=text.strip() or title, body_format="text", timeout=self.settings.timeout,
-            notify_type="success" if over else _TYPES[document["severity"]],
+            notify_type="success" if resolved else _TYPES[document["severity"]],
         )  # fmt: skip
         if not result:
-            said = "; ".join(entry.message for entry in result.logs()) or "the service did not take it"
-            raise Unavailable(on_one_line(Redactor(known=with_parts((url,)))(said))[:300])
+            message = "; ".join(entry.message for entry in result.logs()) or "the service did not accept it"
+            raise Unavailable(on_one_line(Redactor(known=with_url_parts((url,)))(message))[:300])
 
 
-def _loaded(url: str) -> Apprise:
-    """apprise with this one service. Raises Unavailable when it knows none of that URL."""
+def _load(url: str) -> Apprise:
+    """An Apprise instance with this one service. Raises Unavailable for an unsupported URL."""
     from apprise import Apprise, AppriseAsset
 
-    # What it says of a failure is in the error; its log would repeat that at each attempt.
+    # Our error already has its message; its own log would repeat that at each attempt.
     logging.getLogger("apprise").propagate = False
     services = Apprise(asset=AppriseAsset(app_id="nodegate", app_desc="nodegate"))
     if not services.add(url):

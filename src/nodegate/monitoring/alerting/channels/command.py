@@ -1,4 +1,4 @@
-"""Alerts for a program of the operator's."""
+"""The command channel: runs an operator's program for each notification."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from nodegate.common.errors import Unavailable
 from nodegate.monitoring.alerting.channels import Channel, on_one_line
 from nodegate.monitoring.alerting.notices import Document, payload
 
-MAX_QUOTED = 300
-"""Bytes of a program's last words that messages quote."""
+MAX_QUOTED_BYTES = 300
+"""Bytes of the end of a program's standard error that messages quote."""
 
 
 class CommandChannel(Channel):
-    """A program that gets the document on standard input and must end with 0."""
+    """A program that receives the document on standard input and must exit with 0."""
 
     needs = ("command",)
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises Unavailable when it cannot be started, takes too long, or ends with anything but 0."""
+        """Raises Unavailable if it cannot start, times out, or exits with a non-zero status."""
         command, timeout = self.settings.command, self.settings.timeout
         variables = {"STATUS": document["status"], "RULE": document["rule"], "SEVERITY": document["severity"]}
         known = {f"NODEGATE_ALERT_{key}": str(value) for key, value in variables.items()}
@@ -28,5 +28,5 @@ class CommandChannel(Channel):
         if ended.code is None:
             raise Unavailable(f"{command[0]} did not end within {timeout:g} s and was killed")
         if ended.code != 0:
-            tail = on_one_line(ended.errors[-MAX_QUOTED:].decode("utf-8", "replace"))
+            tail = on_one_line(ended.errors[-MAX_QUOTED_BYTES:].decode("utf-8", "replace"))
             raise Unavailable(f"{command[0]} ended with {ended.code}: {tail or 'no error message'}")

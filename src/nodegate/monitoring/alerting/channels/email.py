@@ -1,4 +1,4 @@
-"""Alerts by mail."""
+"""The e-mail channel."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ class EmailChannel(Channel):
 
     @staticmethod
     def missing(settings: Settings) -> str | None:
-        """Mails need a server to leave by."""
         if settings.mail.server is not None:
             return None
         return "a channel of kind 'email' needs a mail server: set mail.server"

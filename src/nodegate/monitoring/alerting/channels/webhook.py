@@ -1,4 +1,4 @@
-"""Alerts by HTTP: the document itself, or the form that Slack and others take."""
+"""Webhook channels: POST the document itself, or in Slack's format."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from nodegate.monitoring.alerting.notices import Document, for_slack, payload
 from nodegate.monitoring.outbox import TryLater
 
 SIGNATURE = "X-Nodegate-Signature"
-"""`t=SECONDS,v1=HEX`: HMAC-SHA256 of `SECONDS.BODY`. The time is signed too, so that an old call cannot be sent again."""
+"""`t=SECONDS,v1=HEX`: HMAC-SHA256 of `SECONDS.BODY`. The time is signed too, to prevent replays."""
 DELIVERY = "X-Nodegate-Delivery"
-"""The delivery's number: the same for every attempt, so that a receiver can recognize a repetition."""
+"""The delivery's number: the same for every attempt, so that a receiver can deduplicate."""
 MAX_RETRY_AFTER = 86_400.0
-"""Seconds that a `Retry-After` may ask for; more is taken for a mistake."""
-MAX_QUOTED = 300
-"""Bytes of an answer that messages quote."""
+"""Cap on `Retry-After`, in seconds; more is assumed to be a mistake."""
+MAX_QUOTED_BYTES = 300
+"""Bytes of a response that messages quote."""
 
 
 class WebhookChannel(Channel):
@@ -36,11 +36,10 @@ class WebhookChannel(Channel):
 
     @staticmethod
     def body(document: Document) -> Document:
-        """What is sent of the document."""
         return document
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises TryLater, with the receiver's `Retry-After`, unless the answer is 2xx, Unavailable when there is none.
+        """Raises TryLater, with the receiver's `Retry-After`, for a non-2xx response, and Unavailable for none.
         Redirects are not followed: whoever can redirect could read the alerts."""
         url = self.url()
         key = read_secret(self.settings.secret, self.settings.secret_file)
@@ -51,7 +50,7 @@ class WebhookChannel(Channel):
         await self._post(url, body, headers)
 
     async def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> None:
-        place = urlsplit(url).hostname  # the rest of the URL may be a secret
+        host = urlsplit(url).hostname  # the rest of the URL may be a secret
         timeout = aiohttp.ClientTimeout(total=self.settings.timeout)
         try:
             async with (
@@ -60,35 +59,36 @@ class WebhookChannel(Channel):
                     url, data=body, headers=headers, allow_redirects=False, ssl=system_context()
                 ) as response,
             ):
-                output = on_one_line((await response.content.read(MAX_QUOTED)).decode("utf-8", "replace"))
+                output = on_one_line(
+                    (await response.content.read(MAX_QUOTED_BYTES)).decode("utf-8", "replace")
+                )
                 if not 200 <= response.status < 300:
-                    text = f"{place} answered {response.status}"
-                    rest = retry_after(response.headers.get("Retry-After", ""), time.time())
-                    raise TryLater(f"{text}: {output}" if output else text, rest=rest)
+                    text = f"{host} answered {response.status}"
+                    delay = retry_after(response.headers.get("Retry-After", ""), time.time())
+                    raise TryLater(f"{text}: {output}" if output else text, retry_after=delay)
         except TimeoutError as error:
-            raise Unavailable(f"{place} did not answer within {self.settings.timeout:g} s") from error
+            raise Unavailable(f"{host} did not answer within {self.settings.timeout:g} s") from error
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise Unavailable(f"{place} cannot be reached: {type(error).__name__}") from error
+            raise Unavailable(f"{host} cannot be reached: {type(error).__name__}") from error
 
 
 class SlackChannel(WebhookChannel):
-    """The JSON that Slack, Mattermost and Rocket.Chat take."""
+    """The JSON format of Slack, Mattermost and Rocket.Chat."""
 
     takes = ()
     body = staticmethod(for_slack)
 
 
 def retry_after(header: str, now: float) -> float:
-    """Seconds that a `Retry-After` asks for (RFC 9110, 10.2.3: a number of them, or a date), at most a day; 0 for none
-    that can be understood."""
+    """Parse `Retry-After` (RFC 9110, 10.2.3: seconds or a date) into seconds, at most a day; 0 if it is invalid."""
     try:
-        rest = float(header)
+        delay = float(header)
     except ValueError:
         try:
-            rest = parsedate_to_datetime(header).timestamp() - now
+            delay = parsedate_to_datetime(header).timestamp() - now
         except ValueError:
             return 0.0
-    return min(max(rest, 0.0), MAX_RETRY_AFTER) if math.isfinite(rest) else 0.0
+    return min(max(delay, 0.0), MAX_RETRY_AFTER) if math.isfinite(delay) else 0.0
 
 
 def signature(key: str, body: bytes, at: int) -> str:

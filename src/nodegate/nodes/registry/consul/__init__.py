@@ -1,1 +1,1 @@
-"""The registry of a cluster: nodes in Consul's keys, and services in its catalogue."""
+"""The Consul registry: node records in the key-value store, and services in the catalogue."""

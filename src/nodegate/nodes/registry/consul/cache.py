@@ -1,4 +1,4 @@
-"""Caches the last inventory from Consul in the state directory, so that nodegate can start while Consul is unreachable."""
+"""Inventory cache in the state directory, so that nodegate can start while Consul is unreachable."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.ports import Clock, Entry
 from nodegate.common.systemfile.private import write_private
-from nodegate.nodes.catalog import Instance, Place
-from nodegate.nodes.registry.consul.records import Store
+from nodegate.nodes.catalog import CatalogKey, Instance
+from nodegate.nodes.registry.consul.records import StoreIdentity
 from nodegate.nodes.registry.saver import Saver
 
 _INSTANCES = TypeAdapter(tuple[Instance, ...])
@@ -28,22 +28,22 @@ _INSTANCES = TypeAdapter(tuple[Instance, ...])
 log = logging.getLogger("nodegate.registry")
 
 FORMAT = 1
-CONFIRM_EVERY = 10.0
-"""Seconds between two updates of the file's time, which says when the cached inventory was last confirmed."""
+TOUCH_INTERVAL = 10.0
+"""Seconds between updates of the file's mtime, which records when the cached inventory was last confirmed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CachedInventory:
-    """The data behind an inventory. `store` identifies Consul's data set, `index` is the inventory's. `lost` and
-    `lost_instances` are those of `entries` and `instances` that Consul has lost, `origin` are its addresses."""
+    """The data behind an inventory. `store` identifies Consul's data set, `origin` has its addresses, and `index` is
+    the inventory's. `lost` and `lost_instances` are the `entries` and `instances` that Consul has lost."""
 
-    store: Store
+    store: StoreIdentity
     index: int
     read_at: Instant
     entries: Mapping[str, Entry]
     instances: tuple[Instance, ...]
     lost: frozenset[str] = frozenset()
-    lost_instances: frozenset[Place] = frozenset()
+    lost_instances: frozenset[CatalogKey] = frozenset()
     origin: tuple[str, ...] = ()
 
 
@@ -54,83 +54,83 @@ class CacheWriter:
         self._path, self._clock = path, clock
         self._saver = Saver(self._save, clock)
         self.finish = self._saver.finish
-        self._make: Callable[[], CachedInventory] | None = None  # what is not written yet
-        self._known = False
+        self._make: Callable[[], CachedInventory] | None = None  # the pending write
+        self._on_disk = False
         self._read_at = self._confirmed = Instant(0.0)
 
     def load(self) -> CachedInventory | None:
-        """The cached data, None when there is none that can be used."""
-        memory = read_cache(self._path) if self._path is not None else None
-        self._known = memory is not None
-        return memory
+        """Load the cached data; None if it is missing or unusable."""
+        cached = read_cache(self._path) if self._path is not None else None
+        self._on_disk = cached is not None
+        return cached
 
-    def keep(self, make: Callable[[], CachedInventory], *, same: bool) -> None:
-        """Write the result of `make` soon; `same` means that it has not changed since the last call."""
+    def update(self, make: Callable[[], CachedInventory], *, unchanged: bool) -> None:
+        """Schedule a write of the result of `make`; `unchanged` means that it equals the previous one."""
         if self._path is None:
             return
         self._read_at = self._clock.now()
-        if self._make is not None or not same or not self._known:
+        if self._make is not None or not unchanged or not self._on_disk:
             self._make = make
-        elif self._read_at - self._confirmed < CONFIRM_EVERY:
+        elif self._read_at - self._confirmed < TOUCH_INTERVAL:
             return
-        self._saver.soon()
+        self._saver.schedule()
 
     async def _save(self) -> None:
-        """Write what is new or, where nothing is, when it was read again."""
+        """Write the pending data or, if there is none, update the mtime."""
         assert self._path is not None
         make, self._make, self._confirmed = self._make, None, self._read_at
         if make is None:
             with suppress(OSError):
                 os.utime(self._path, (self._confirmed, self._confirmed))
             return
-        self._known = True
+        self._on_disk = True
         try:
             await asyncio.to_thread(write_cache, self._path, make())
         except Unavailable:
-            self._known = False
+            self._on_disk = False
             raise
 
 
-def write_cache(path: Path, memory: CachedInventory) -> None:
+def write_cache(path: Path, cached: CachedInventory) -> None:
     """Replace the file atomically, readable by the owner alone. Raises Unavailable when it cannot be written."""
     document = {
         "format": FORMAT,
-        **memory.store.document(),
-        "index": memory.index,
-        "read_at": memory.read_at,
+        **cached.store.document(),
+        "index": cached.index,
+        "read_at": cached.read_at,
         "entries": [
             {"key": one.key, "value": base64.b64encode(one.value).decode(), "version": one.version}
-            for one in memory.entries.values()
+            for one in cached.entries.values()
         ],
-        "instances": _INSTANCES.dump_python(memory.instances, mode="json"),
-        "lost": sorted(memory.lost),
-        "lost_instances": sorted(memory.lost_instances),
-        "origin": memory.origin,
+        "instances": _INSTANCES.dump_python(cached.instances, mode="json"),
+        "lost": sorted(cached.lost),
+        "lost_instances": sorted(cached.lost_instances),
+        "origin": cached.origin,
     }
     try:
         write_private(path, json.dumps(document, separators=(",", ":")))  # three times as fast as `dump`
     except Unavailable as error:
-        raise Unavailable(f"the inventory cannot be kept: {error}") from error
+        raise Unavailable(f"cannot cache the inventory: {error}") from error
 
 
 def read_cache(path: Path) -> CachedInventory | None:
-    """The cached data, None when there is no file, or one that cannot be understood, which is logged."""
+    """Read the cached data; None if the file is missing or invalid. An invalid file is logged."""
     try:
         document = json.loads(path.read_bytes())
         confirmed = path.stat().st_mtime
     except FileNotFoundError:
         return None
     except (OSError, ValueError) as error:
-        log.warning("%s cannot be used and is left aside: %s", path, error)
+        log.warning("%s cannot be used and is ignored: %s", path, error)
         return None
     try:
-        return _memory(document, confirmed)
+        return _parse_cache(document, confirmed)
     except (KeyError, TypeError, ValueError) as error:
-        log.warning("%s is not what nodegate wrote and is left aside: %r", path, error)
+        log.warning("%s is malformed and is ignored: %r", path, error)
         return None
 
 
-def _memory(document: Any, confirmed: float) -> CachedInventory:
+def _parse_cache(document: Any, confirmed: float) -> CachedInventory:
     if document["format"] != FORMAT:
         raise ValueError(f"format {document['format']!r}")
     entries = (
@@ -138,7 +138,7 @@ def _memory(document: Any, confirmed: float) -> CachedInventory:
         for one in document["entries"]
     )
     return CachedInventory(
-        store=Store.of(document),
+        store=StoreIdentity.of(document),
         index=int(document["index"]),
         read_at=Instant(max(float(document["read_at"]), confirmed)),
         entries={entry.key: entry for entry in entries},

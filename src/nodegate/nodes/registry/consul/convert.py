@@ -1,4 +1,4 @@
-"""Nodes as a file of service definitions for Consul, and services of a Consul as nodes for any registry. Pure."""
+"""Exports nodes as Consul service definitions, and imports Consul services as nodes for any registry. Pure."""
 
 from __future__ import annotations
 
@@ -10,70 +10,67 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from nodegate.common.model import Intent, Node, Source
-from nodegate.common.routes import Route, Treatment
+from nodegate.common.routes import Route, RouteActions
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
 from nodegate.nodes.catalog import Instance
-from nodegate.nodes.fabio.reading import META, as_name, provider_meta
+from nodegate.nodes.fabio.instance import META_PREFIX, as_name, provider_meta
 from nodegate.nodes.kinds import adapters
-from nodegate.nodes.registry.consul.nodes import RECORD, Records, assemble
-from nodegate.nodes.registry.consul.services import DIGEST, definition
+from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, Records, assemble
+from nodegate.nodes.registry.consul.services import DIGEST_META_KEY, definition
 
 _KEYS = {"TLSSkipVerify": "tls_skip_verify", "CheckID": "id", "TCP": "tcp", "HTTP": "http", "ID": "id"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Taken:
-    """Nodes for another registry, and a sentence for everything that it cannot hold."""
+class ImportedServices:
+    """Nodes for another registry, and a message for everything that it cannot store."""
 
     nodes: tuple[Node, ...]
-    left: tuple[str, ...]
+    warnings: tuple[str, ...]
 
 
-def taken_over(instances: Iterable[Instance], settings: FabioSettings) -> Taken:
-    """The services of a catalogue as nodes. Failing instances come along: nodegate will probe them. Routes
-    belong to a registry that knows services; what they would be in nodegate.toml is said, or that they could
-    not be written there."""
-    forgiving = settings.model_copy(update={"strict": False, "unchecked": True})
-    found = assemble(Records(), [_without_marks(one) for one in instances], forgiving)
+def import_services(instances: Iterable[Instance], settings: FabioSettings) -> ImportedServices:
+    """Convert a catalogue's services to nodes. Failing instances are included, since nodegate probes them. Only a Consul
+    registry stores routes, so each is reported with its equivalent in nodegate.toml, or as having none."""
+    lenient = settings.model_copy(update={"strict": False, "unchecked": True})
+    found = assemble(Records(), [_without_markers(one) for one in instances], lenient)
     nodes = tuple(replace(node, source=Source.REGISTRY, version=0, failing="") for node in found.nodes)
-    return Taken(nodes=nodes, left=(*found.faults, *_left(found.routes)))
+    return ImportedServices(nodes=nodes, warnings=(*found.faults, *_route_warnings(found.routes)))
 
 
-def _without_marks(instance: Instance) -> Instance:
-    """A service that another nodegate registered is a node like all others here."""
-    if RECORD not in instance.meta:
+def _without_markers(instance: Instance) -> Instance:
+    """Strip the markers from a service that another nodegate registered, making it an ordinary node."""
+    if RECORD_META_KEY not in instance.meta:
         return instance
-    meta = {key: text for key, text in instance.meta.items() if key not in {RECORD, DIGEST}}
-    return replace(instance, meta=meta, id=instance.meta[RECORD])
+    meta = {key: text for key, text in instance.meta.items() if key not in {RECORD_META_KEY, DIGEST_META_KEY}}
+    return replace(instance, meta=meta, id=instance.meta[RECORD_META_KEY])
 
 
-def _left(routes: Sequence[Route]) -> list[str]:
-    """One sentence for each route and pool."""
-    sentences: dict[str, None] = {}
+def _route_warnings(routes: Sequence[Route]) -> list[str]:
+    messages: dict[str, None] = {}
     for route in routes:
         source = route.host + route.path
         pools = {target.pool for target in route.targets}
         for target in route.targets:
-            lost = _not_in_a_file(target.treatment, route)
+            unsupported = _unsupported_features(target.treatment, route)
             if len(pools) > 1:
-                lost.append("several services share it")
+                unsupported.append("several services share it")
             if target.weight:
-                lost.append(f"weight={target.weight:g}")
-            sentence = f"route {source} to {target.pool}: "
-            if lost:
-                sentence += f"only a Consul registry can hold it ({', '.join(lost)})"
+                unsupported.append(f"weight={target.weight:g}")
+            message = f"route {source} to {target.pool}: "
+            if unsupported:
+                message += f"only a Consul registry can hold it ({', '.join(unsupported)})"
             else:
                 host = f'hosts = ["{route.host}"], ' if route.host else ""
                 how = f'paths = ["{route.path.rstrip("/")}"], strip_path = '
                 how += "true" if target.treatment.strip else "false"
-                sentence += f"write {host}{how} below [pools.{target.pool}] of nodegate.toml"
-            sentences[sentence] = None
-    return list(sentences)
+                message += f"write {host}{how} below [pools.{target.pool}] of nodegate.toml"
+            messages[message] = None
+    return list(messages)
 
 
-def _not_in_a_file(treatment: Treatment, route: Route) -> list[str]:
-    """What of a route the tables of pools have no word for."""
-    facts = {
+def _unsupported_features(treatment: RouteActions, route: Route) -> list[str]:
+    features = {
         "access rules": bool(treatment.closed or treatment.allow or treatment.deny),
         "auth": bool(treatment.auth),
         "redirect": treatment.redirect is not None,
@@ -84,7 +81,7 @@ def _not_in_a_file(treatment: Treatment, route: Route) -> list[str]:
         "a path with special characters": re.fullmatch(r"/[A-Za-z0-9._~!$&'()+,;=:@%/-]*", route.path)
         is None,
     }
-    return [name for name, is_so in facts.items() if is_so]
+    return [name for name, used in features.items() if used]
 
 
 def service_definitions(
@@ -94,72 +91,79 @@ def service_definitions(
     probe: ProbeSettings,
     prefix: str,
 ) -> dict[str, Any]:
-    """The nodes as a document for `consul services register`: definitions with checks, meta and tags.
-    `commands` are the routes as route commands; a node's routes become its tags again. Nodes that are to be
-    removed are left out; a drained one is registered as any other, which the caller should say."""
-    routed = _tags_by_place(commands, prefix)
+    """Build a document for `consul services register`: definitions with checks, meta and tags. `commands` are route
+    commands, from which the nodes' tags are rebuilt. Nodes being removed are omitted. Drained nodes are registered
+    like any other; the caller should warn about that."""
+    routed = _tags_by_address(commands, prefix)
     services = []
     for node in nodes:
         if node.intent is Intent.REMOVE:
             continue
         document = definition(node, adapters().get(node.kind), registry, probe)
         document["ID"] = node.id
-        document["Meta"] |= _more_meta(node)
+        document["Meta"] |= _extra_meta(node)
         if node.address is not None:
-            document["Meta"][f"{META}host"], document["Address"] = document["Address"], node.address
+            document["Meta"][f"{META_PREFIX}host"], document["Address"] = document["Address"], node.address
         service = _service_of(node, routed.get(f"{document['Address']}:{document['Port']}", {}), routed[""])
-        for key in (RECORD, DIGEST, *(_GIVEN_BY_TAGS if service is not None else ())):
+        for key in (RECORD_META_KEY, DIGEST_META_KEY, *(_GIVEN_BY_TAGS if service is not None else ())):
             document["Meta"].pop(key, None)
         if service is not None:
             document["Name"], document["Tags"] = service[0], list(service[1])
             document["Weights"] = {"Passing": max(1, node.weight), "Warning": 1}
         if node.kind == "http" and "path" not in node.options:
-            # Nobody said what its root answers; Consul wants 2xx there.
-            place = f"{document['Address']}:{document['Port']}"
-            document["Checks"] = [{"Name": "port is open", "TCP": place, "Interval": "10s", "Timeout": "3s"}]
+            # The root path's status is unknown, and Consul's HTTP check requires 2xx.
+            address = f"{document['Address']}:{document['Port']}"
+            document["Checks"] = [
+                {"Name": "port is open", "TCP": address, "Interval": "10s", "Timeout": "3s"}
+            ]
         for check in document.get("Checks", ()):
             check["CheckID"] = f"service:{node.id}"
-        services.append(_in_file_form(document))
+        services.append(_snake_case_keys(document))
     return {"services": services}
 
 
-_GIVEN_BY_TAGS = (f"{META}path", f"{META}scheme", f"{META}tls_verify", f"{META}weight")
+_GIVEN_BY_TAGS = (
+    f"{META_PREFIX}path",
+    f"{META_PREFIX}scheme",
+    f"{META_PREFIX}tls_verify",
+    f"{META_PREFIX}weight",
+)
 
 
-def _more_meta(node: Node) -> dict[str, str]:
-    meta = {f"{META}weight": str(node.weight)}
+def _extra_meta(node: Node) -> dict[str, str]:
+    meta = {f"{META_PREFIX}weight": str(node.weight)}
     if node.maxconn is not None:
-        meta[f"{META}maxconn"] = str(node.maxconn)
+        meta[f"{META_PREFIX}maxconn"] = str(node.maxconn)
     if node.tier != 1:
-        meta[f"{META}tier"] = str(node.tier)
+        meta[f"{META_PREFIX}tier"] = str(node.tier)
     if not node.tls_verify:
-        meta[f"{META}tls_verify"] = "false"
+        meta[f"{META_PREFIX}tls_verify"] = "false"
     if node.headers:
-        meta[f"{META}headers"] = json.dumps(dict(node.headers))
+        meta[f"{META_PREFIX}headers"] = json.dumps(dict(node.headers))
     if node.key is not None:
-        meta[f"{META}key"] = node.key
-    return meta | {f"{META}{name}": text for name, text in provider_meta(node.provider).items()}
+        meta[f"{META_PREFIX}key"] = node.key
+    return meta | {f"{META_PREFIX}{name}": text for name, text in provider_meta(node.provider).items()}
 
 
 def _service_of(
-    node: Node, there: Mapping[str, list[str]], redirecting: Mapping[str, list[str]]
+    node: Node, at_address: Mapping[str, list[str]], redirecting: Mapping[str, list[str]]
 ) -> tuple[str, list[str]] | None:
-    """The name and the tags of the service that the node is, of those at its address or else of those that redirect. Its
-    pool has the name of its service, unless its meta names another pool; ids mostly begin with it."""
+    """Find the node's service name and tags, among the services at its address or else those that redirect. The pool
+    is named after the service unless the meta overrides it; node ids usually start with the service name."""
     if node.source is not Source.SERVICE:
         return None
-    names = {as_name(name): name for name in sorted(there, key=len, reverse=True)}
+    names = {as_name(name): name for name in sorted(at_address, key=len, reverse=True)}
     chosen = names.get(node.pool) or names.get(node.pool.removesuffix(f".{node.kind}"))
     chosen = chosen or next((name for word, name in names.items() if node.id.startswith(word)), None)
-    if chosen or len(there) == 1:
-        name = chosen or next(iter(there))
-        return name, there[name]
+    if chosen or len(at_address) == 1:
+        name = chosen or next(iter(at_address))
+        return name, at_address[name]
     return next(((name, tags) for name, tags in redirecting.items() if as_name(name) == node.pool), None)
 
 
-def _tags_by_place(commands: str, prefix: str) -> dict[str, dict[str, list[str]]]:
-    """By `HOST:PORT` the services there with their tags, from route commands. A redirect says where it leads and not whose
-    it is: it is a tag of all instances of its service, and those with redirects stand at "" too."""
+def _tags_by_address(commands: str, prefix: str) -> dict[str, dict[str, list[str]]]:
+    """Rebuild the services and their tags from route commands, by `HOST:PORT`. A redirect names its destination, not
+    its instance, so it becomes a tag of all the service's instances; services with redirects are also under ""."""
     found: dict[str, dict[str, list[str]]] = {}
     redirects: dict[str, list[str]] = {}
     for line in commands.splitlines():
@@ -168,7 +172,7 @@ def _tags_by_place(commands: str, prefix: str) -> dict[str, dict[str, list[str]]
         _, _, service, source, url, *more = shlex.split(line)
         parts = dict(zip(more[::2], more[1::2], strict=True))
         options = parts.get("opts", "").split()
-        scheme, _, place = url.rstrip("/").partition("://")
+        scheme, _, address = url.rstrip("/").partition("://")
         redirect = next((word for word in options if word.startswith("redirect=")), None)
         words = [
             f"{prefix}{source}",
@@ -176,7 +180,7 @@ def _tags_by_place(commands: str, prefix: str) -> dict[str, dict[str, list[str]]
             *(["proto=https"] if scheme == "https" and redirect is None else []),
             *(f"{word},{url}" if word == redirect else word for word in options),
         ]
-        tags = (redirects if redirect else found.setdefault(place, {})).setdefault(service, [])
+        tags = (redirects if redirect else found.setdefault(address, {})).setdefault(service, [])
         tags += [
             tag
             for tag in (" ".join(words), *filter(None, parts.get("tags", "").split(",")))
@@ -188,14 +192,14 @@ def _tags_by_place(commands: str, prefix: str) -> dict[str, dict[str, list[str]]
     return found | {"": redirects}
 
 
-def _in_file_form(value: Any, *, names: bool = True) -> Any:
-    """`EnableTagOverride` → `enable_tag_override`, but for the names of headers and meta."""
+def _snake_case_keys(value: Any, *, names: bool = True) -> Any:
+    """`EnableTagOverride` → `enable_tag_override`, except in header and meta names."""
     if isinstance(value, list):
-        return [_in_file_form(item, names=names) for item in value]
+        return [_snake_case_keys(item, names=names) for item in value]
     if not isinstance(value, Mapping):
         return value
     return {
-        (_KEYS.get(key) or re.sub(r"(?<!^)(?=[A-Z])", "_", key).lower()) if names else key: _in_file_form(
+        (_KEYS.get(key) or re.sub(r"(?<!^)(?=[A-Z])", "_", key).lower()) if names else key: _snake_case_keys(
             item, names=names and key not in {"Header", "Meta"}
         )
         for key, item in value.items()

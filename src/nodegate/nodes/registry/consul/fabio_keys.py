@@ -6,31 +6,30 @@ from nodegate.common.errors import Refused
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
 
-COMMANDS = "fabio/config"
+COMMANDS_KEY = "fabio/config"
 """Fabio reads route commands from this key and all below it (`registry.consul.kvpath`)."""
-NO_ROUTE = "fabio/noroute.html"
+NO_ROUTE_KEY = "fabio/noroute.html"
 """The page for requests without a route (`registry.consul.noroutehtmlpath`)."""
 
 
-async def without_effect(client: ConsulClient) -> list[str]:
-    """One sentence for each key that has no effect here. Raises as `KeyValues` does; a token that may not read these keys
-    finds nothing."""
+async def ignored_key_warnings(client: ConsulClient) -> list[str]:
+    """A warning per ineffective Fabio key; none if the token cannot read them. Raises as `KeyValues` does."""
     try:
         entries = (await KeyValues(client).below("fabio/", stale=True)).entries
     except Refused:
         return []
-    faults = []
+    warnings = []
     for key, entry in sorted(entries.items()):
-        if key == COMMANDS or key.startswith(f"{COMMANDS}/"):
+        if key == COMMANDS_KEY or key.startswith(f"{COMMANDS_KEY}/"):
             lines = (line.strip() for line in entry.value.decode("utf-8", "replace").splitlines())
             if count := sum(bool(line) and not line.startswith(("#", "//")) for line in lines):
-                faults.append(
+                warnings.append(
                     f"Consul's key {key} has {count} route command{'s' if count > 1 else ''} for Fabio, which "
-                    "nodegate does not obey: write them as tags of the services, or as pools with hosts and paths"
+                    "nodegate does not apply: write them as tags of the services, or as pools with hosts and paths"
                 )
-        elif key == NO_ROUTE and entry.value.strip():
-            faults.append(
+        elif key == NO_ROUTE_KEY and entry.value.strip():
+            warnings.append(
                 f"Consul's key {key} has a page for requests without a route, which nodegate does not show: "
-                "it answers with fabio.no_route_status and no body"
+                "it responds with fabio.no_route_status and no body"
             )
-    return faults
+    return warnings

@@ -15,18 +15,18 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Intent, Node, Source
 from nodegate.common.ports import Entry
 from nodegate.common.settings import FabioSettings
-from nodegate.nodes.catalog import CRITICAL, Instance, Place
-from nodegate.nodes.fabio.nodes import Earlier, Found, nodes_of
-from nodegate.nodes.fabio.reading import concerns, standing_of
+from nodegate.nodes.catalog import CRITICAL, CatalogKey, Instance
+from nodegate.nodes.fabio.instance import instance_health, is_relevant
+from nodegate.nodes.fabio.nodes import CatalogNodes, ConversionCache, convert_instances
 from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.records.node import read_record, write_record
 from nodegate.nodes.registry.records.strictjson import strict_json
 
-NODES = "nodegate/nodes/"
-MARKER = f"{NODES}.store"
+NODES_PREFIX = "nodegate/nodes/"
+MARKER_KEY = f"{NODES_PREFIX}.store"
 """A key that no node can have. If it is missing from a listing, Consul has hidden or lost the keys."""
 
-RECORD = "nodegate-record"
+RECORD_META_KEY = "nodegate-record"
 """Meta key of a service that was registered for a record; its value is the node's id."""
 
 
@@ -40,7 +40,7 @@ class StoredNode:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Records:
-    """All records by node id, and those that could not be understood."""
+    """All records by node id, and the errors of invalid ones."""
 
     stored: Mapping[str, StoredNode] = field(default_factory=dict)
     faults: tuple[str, ...] = ()
@@ -52,8 +52,8 @@ def write_stored(node: Node, agent: str) -> bytes:
 
 
 def read_stored(entry: Entry) -> StoredNode:
-    """The record of one key. Raises Malformed, naming it."""
-    node_id = entry.key.removeprefix(NODES)
+    """Parse the record of one key. Raises Malformed, naming it."""
+    node_id = entry.key.removeprefix(NODES_PREFIX)
     try:
         data = strict_json(entry.value)
     except ValueError as error:
@@ -64,23 +64,22 @@ def read_stored(entry: Entry) -> StoredNode:
 
 
 def read_records(entries: Mapping[str, Entry], memo: Memo[str, StoredNode | str]) -> Records:
-    """The records of all keys."""
-
     def read(key: str, entry: Entry) -> StoredNode | str:
         try:
             return read_stored(entry)
         except Malformed as error:
-            return f"{error}; mend Consul's key {key}, or delete it"
+            return f"{error}; fix Consul's key {key}, or delete it"
 
-    found = memo.renew({key: (key, entry) for key, entry in entries.items() if key != MARKER}, read)
+    found = memo.renew({key: (key, entry) for key, entry in entries.items() if key != MARKER_KEY}, read)
     return Records(
-        stored={key.removeprefix(NODES): one for key, one in found.items() if isinstance(one, StoredNode)},
+        stored={
+            key.removeprefix(NODES_PREFIX): one for key, one in found.items() if isinstance(one, StoredNode)
+        },
         faults=tuple(one for one in found.values() if isinstance(one, str)),
     )
 
 
 def check_id(service: str) -> str:
-    """The id of the check that nodegate registers with the service of a record."""
     return f"service:{service}"
 
 
@@ -88,7 +87,7 @@ def check_id(service: str) -> str:
 class AssemblyCache:
     """The results of the last `assemble` with the same settings, so that only changes cost time."""
 
-    others: Earlier = field(default_factory=Earlier)
+    others: ConversionCache = field(default_factory=ConversionCache)
     checked: Memo[str, Node] = field(default_factory=Memo)
     nodes: Memo[str, Node] = field(default_factory=Memo)
 
@@ -97,55 +96,55 @@ def assemble(
     records: Records,
     instances: Sequence[Instance],
     settings: FabioSettings,
-    before: AssemblyCache | None = None,
-) -> Found:
-    """All nodes: those of the records, with what others say of them in Consul, and those of services that others registered,
-    with the intents from the records. `places` has the latter. Updates `before`."""
-    before = before if before is not None else AssemblyCache()
-    pictures = {one.meta[RECORD]: one for one in instances if RECORD in one.meta}
+    cache: AssemblyCache | None = None,
+) -> CatalogNodes:
+    """Build all nodes: those of records, with their state in Consul, and those of externally registered services, with
+    the intents from records. `instance_keys` covers the latter. Updates `cache`."""
+    cache = cache if cache is not None else AssemblyCache()
+    services = {one.meta[RECORD_META_KEY]: one for one in instances if RECORD_META_KEY in one.meta}
     own = {
-        node_id: (one.node, pictures.get(node_id))
+        node_id: (one.node, services.get(node_id))
         for node_id, one in records.stored.items()
         if one.node.source is not Source.SERVICE
     }
-    nodes = before.checked.renew(own, lambda node, picture: _checked(node, picture, settings))
-    others = nodes_of([one for one in instances if RECORD not in one.meta], settings, before.others)
-    faults = [*records.faults, *others.faults]
-    places: dict[str, Place] = {}
-    for found in others.nodes:
+    nodes = cache.checked.renew(own, lambda node, service: _with_consul_health(node, service, settings))
+    external = convert_instances(
+        [one for one in instances if RECORD_META_KEY not in one.meta], settings, cache.others
+    )
+    errors = [*records.faults, *external.faults]
+    keys: dict[str, CatalogKey] = {}
+    for found in external.nodes:
         if found.id in nodes:
-            faults.append(
-                f"service instance {found.id!r} has the id of another node and is left out; rename one of them"
+            errors.append(
+                f"service instance {found.id!r} has the id of another node and is ignored; rename one of them"
             )
             continue
-        nodes[found.id] = _intended(found, records.stored.get(found.id))
-        places[found.id] = others.places[found.id]
-    ordered = before.nodes.renew({name: (nodes[name],) for name in sorted(nodes)}, lambda node: node)
-    return replace(others, nodes=tuple(ordered.values()), places=places, faults=tuple(faults))
+        nodes[found.id] = _with_intent(found, records.stored.get(found.id))
+        keys[found.id] = external.instance_keys[found.id]
+    ordered = cache.nodes.renew({name: (nodes[name],) for name in sorted(nodes)}, lambda node: node)
+    return replace(external, nodes=tuple(ordered.values()), instance_keys=keys, faults=tuple(errors))
 
 
 def is_node(instance: Instance, settings: FabioSettings) -> bool:
-    """Whether the instance is a node that others registered: neither the service of a record, nor something else."""
-    return RECORD not in instance.meta and concerns(instance, settings)
+    """True if the instance is an externally registered node, not a record's service or an unrelated one."""
+    return RECORD_META_KEY not in instance.meta and is_relevant(instance, settings)
 
 
-def _checked(node: Node, picture: Instance | None, settings: FabioSettings) -> Node:
-    """`node` with what others say of it in Consul: maintenance, and checks that they have added to its service.
+def _with_consul_health(node: Node, service: Instance | None, settings: FabioSettings) -> Node:
+    """Apply the state that others set in Consul to `node`: maintenance, and checks that they added to its service.
 
-    The service belongs to the agent of the gateway that registered it, not to the node's machine. So neither a lost agent
-    nor the check that nodegate registers says anything about the node: other gateways may reach it, and each asks it by
-    itself.
-    """
-    if picture is None or any(check.status == CRITICAL for check in picture.node_checks):
+    The service belongs to the agent of the gateway that registered it, not to the node's machine. So a lost agent and
+    nodegate's own check are no evidence about the node: other gateways may reach it, and each probes it itself."""
+    if service is None or any(check.status == CRITICAL for check in service.node_checks):
         return node
-    others = tuple(check for check in picture.checks if check.id != check_id(picture.id))
-    found = standing_of(replace(picture, checks=others, node_checks=()), settings)
-    if found.maintenance and node.intent is Intent.SERVE:
+    others = tuple(check for check in service.checks if check.id != check_id(service.id))
+    health = instance_health(replace(service, checks=others, node_checks=()), settings)
+    if health.maintenance and node.intent is Intent.SERVE:
         node = replace(node, intent=Intent.DRAIN)
-    return replace(node, failing=found.failing)
+    return replace(node, failing=health.failing)
 
 
-def _intended(node: Node, record: StoredNode | None) -> Node:
+def _with_intent(node: Node, record: StoredNode | None) -> Node:
     """A service's node with the intent from its record; maintenance in Consul takes precedence."""
     if record is None or record.node.source is not Source.SERVICE:
         return node

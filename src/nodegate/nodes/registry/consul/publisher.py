@@ -1,8 +1,8 @@
-"""Registers services in Consul for nodegate's nodes, and publishes its verdicts as TTL checks.
+"""Registers services in Consul for nodegate's nodes, and publishes their health states as TTL checks.
 
-Each round compares what the agent of this machine has with what it should have, and writes the difference. A
-service belongs to the agent that it was first registered on; when another gateway changes the record, this
-one updates the service. If an agent is lost for long, another gateway takes over its services."""
+Each sync compares the local agent's services with the desired ones, and writes the difference. A service belongs to
+the agent on which it was first registered; if another gateway changes the record, this one updates the service. If an
+agent stays unreachable, another gateway takes over its services."""
 
 from __future__ import annotations
 
@@ -12,50 +12,47 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
-from nodegate.common.model import Instant, Intent, Node, Snapshot, Source, Verdict
+from nodegate.common.model import Instant, Intent, Node, NodeHealth, Snapshot, Source
 from nodegate.common.settings import RegistrySettings, Settings
-from nodegate.nodes.consul.client import ConsulClient, segment
+from nodegate.nodes.consul.client import ConsulClient, quote_segment
 from nodegate.nodes.kinds import adapters
-from nodegate.nodes.registry.consul.fabio_keys import without_effect
-from nodegate.nodes.registry.consul.nodes import RECORD
+from nodegate.nodes.registry.consul.fabio_keys import ignored_key_warnings
+from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.consul.services import (
-    ALIAS,
-    DIGEST,
-    VERDICT,
+    ALIAS_META_KEY,
+    DIGEST_META_KEY,
+    HEALTH_CHECK_PREFIX,
     alias_definitions,
     definition,
+    health_check,
+    health_status,
     service_id,
-    verdict_check,
-    verdict_status,
 )
 
 log = logging.getLogger("nodegate.registry")
 
-EVERY = 10.0
-"""Seconds between two rounds without changes; an agent that has lost a service gets it back within that time."""
-RETRY = 2.0
-"""Seconds until the next round when the agent cannot be reached, or records were just taken over."""
-FABIO_EVERY = 30.0
-"""Seconds between two looks at Fabio's keys, which rarely change."""
-SHORTEST_PAUSE = 0.05
-PARALLEL = 8
+SYNC_INTERVAL = 10.0
+"""Seconds between syncs without changes; an agent that has lost a service gets it back within this time."""
+RETRY_INTERVAL = 2.0
+"""Seconds until the next sync if the agent is unreachable or records were just taken over."""
+FABIO_POLL_INTERVAL = 30.0
+"""Seconds between reads of Fabio's keys, which rarely change."""
+MIN_SYNC_INTERVAL = 0.05
+MAX_CONCURRENT_WRITES = 8
 
 
-def longest_pause(settings: RegistrySettings, *, soon: bool) -> float:
-    """Seconds until the next round when nothing changes; `soon` when the last one left something to do. Verdicts are told
-    three times before Consul takes them for lost."""
-    pause = min(EVERY, settings.verdict_ttl / 3) if settings.publish_verdict else EVERY
-    return min(RETRY, pause) if soon else pause
+def sync_interval(settings: RegistrySettings, *, soon: bool) -> float:
+    """Seconds until the next idle sync; `soon` if work is left. Health is refreshed three times per TTL."""
+    interval = min(SYNC_INTERVAL, settings.verdict_ttl / 3) if settings.publish_verdict else SYNC_INTERVAL
+    return min(RETRY_INTERVAL, interval) if soon else interval
 
 
 class Publisher:
-    """Keeps the services of the agent at the client's first address in line with the registry and the verdicts.
+    """Keeps the services of the local agent (the client's first address) in sync with the registry and node health.
 
-    `gateway` is the name of this one where it registers itself; the names that routes ask for are registered beside it.
-    `leads` says whether this gateway is the one of all living ones to do a task that one should do for all. `faults` are the
-    failures of the last round, one sentence each.
-    """
+    `gateway` is this gateway's name if it registers itself; the aliases that routes request are registered beside it.
+    `leads` returns True if this gateway is the live one elected for a task. `faults` are the last sync's errors."""
 
     def __init__(
         self,
@@ -73,58 +70,56 @@ class Publisher:
         self._statuses: dict[str, str] = {}
         self._lost: dict[str, Instant] = {}
         self._retry_soon = False
-        self._fabio: tuple[float, list[str]] = (
-            float("-inf"),
-            [],
-        )  # when its keys were read, and what is wrong
+        # When Fabio's keys were last read, and the resulting warnings.
+        self._fabio: tuple[float, list[str]] = (float("-inf"), [])
         self.gateway: str | None = None
         self.leads: Callable[[str], bool] = lambda task: True
-        registry.written = self.wake
-        registry.remarks = lambda: self.faults
+        registry.on_write = self.wake
+        registry.extra_errors = lambda: self.faults
 
     def wake(self, *_: object) -> None:
-        """Begin a round soon: a record or a verdict has changed."""
+        """Sync soon: a record or a health state has changed."""
         self._changed.set()
 
     def published(self, snapshot: Snapshot) -> None:
-        """Begin a round soon when a verdict of `snapshot` is another than in the one before."""
+        """Sync soon if a node's status in `snapshot` differs from the previous one."""
         if not self._settings.registry.publish_verdict:
             return
-        statuses = {name: verdict.status.value for name, verdict in snapshot.judgement.verdicts.items()}
+        statuses = {name: health.status.value for name, health in snapshot.judgement.verdicts.items()}
         if statuses != self._statuses:
             self._statuses = statuses
             self.wake()
 
     async def run(self) -> None:
-        """Run one round after the other, for ever."""
         while True:
             self._changed.clear()
             try:
-                self._log_faults(await self.once())
+                self._log_errors(await self.sync())
                 soon = self._retry_soon
             except NodegateError as error:
-                self._log_faults((f"services and verdicts in Consul wait: {error}",))
+                self._log_errors((f"cannot update services and health checks in Consul: {error}",))
                 soon = True
             try:
-                async with asyncio.timeout(longest_pause(self._settings.registry, soon=soon)):
+                async with asyncio.timeout(sync_interval(self._settings.registry, soon=soon)):
                     await self._changed.wait()
             except TimeoutError:
                 continue
-            await asyncio.sleep(SHORTEST_PAUSE)
+            await asyncio.sleep(MIN_SYNC_INTERVAL)
 
-    async def once(self) -> tuple[str, ...]:
-        """One round; returns its failures, one sentence each. Raises Unavailable when the agent cannot be reached."""
-        await self._registry.learn_agent()
+    async def sync(self) -> tuple[str, ...]:
+        """Sync once and return the error messages. Raises Unavailable if the agent is unreachable."""
+        await self._registry.fetch_agent_name()
         if not self._registry.current:
             return ()  # Consul was not read yet, so nothing may be deregistered
         present = await self._present()
-        aliases, faults = alias_definitions(self._registry.registers, self._settings, self.gateway)
+        aliases, errors = alias_definitions(self._registry.registers, self._settings, self.gateway)
         wanted = self._wanted() | aliases
         jobs = [
             *(
                 self._register(document)
                 for name, document in wanted.items()
-                if name not in present or _meta(present[name]).get(DIGEST) != document["Meta"][DIGEST]
+                if name not in present
+                or _meta(present[name]).get(DIGEST_META_KEY) != document["Meta"][DIGEST_META_KEY]
             ),
             *(
                 self._deregister(name)
@@ -133,25 +128,27 @@ class Publisher:
             ),
         ]
         adopted = self._adoptable()
-        faults += await _all([*jobs, *map(self._registry.adopt, adopted)])
+        errors += await _run_all([*jobs, *map(self._registry.adopt, adopted)])
         self._retry_soon = bool(adopted)
         if self._settings.registry.publish_verdict:
-            faults += await _all(self._verdicts(present.keys() | wanted.keys()))
+            errors += await _run_all(self._health_updates(present.keys() | wanted.keys()))
         if self._settings.fabio.enabled:
             now = self._registry.clock.now()
-            if now - self._fabio[0] >= FABIO_EVERY:
-                self._fabio = (now, await without_effect(self._client))
-            faults += self._fabio[1]
-        return tuple(faults)
+            if now - self._fabio[0] >= FABIO_POLL_INTERVAL:
+                self._fabio = (now, await ignored_key_warnings(self._client))
+            errors += self._fabio[1]
+        return tuple(errors)
 
     async def leave(self) -> None:
-        """Remove the verdicts, which would turn critical, and the gateway's further names."""
+        """Deregister the TTL checks, which would turn critical, and the gateway's aliases."""
         names, self._published = list(self._published), {}
         aliases, _ = alias_definitions(self._registry.registers, self._settings, self.gateway)
-        for fault in await _all([*map(self._remove_verdict, names), *map(self._deregister, aliases)]):
+        for fault in await _run_all(
+            [*map(self._remove_health_check, names), *map(self._deregister, aliases)]
+        ):
             log.warning("%s", fault)
 
-    def _log_faults(self, faults: tuple[str, ...]) -> None:
+    def _log_errors(self, faults: tuple[str, ...]) -> None:
         for fault in faults:
             if fault not in self.faults:
                 log.warning("%s", fault)
@@ -160,7 +157,7 @@ class Publisher:
     async def _present(self) -> dict[str, Mapping[str, Any]]:
         found = (await self._client.get("/v1/agent/services", local=True)).value
         if not isinstance(found, dict):
-            raise Malformed("the list of services of Consul's agent is no object")
+            raise Malformed("the Consul agent's service list is not an object")
         return found
 
     def _wanted(self) -> dict[str, dict[str, Any]]:
@@ -171,24 +168,26 @@ class Publisher:
             for one in self._registry.stored.values()
             if one.agent == self._registry.agent and one.node.source is Source.REGISTRY
             and one.node.intent is not Intent.REMOVE
-            and one.node.key is None  # who finds it there could not use it
+            and one.node.key is None  # consumers of the catalogue could not use it without the key
         }  # fmt: skip
 
     def _is_own(self, service: Mapping[str, Any]) -> bool:
-        """Whether nodegate registered the service: for a record, or as an additional name of this gateway."""
+        """True if nodegate registered the service: for a record, or as an alias of this gateway."""
         meta = _meta(service)
-        return RECORD in meta or (self.gateway is not None and meta.get(ALIAS) == self.gateway)
+        return RECORD_META_KEY in meta or (
+            self.gateway is not None and meta.get(ALIAS_META_KEY) == self.gateway
+        )
 
     def _adoptable(self) -> list[Node]:
-        """Nodes without an agent, or with one lost for long, that this gateway has to take over."""
-        now, patience = self._registry.clock.now(), self._settings.registry.take_over_after
+        """Nodes that this gateway must take over: those without an agent, or whose agent has long been lost."""
+        now, timeout = self._registry.clock.now(), self._settings.registry.take_over_after
         self._lost = {agent: self._lost.get(agent, now) for agent in self._registry.lost_agents()}
-        long = {agent for agent, since in self._lost.items() if now - since >= patience}
+        expired = {agent for agent, since in self._lost.items() if now - since >= timeout}
         return [
             one.node
             for one in self._registry.stored.values()
             if one.node.source is Source.REGISTRY
-            and (not one.agent or (one.agent in long and self.leads(f"service/{one.node.id}")))
+            and (not one.agent or (one.agent in expired and self.leads(f"service/{one.node.id}")))
         ]
 
     async def _register(self, document: Mapping[str, Any]) -> None:
@@ -198,75 +197,80 @@ class Publisher:
                 "/v1/agent/service/register", document, params={"replace-existing-checks": "true"}, local=True
             )
         except Refused as error:
-            if ALIAS not in document["Meta"]:
+            if ALIAS_META_KEY not in document["Meta"]:
                 raise
             name = document["Name"]
-            right = f'service "{name}" {{ policy = "write" }}'
-            raise Refused(f"register={name} is not possible: {error}. Here that is {right}") from error
+            rule = f'service "{name}" {{ policy = "write" }}'
+            raise Refused(f"register={name} is not possible: {error}. Here that is {rule}") from error
 
     async def _deregister(self, name: str) -> None:
         self._published.pop(name, None)
-        await self._client.put(f"/v1/agent/service/deregister/{segment(name)}", local=True)
+        await self._client.put(f"/v1/agent/service/deregister/{quote_segment(name)}", local=True)
 
-    def _verdicts(self, services: Iterable[str]) -> list[Any]:
-        """The updates to send: verdicts that have changed, and those that would expire soon."""
+    def _health_updates(self, services: Iterable[str]) -> list[Any]:
+        """The updates to send: health states that have changed, or whose TTL would expire soon."""
         snapshot, now = self._snapshot(), asyncio.get_running_loop().time()
         jobs = []
         for name, node in self._nodes(services, snapshot):
-            verdict = snapshot.judgement.verdicts.get(node.id)
-            status, output = verdict_status(verdict)
+            health = snapshot.judgement.verdicts.get(node.id)
+            status, output = health_status(health)
             published = self._published.get(name)
-            lapses = self._settings.registry.verdict_ttl / 3
-            if published is None or published[:2] != (status, output) or now - published[2] > lapses:
-                jobs.append(self._publish_verdict(name, verdict, new=published is None))
+            refresh_interval = self._settings.registry.verdict_ttl / 3
+            if (
+                published is None
+                or published[:2] != (status, output)
+                or now - published[2] > refresh_interval
+            ):
+                jobs.append(self._publish_health(name, health, new=published is None))
                 self._published[name] = (status, output, now)
         return jobs
 
     def _nodes(self, services: Iterable[str], snapshot: Snapshot) -> Iterable[tuple[str, Node]]:
-        """The agent's services that are nodes."""
         if snapshot.inventory is None:
             return
         local = set(services)
         own = {service_id(node): node for node in snapshot.inventory.nodes if node.source is Source.REGISTRY}
         for name in sorted(local & own.keys()):
             yield name, own[name]
-        others = self._registry.places()
+        others = self._registry.external_services()
         for node in snapshot.inventory.nodes:
             if node.source is Source.SERVICE and others.get(node.id) in local:
                 yield others[node.id], node
 
-    async def _publish_verdict(self, name: str, verdict: Verdict | None, *, new: bool) -> None:
-        status, output = verdict_status(verdict)
-        update = f"/v1/agent/check/update/{segment(VERDICT + name)}"
+    async def _publish_health(self, name: str, health: NodeHealth | None, *, new: bool) -> None:
+        status, output = health_status(health)
+        update = f"/v1/agent/check/update/{quote_segment(HEALTH_CHECK_PREFIX + name)}"
         try:
             if new:
-                check = verdict_check(name, verdict, self._settings.registry)
+                check = health_check(name, health, self._settings.registry)
                 await self._client.put("/v1/agent/check/register", check, local=True)
             await self._client.put(update, {"Status": status, "Output": output}, local=True)
         except NodegateError:
             self._published.pop(name, None)  # the agent does not know the check (any more): register it again
             raise
 
-    async def _remove_verdict(self, name: str) -> None:
-        await self._client.put(f"/v1/agent/check/deregister/{segment(VERDICT + name)}", local=True)
+    async def _remove_health_check(self, name: str) -> None:
+        await self._client.put(
+            f"/v1/agent/check/deregister/{quote_segment(HEALTH_CHECK_PREFIX + name)}", local=True
+        )
 
 
 def _meta(service: Mapping[str, Any]) -> Mapping[str, str]:
     return service.get("Meta") or {}
 
 
-async def _all(jobs: Iterable[Any]) -> list[str]:
-    """Run all jobs, a few at once; returns a sentence for each failure."""
-    turn = asyncio.Semaphore(PARALLEL)
+async def _run_all(jobs: Iterable[Any]) -> list[str]:
+    """Run the jobs with limited concurrency; return a message for each failure."""
+    semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
 
     async def one(job: Any) -> str | None:
-        async with turn:
+        async with semaphore:
             try:
                 await job
             except (NotFound, Conflict):
                 return None
             except NodegateError as error:
-                return f"Consul's agent does not take a service or a verdict: {error}"
+                return f"Consul's agent rejected a service or health check: {error}"
         return None
 
     return sorted({fault for fault in await asyncio.gather(*map(one, jobs)) if fault is not None})

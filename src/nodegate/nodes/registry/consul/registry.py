@@ -1,4 +1,4 @@
-"""The cluster's registry: records in Consul's key-value store, beside the services that others registered."""
+"""The Consul registry: records in the key-value store, plus externally registered services."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused
 from nodegate.common.model import Intent, Inventory, Node, Seconds, Source
 from nodegate.common.ports import Clock, Listing, Registry
 from nodegate.common.settings import FabioSettings, RegistrySettings
-from nodegate.nodes.catalog import Catalog, Place
-from nodegate.nodes.consul.budget import Budget
-from nodegate.nodes.consul.client import ConsulClient, gathered
+from nodegate.nodes.catalog import Catalog, CatalogKey
+from nodegate.nodes.consul.budget import CpuBudget
+from nodegate.nodes.consul.client import ConsulClient, gather_or_cancel
 from nodegate.nodes.consul.damper import Damper
 from nodegate.nodes.consul.watch import CatalogWatch, has_failed
 from nodegate.nodes.registry.consul.cache import CachedInventory, CacheWriter
-from nodegate.nodes.registry.consul.nodes import NODES, AssemblyCache, StoredNode, assemble, is_node
-from nodegate.nodes.registry.consul.records import FOREIGN, DataChange, RecordKeys
+from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, AssemblyCache, StoredNode, assemble, is_node
+from nodegate.nodes.registry.consul.records import EXTERNAL_SERVICE_ERROR, DataChange, RecordKeys
 from nodegate.nodes.registry.embedded.losses import loss_of
 
-FRESH = 0.1
-"""Seconds for which `read` returns what `changed` has just read, which saves every second request."""
+REUSE_SECONDS = 0.1
+"""Seconds for which `read` reuses what `changed` has just read, which halves the requests."""
 
 
 class ConsulRegistry:
     """`ports.Registry` on the Consul behind `client`. Errors are those of the port.
 
-    The last inventory is kept in the file `memory` (None: nowhere), see `remembered`. `agent` names the Consul node
-    whose agent gets the services of new nodes (`registry.publishing`), `registers` the further names that routes
-    ask for. `written` is told when those change, or a record through this object; `remarks` are further faults to show. `current` is True once Consul was read.
-    """
+    The last inventory is cached in `cache_file` (None: no cache); see `cached`. `agent` is the Consul node whose agent
+    gets the services of new nodes (see `publisher`). `registers` are the aliases that routes request. `on_write` is
+    called when they change, or a record is written through this object. `extra_errors` returns further errors to
+    show. `current` is True once Consul has been read."""
 
     def __init__(
         self,
@@ -43,13 +43,13 @@ class ConsulRegistry:
         settings: RegistrySettings,
         fabio: FabioSettings,
         *,
-        memory: Path | None = None,
+        cache_file: Path | None = None,
     ) -> None:
         self.client = client
         self.agent = ""
         self.registers: tuple[str, ...] = ()
-        self.written: Callable[[], None] = lambda: None
-        self.remarks: Callable[[], tuple[str, ...]] = lambda: ()
+        self.on_write: Callable[[], None] = lambda: None
+        self.extra_errors: Callable[[], tuple[str, ...]] = lambda: ()
         self.current = False
         self.clock = clock
         self._fabio = fabio
@@ -58,11 +58,11 @@ class ConsulRegistry:
             client, share=settings.max_vanish, hold=Seconds(settings.vanish_hold),
             counts=lambda instance: is_node(instance, fabio), intact=self._records.intact,
         )  # fmt: skip
-        self._watch = CatalogWatch(client, clock, _wanted(settings.services), damper)
-        self._cache = CacheWriter(memory, clock)
-        self._budget = Budget()
-        self._before = AssemblyCache()
-        self._places: Mapping[str, Place] = {}
+        self._watch = CatalogWatch(client, clock, _service_filter(settings.services), damper)
+        self._cache = CacheWriter(cache_file, clock)
+        self._budget = CpuBudget()
+        self._assembly_cache = AssemblyCache()
+        self._instance_keys: Mapping[str, CatalogKey] = {}
         self._last: Inventory | None = None
         self._fresh_until = 0.0
         self._change_task: asyncio.Task[None] | None = None
@@ -73,39 +73,41 @@ class ConsulRegistry:
         """The records as last read, by node id."""
         return self._records.stored
 
-    def places(self) -> Mapping[str, str]:
-        """The services of the agent named `agent` that others registered and that are nodes: service id by node id."""
-        return {node_id: name for node_id, (agent, name) in self._places.items() if agent == self.agent}
+    def external_services(self) -> Mapping[str, str]:
+        """Service ids by node id, for the externally registered nodes on the agent `agent`."""
+        return {
+            node_id: name for node_id, (owner, name) in self._instance_keys.items() if owner == self.agent
+        }
 
     def lost_agents(self) -> frozenset[str]:
-        """The agents with services of records that Consul does not know or takes for dead."""
-        living = self._watch.living_agents()
+        """Agents that own services of records and are unknown to Consul or considered dead."""
+        live = self._watch.live_agents()
         named = {one.agent for one in self.stored.values() if one.agent}
-        return frozenset(named - living) if living else frozenset()
+        return frozenset(named - live) if live else frozenset()
 
     def cached(self) -> Inventory | None:
-        """The inventory as last read, maybe in an earlier run; None when there is none."""
-        memory = None if self._last is not None else self._cache.load()
-        if memory is None:
+        """The last inventory read, possibly by an earlier run; None if there is none."""
+        cached = None if self._last is not None else self._cache.load()
+        if cached is None:
             return self._last
-        self._records.load_cached(memory.store, memory.entries, memory.lost, memory.origin)
-        catalog = Catalog(instances=memory.instances, index=memory.index, read_at=memory.read_at)
-        self._watch.remember(catalog, memory.lost_instances)
-        self._last = self._assembled(catalog)
-        self._last = replace(self._last, index=memory.index, read_at=memory.read_at)
+        self._records.load_cached(cached.store, cached.entries, cached.lost, cached.origin)
+        catalog = Catalog(instances=cached.instances, index=cached.index, read_at=cached.read_at)
+        self._watch.load_cached(catalog, cached.lost_instances)
+        self._last = self._assemble(catalog)
+        self._last = replace(self._last, index=cached.index, read_at=cached.read_at)
         return self._last
 
     async def read(self) -> Inventory:
-        """All nodes now. Without a leader, Consul's servers answer from their own copy."""
+        """Read all nodes. Without a leader, Consul's servers respond from their own copy."""
         loop = asyncio.get_running_loop()
         if self._last is not None and loop.time() < self._fresh_until:
             self._fresh_until = 0.0
             return self._last
         if self._last is None:
             self.cached()
-        listing, _ = await gathered(self._records.listing(), self._watch.read())
+        listing, _ = await gather_or_cancel(self._records.listing(), self._watch.read())
         await self._use_records(listing)
-        return self._take()
+        return self._update_inventory()
 
     async def changed(self, after: int) -> int:
         """Wait until the index differs from `after`: within milliseconds of the change in Consul."""
@@ -113,46 +115,45 @@ class ConsulRegistry:
             await self.read()
         while self._last is not None and self._last.index == after:
             if self._change_task is None or self._change_task.done():
-                self._change_task = asyncio.create_task(self._wait_for_change(), name="Consul's news")
-                # Whoever reads next gets the error; asyncio would warn that nobody did.
+                self._change_task = asyncio.create_task(self._wait_for_change(), name="Consul watch")
+                # The next read reports the error; this stops asyncio from warning that it was never retrieved.
                 self._change_task.add_done_callback(lambda task: task.cancelled() or task.exception())
             await asyncio.shield(self._change_task)
-        self._fresh_until = asyncio.get_running_loop().time() + FRESH
+        self._fresh_until = asyncio.get_running_loop().time() + REUSE_SECONDS
         assert self._last is not None
         return self._last.index
 
     async def put(self, node: Node) -> Node:
-        """Create or replace by compare-and-set on `node.version`. Raises Refused for any change but the intent of
-        a service that others registered."""
+        """Compare-and-set on `node.version`. Raises Refused for an external service, unless only intent changes."""
         self._fresh_until = 0.0
         if node.source is Source.SERVICE:
-            self._must_be_intent(node)
+            self._require_intent_only(node)
         known = self.stored.get(node.id) if node.version else None
         written = await self._records.put(node, await self._own_agent() if known is None else known.agent)
-        self.written()
+        self.on_write()
         return written
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """One by one, for Consul's transactions hold 64 keys; what was written is taken back when one fails."""
+        """Write one by one, since a Consul transaction holds only 64 keys; roll back if a write fails."""
         return await put_one_by_one(self, nodes)
 
     async def delete(self, node_id: str, version: int) -> None:
-        """Delete by compare-and-set on `version`. Raises Refused for a service that others registered."""
+        """Delete by compare-and-set on `version`. Raises Refused for an externally registered service."""
         self._fresh_until = 0.0
-        lost = self._records.stored.get(node_id) if NODES + node_id in self._records.lost else None
+        lost = self._records.stored.get(node_id) if NODES_PREFIX + node_id in self._records.lost else None
         if lost is not None and not version:
-            # The other gateways keep it too. What they have to see is a record that says so.
+            # The other gateways keep the lost node too, so they need a record that marks it as removed.
             await self._records.put(replace(lost.node, intent=Intent.REMOVE), lost.agent)
             return
         try:
             await self._records.delete(node_id, version)
         except NotFound:
             if any(node.id == node_id and node.source is Source.SERVICE for node in self._nodes()):
-                raise Refused(FOREIGN.format(node_id)) from None
+                raise Refused(EXTERNAL_SERVICE_ERROR.format(node_id)) from None
             raise
-        self.written()
+        self.on_write()
 
-    async def learn_agent(self) -> str:
+    async def fetch_agent_name(self) -> str:
         """The name of the Consul node whose agent is at the client's first address. Errors are the client's."""
         if not self.agent:
             found = (await self.client.get("/v1/agent/self", local=True)).value
@@ -165,21 +166,21 @@ class ConsulRegistry:
             await self._records.put(node, self.agent)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Confirm for all gateways that Consul's data is right; the ids of the lost nodes, which go now."""
+        """Confirm for all gateways that Consul's data is right; return the ids of the lost nodes, now dropped."""
         before = {node.id for node in self._nodes()}
         await self._records.confirm()
         return tuple(sorted(before - {node.id for node in (await self._read_now()).nodes}))
 
     async def restore(self) -> tuple[str, ...]:
-        """Write back the records that Consul has lost; the ids of their nodes."""
+        """Write back the records that Consul has lost; return their node ids."""
         lost = tuple(sorted(self._records.lost_nodes))
         await self._records.restore()
         await self._read_now()
-        self.written()
+        self.on_write()
         return lost
 
     async def close(self) -> None:
-        """End the requests under way and close the client; later calls raise Unavailable."""
+        """Cancel the requests in flight and close the client; later calls raise Unavailable."""
         for task in (self._change_task, self._waiting):
             if task is not None:
                 task.cancel()
@@ -195,7 +196,7 @@ class ConsulRegistry:
 
     async def _wait_for_change(self) -> None:
         """Wait until keys or services change, and update the inventory."""
-        await asyncio.sleep(self._budget.rest(self.clock.now()))
+        await asyncio.sleep(self._budget.delay(self.clock.now()))
         if self._waiting is None or has_failed(self._waiting):
             self._waiting = asyncio.create_task(self._records.listing(wait=True), name="Consul's keys")
         keys, services = self._waiting, asyncio.create_task(self._watch.changed(), name="Consul's services")
@@ -203,7 +204,7 @@ class ConsulRegistry:
             await asyncio.wait((keys, services), return_when=asyncio.FIRST_COMPLETED)
             began = self.clock.now()
             if keys.done():
-                # If not done it is kept for the next wait: Consul notices a cancelled request only after a minute.
+                # A pending query is kept for the next wait: Consul notices a cancelled request only after a minute.
                 self._waiting = None
                 await self._use_records(keys.result())
             if services.done():
@@ -211,78 +212,77 @@ class ConsulRegistry:
         finally:
             services.cancel()
             await asyncio.gather(services, return_exceptions=True)
-        self._take()
+        self._update_inventory()
         now = self.clock.now()
         self._budget.spend(Seconds(now - began), now)
 
     async def _use_records(self, listing: Listing) -> None:
-        """Use new records, and tell the catalogue's watch if Consul has lost data."""
-        change = self._records.take(await self._records.believed(listing))
+        """Apply new records, and notify the catalogue watch of a data loss or its confirmation."""
+        change = self._records.apply(await self._records.verify(listing))
         if change is DataChange.LOSS:
-            await self._watch.doubt()
+            await self._watch.report_data_loss()
         elif change is DataChange.CONFIRMED:
             await self._watch.confirm()
 
-    def _take(self) -> Inventory:
+    def _update_inventory(self) -> Inventory:
         """Build the inventory from the data that was read; its index grows only when something changed."""
         catalog, last = self._watch.catalog, self._last
         assert catalog is not None
-        new = self._assembled(catalog)
+        new = self._assemble(catalog)
         same = last is not None and last == replace(new, index=last.index, read_at=last.read_at)
         if last is not None and same:
-            new = replace(last, read_at=self.clock.now())  # whoever compares sees it at once
+            new = replace(last, read_at=self.clock.now())  # same objects, so comparisons are fast
         else:
             index = max(1, self._records.index, catalog.index, last.index + 1 if last is not None else 0)
             new = replace(new, index=index, read_at=self.clock.now())
         self._last, self.current = new, True
-        self._cache.keep(lambda: self._memory(catalog, new), same=same)
+        self._cache.update(lambda: self._to_cache(catalog, new), unchanged=same)
         return new
 
-    def _memory(self, catalog: Catalog, inventory: Inventory) -> CachedInventory:
+    def _to_cache(self, catalog: Catalog, inventory: Inventory) -> CachedInventory:
         return CachedInventory(
             store=self._records.store, index=inventory.index, read_at=inventory.read_at,
             entries=self._records.entries, instances=catalog.instances, lost=self._records.lost,
             lost_instances=self._watch.damper.lost, origin=self.client.addresses,
         )  # fmt: skip
 
-    def _assembled(self, catalog: Catalog) -> Inventory:
-        found = assemble(self._records.records, catalog.instances, self._fabio, self._before)
+    def _assemble(self, catalog: Catalog) -> Inventory:
+        found = assemble(self._records.records, catalog.instances, self._fabio, self._assembly_cache)
         if found.registers != self.registers:
             self.registers = found.registers
-            self.written()
-        self._places = found.places
-        services = (node_id for node_id, place in found.places.items() if place in self._watch.damper.lost)
+            self.on_write()
+        self._instance_keys = found.instance_keys
+        services = (node_id for node_id, key in found.instance_keys.items() if key in self._watch.damper.lost)
         lost = {*self._records.lost_nodes, *services}
         return Inventory(
             nodes=found.nodes, index=1, read_at=catalog.read_at, routes=found.routes,
             loss=loss_of(lost, f"Consul at {self.client.current} has lost data"),
-            faults=(*found.faults, *self._watch.notes, *self.remarks()),
+            faults=(*found.faults, *self._watch.notes, *self.extra_errors()),
         )  # fmt: skip
 
     def _nodes(self) -> tuple[Node, ...]:
         return self._last.nodes if self._last is not None else ()
 
     async def _own_agent(self) -> str:
-        """The agent for a new node, "" while it cannot be reached: then a gateway that reaches its own adopts the node."""
+        """The agent for a new node; "" while it is unreachable, so that a gateway with a working agent adopts it."""
         try:
-            return await self.learn_agent()
+            return await self.fetch_agent_name()
         except NodegateError:
             return ""
 
-    def _must_be_intent(self, node: Node) -> None:
+    def _require_intent_only(self, node: Node) -> None:
         known = next((one for one in self._nodes() if one.id == node.id), None)
         if known is None:
             raise Conflict(f"node {node.id!r} is not in Consul any more")
         if node.intent is Intent.REMOVE:
-            raise Refused(FOREIGN.format(node.id))
+            raise Refused(EXTERNAL_SERVICE_ERROR.format(node.id))
         if replace(node, intent=known.intent, version=known.version, failing=known.failing) != known:
             raise Refused(
-                f"node {node.id!r} is described by its service in Consul: change it there; by command only its intent can be changed"
+                f"node {node.id!r} is described by its service in Consul: change it there; commands can change only its intent"
             )
 
 
-def _wanted(patterns: tuple[str, ...]) -> Callable[[str], bool]:
-    """Whether a service is looked at."""
+def _service_filter(patterns: tuple[str, ...]) -> Callable[[str], bool]:
     patterns = patterns or ("*",)
     return lambda name: name != "consul" and any(fnmatchcase(name, pattern) for pattern in patterns)
 
@@ -291,8 +291,8 @@ log = logging.getLogger("nodegate.registry")
 
 
 async def put_one_by_one(registry: Registry, nodes: Sequence[Node]) -> tuple[Node, ...]:
-    """`Registry.put_all` by `put`. What was written is taken back when one fails, and logged where that fails, too."""
-    former = {node.id: node for node in (await registry.read()).nodes}
+    """`Registry.put_all` using `put`. Rolls back if a write fails, and logs a failed rollback."""
+    previous = {node.id: node for node in (await registry.read()).nodes}
     stored: list[Node] = []
     try:
         for node in nodes:
@@ -300,16 +300,16 @@ async def put_one_by_one(registry: Registry, nodes: Sequence[Node]) -> tuple[Nod
             stored.append(written)
     except NodegateError:
         for node in reversed(stored):
-            await _take_back(registry, node, former.get(node.id))
+            await _roll_back(registry, node, previous.get(node.id))
         raise
     return tuple(stored)
 
 
-async def _take_back(registry: Registry, node: Node, former: Node | None) -> None:
+async def _roll_back(registry: Registry, node: Node, previous: Node | None) -> None:
     try:
-        if former is None:
+        if previous is None:
             await registry.delete(node.id, node.version)
         else:
-            await registry.put(replace(former, version=node.version))
+            await registry.put(replace(previous, version=node.version))
     except NodegateError as error:
-        log.warning("%s was written and could not be taken back: %s", node.id, error)
+        log.warning("%s was written and could not be rolled back: %s", node.id, error)

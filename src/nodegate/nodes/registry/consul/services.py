@@ -10,23 +10,23 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from nodegate.common.addresses import host_port, split_host_port, url_port
-from nodegate.common.model import Node, Status, Verdict
+from nodegate.common.model import Node, NodeHealth, Status
 from nodegate.common.ports import Adapter
 from nodegate.common.settings import ProbeSettings, RegistrySettings, Settings
-from nodegate.nodes.fabio.reading import META, OPTION_PATH
+from nodegate.nodes.fabio.instance import META_PREFIX, OPTION_PATH
 from nodegate.nodes.kinds import single_question
-from nodegate.nodes.registry.consul.nodes import RECORD, check_id
+from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, check_id
 
-DIGEST = "nodegate-digest"
+DIGEST_META_KEY = "nodegate-digest"
 """Meta key with a digest of the registration, to detect changes."""
-VERDICT = "_nodegate_verdict:"
-"""Begins the id of the TTL check that carries nodegate's verdict. The underscore sets it apart from the checks
-that nodegate itself reads: a verdict must not confirm itself."""
-LONGEST_META = 512
-"""Characters of a meta value (Consul's own bound)."""
-LONGEST_OUTPUT = 400
-STARTING = 10.0
-"""Seconds that a script check may take beside the probe: Python's start on a busy machine."""
+HEALTH_CHECK_PREFIX = "_nodegate_verdict:"
+"""Id prefix of the TTL check that carries nodegate's health state. The underscore excludes it from the checks that
+nodegate reads, so that a health state cannot confirm itself."""
+MAX_META_CHARS = 512
+"""Consul's limit for a meta value."""
+MAX_OUTPUT_CHARS = 400
+SCRIPT_STARTUP_SECONDS = 10.0
+"""Seconds that a script check may take in addition to the probe, for Python to start on a busy machine."""
 
 STATUSES: Mapping[Status, str] = {
     Status.UP: "passing",
@@ -37,14 +37,12 @@ STATUSES: Mapping[Status, str] = {
 
 
 def service_id(node: Node) -> str:
-    """The service's id on its agent."""
     return f"nodegate-{node.id}"
 
 
 def definition(
     node: Node, adapter: Adapter | None, settings: RegistrySettings, probe: ProbeSettings
 ) -> dict[str, Any]:
-    """The body of `/v1/agent/service/register` for `node`."""
     parts = urlsplit(node.url)
     document: dict[str, Any] = {
         "ID": service_id(node),
@@ -63,35 +61,37 @@ def definition(
 
 
 def with_digest(document: dict[str, Any]) -> dict[str, Any]:
-    """The registration, with what tells whether it has changed in its meta."""
-    document["Meta"][DIGEST] = hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16]
+    """Add a digest of the registration to its meta, to detect changes."""
+    document["Meta"][DIGEST_META_KEY] = hashlib.sha256(
+        json.dumps(document, sort_keys=True).encode()
+    ).hexdigest()[:16]
     return document
 
 
 def _meta(node: Node, scheme: str, path: str) -> dict[str, str]:
     options = {
-        f"{META}{OPTION_PATH if key == 'path' else key}": _option_text(value)
+        f"{META_PREFIX}{OPTION_PATH if key == 'path' else key}": _option_text(value)
         for key, value in node.options.items()
     }
     meta = {
         **{key: text for key, text in options.items() if _fits(key, text)},
-        RECORD: node.id, f"{META}kind": node.kind, f"{META}pool": node.pool, f"{META}scheme": scheme,
+        RECORD_META_KEY: node.id, f"{META_PREFIX}kind": node.kind, f"{META_PREFIX}pool": node.pool, f"{META_PREFIX}scheme": scheme,
     }  # fmt: skip
     if path:
-        meta[f"{META}path"] = path[:LONGEST_META]
+        meta[f"{META_PREFIX}path"] = path[:MAX_META_CHARS]
     return dict(sorted(meta.items())[:60])
 
 
 def _fits(key: str, text: str) -> bool:
-    """Consul takes 64 pairs; names of up to 128 letters, digits, - and _; values of up to 512 characters."""
-    return re.fullmatch(r"[A-Za-z0-9_-]{1,128}", key) is not None and len(text) <= LONGEST_META
+    """Consul allows 64 pairs; names of up to 128 letters, digits, - and _; values of up to 512 characters."""
+    return re.fullmatch(r"[A-Za-z0-9_-]{1,128}", key) is not None and len(text) <= MAX_META_CHARS
 
 
 def _check(
     node: Node, adapter: Adapter | None, settings: RegistrySettings, probe: ProbeSettings
 ) -> dict[str, Any] | None:
     if node.headers or node.key is not None:
-        return None  # Consul would ask without them
+        return None  # Consul's check would not send them
     shared = {
         "CheckID": check_id(service_id(node)),
         "Interval": f"{settings.check_interval:g}s",
@@ -100,30 +100,30 @@ def _check(
     if settings.check == "script":
         return shared | {
             "Name": "nodegate check",
-            "Timeout": f"{probe.timeout + STARTING:g}s",
+            "Timeout": f"{probe.timeout + SCRIPT_STARTUP_SECONDS:g}s",
             "Args": [
                 *settings.check_command, node.url, "--kind", node.kind, "--timeout", f"{probe.timeout:g}",
                 *(() if node.tls_verify else ("--insecure",)),
                 *(word for key, value in sorted(node.options.items()) for word in ("-o", f"{key}={_option_text(value)}")),
             ],
         }  # fmt: skip
-    question = None if adapter is None else single_question(adapter, node)
-    if settings.check == "none" or question is None:
+    request = None if adapter is None else single_question(adapter, node)
+    if settings.check == "none" or request is None:
         return None
-    if question.http2:
-        place = urlsplit(node.url)
+    if request.http2:
+        url = urlsplit(node.url)
         return shared | {
             "Name": f"{node.kind} speaks HTTP/2",
-            "H2PING": host_port(place.hostname or "", url_port(place)),
-            "H2PingUseTLS": place.scheme == "https",
+            "H2PING": host_port(url.hostname or "", url_port(url)),
+            "H2PingUseTLS": url.scheme == "https",
             "TLSSkipVerify": not node.tls_verify,
         }
     return shared | {
         "Name": f"{node.kind} answers",
-        "HTTP": node.url + question.path,
-        "Method": question.method,
-        "Header": {key: [value] for key, value in question.headers.items()},
-        "Body": question.body.decode("utf-8", "replace"),
+        "HTTP": node.url + request.path,
+        "Method": request.method,
+        "Header": {key: [value] for key, value in request.headers.items()},
+        "Body": request.body.decode("utf-8", "replace"),
         "TLSSkipVerify": not node.tls_verify,
     }
 
@@ -132,50 +132,49 @@ def _option_text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def verdict_check(service: str, verdict: Verdict | None, settings: RegistrySettings) -> dict[str, Any]:
-    """The body of `/v1/agent/check/register` for the verdict on the node behind the service with this id."""
-    status, output = verdict_status(verdict)
+def health_check(service: str, health: NodeHealth | None, settings: RegistrySettings) -> dict[str, Any]:
+    """The body of `/v1/agent/check/register` for the TTL check of the service with this id."""
+    status, output = health_status(health)
     return {
-        "ID": f"{VERDICT}{service}", "Name": "nodegate's verdict", "ServiceID": service, "Status": status,
+        "ID": f"{HEALTH_CHECK_PREFIX}{service}", "Name": "nodegate's verdict", "ServiceID": service, "Status": status,
         "Notes": output, "TTL": f"{settings.verdict_ttl:g}s",
     }  # fmt: skip
 
 
-def verdict_status(verdict: Verdict | None) -> tuple[str, str]:
-    """Consul's status and output for a verdict."""
-    if verdict is None:
-        return "critical", "not judged yet"
-    reasons = "; ".join(verdict.reasons)
-    return STATUSES[verdict.status], f"{verdict.status.value}: {reasons}"[:LONGEST_OUTPUT].rstrip(": ")
+def health_status(health: NodeHealth | None) -> tuple[str, str]:
+    if health is None:
+        return "critical", "not evaluated yet"
+    reasons = "; ".join(health.reasons)
+    return STATUSES[health.status], f"{health.status.value}: {reasons}"[:MAX_OUTPUT_CHARS].rstrip(": ")
 
 
-ALIAS = "nodegate-alias"
-"""Meta key of a service that is an additional name of a gateway; its value is the gateway's name."""
+ALIAS_META_KEY = "nodegate-alias"
+"""Meta key of a service that is an alias of a gateway; its value is the gateway's name."""
 
 
 def alias_definitions(
     names: Iterable[str], settings: Settings, gateway: str | None
 ) -> tuple[dict[str, dict[str, Any]], list[str]]:
-    """The additional `names` of a gateway, requested by routes with `register=NAME`: the bodies of
-    `/v1/agent/service/register` by service id, and a sentence for each name that cannot be registered.
+    """Build the gateway's aliases, which routes request with `register=NAME`: the bodies of
+    `/v1/agent/service/register` by service id, and a message for each name that cannot be registered.
 
-    A lookup of NAME in Consul DNS then finds the gateways, which know the route. Each registers the name as a
-    service of its own, whose check follows that of its own service. `gateway` is None where it has none."""
-    cluster, documents, faults = settings.cluster, dict[str, dict[str, Any]](), []
+    A Consul DNS lookup of NAME then finds the gateways, which know the route. Each gateway registers the name as a
+    service whose check mirrors that of the gateway's own service. `gateway` is None if it has no such service."""
+    cluster, documents, errors = settings.cluster, dict[str, dict[str, Any]](), []
     for name in names:
         if gateway is None:
-            faults.append(
+            errors.append(
                 f"register={name}: this gateway registers no service of its own; set cluster.enabled"
             )
         elif name.lower() in {"consul", cluster.service.lower()}:
-            faults.append(
+            errors.append(
                 f"register={name}: this name is taken by Consul or by the gateways; choose another one"
             )
         else:
             key, own = f"{name}-{gateway}", f"{cluster.service}-{gateway}"
             documents[key] = with_digest({
-                "ID": key, "Name": name, "Port": split_host_port(settings.gateway.listen[0])[1], "Meta": {ALIAS: gateway},
+                "ID": key, "Name": name, "Port": split_host_port(settings.gateway.listen[0])[1], "Meta": {ALIAS_META_KEY: gateway},
                 "Checks": [{"CheckID": f"{key}:alias", "Name": "the gateway lives", "AliasService": own}],
                 **({} if cluster.address is None else {"Address": cluster.address}),
             })  # fmt: skip
-    return documents, faults
+    return documents, errors

@@ -1,1 +1,1 @@
-"""The registry of one machine: SQLite in one file, and a copy from which lost nodes come back."""
+"""The single-machine registry: one SQLite file, and a backup from which lost nodes are recovered."""

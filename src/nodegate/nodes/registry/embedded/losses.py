@@ -1,4 +1,4 @@
-"""Nodes that a registry has lost: what it is told of them, and how they are described. Pure."""
+"""Registry data loss: the recovery interface, and the message about lost nodes. Pure."""
 
 from __future__ import annotations
 
@@ -8,38 +8,41 @@ from typing import Protocol
 from nodegate.common.model import Intent, Loss, Node, Source
 from nodegate.common.ports import Registry
 
-NAMED = 5
-"""So many are named in the sentence; the list of nodes has all."""
+MAX_NAMED_NODES = 5
+"""Ids named in the message; the node list shows all."""
 
 
 class Recoverable(Registry, Protocol):
-    """A registry that keeps the nodes that it has lost until somebody decides on them."""
+    """A registry that keeps lost nodes until an operator restores them or confirms the loss."""
 
     async def confirm(self) -> tuple[str, ...]:
-        """Let them go; their ids."""
+        """Drop the lost nodes; return their ids."""
 
     async def restore(self) -> tuple[str, ...]:
-        """Write them back; their ids."""
+        """Write the lost nodes back; return their ids."""
 
 
-def loss_of(nodes: Iterable[str], why: str) -> Loss | None:
-    """The loss of these nodes (by id), None when there are none. `why` is the evidence."""
+def loss_of(nodes: Iterable[str], cause: str) -> Loss | None:
+    """Describe the loss of the nodes with these ids; None if there are none. `cause` is the evidence."""
     lost = tuple(sorted(nodes))
     if not lost:
         return None
-    what = "a node that nobody removed is" if len(lost) == 1 else f"{len(lost)} nodes that nobody removed are"
+    subject = (
+        "a node that nobody removed is" if len(lost) == 1 else f"{len(lost)} nodes that nobody removed are"
+    )
     return Loss(
         nodes=lost,
-        text=f"{why}: {what} not in it and kept as before ({named(lost)}). `nodegate registry restore` writes them back, "
-        "`nodegate registry confirm` lets them go",
+        text=f"{cause}: {subject} missing from it and still in use ({format_ids(lost)}). `nodegate registry restore` writes them back, "
+        "`nodegate registry confirm` drops them",
     )
 
 
-def named(nodes: Sequence[str]) -> str:
-    """The first of these ids, and how many more there are."""
-    return ", ".join(nodes[:NAMED]) + (f" and {len(nodes) - NAMED} more" if len(nodes) > NAMED else "")
+def format_ids(nodes: Sequence[str]) -> str:
+    return ", ".join(nodes[:MAX_NAMED_NODES]) + (
+        f" and {len(nodes) - MAX_NAMED_NODES} more" if len(nodes) > MAX_NAMED_NODES else ""
+    )
 
 
-def matters(record: Node) -> bool:
-    """Whether anything is lost with a record: of a node that others declare it holds what an operator wants."""
+def is_worth_keeping(record: Node) -> bool:
+    """True if losing the record loses information. For a node declared elsewhere it holds only the intent."""
     return record.source in {Source.REGISTRY, Source.DISCOVERED} or record.intent is not Intent.SERVE

@@ -1,9 +1,8 @@
-"""The embedded registry with a backup copy: if its file has lost nodes, they are kept until an operator
-decides.
+"""The embedded registry with a backup: nodes lost from its file are kept until an operator decides.
 
-Beside `registry.db` are `backup-registry.db`, its copy half a second after each change, never one of a
-damaged file; `lost-registry.db`, the nodes that it has lost, until an operator restores them or confirms the
-loss; and `confirmed-registry.db`, those of the last loss that was confirmed."""
+Three files accompany `registry.db`. `backup-registry.db` is copied half a second after each change, never from a
+damaged file. `lost-registry.db` holds lost nodes until an operator restores them or confirms the loss.
+`confirmed-registry.db` holds the nodes of the last confirmed loss."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ from pathlib import Path
 from nodegate.common.errors import Conflict, NotFound, Unavailable
 from nodegate.common.model import Inventory, Node
 from nodegate.common.ports import Clock
-from nodegate.nodes.registry.embedded.losses import loss_of, matters
+from nodegate.nodes.registry.embedded.losses import is_worth_keeping, loss_of
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry, backup_of
 from nodegate.nodes.registry.saver import Saver
 
@@ -36,24 +35,21 @@ class RecoverableRegistry:
         self._path = path.absolute()
         self._clock = clock
         self._file = file = SqliteRegistry(self._path, clock)
-        self.changed, self.put, self.put_all = (
-            file.changed,
-            file.put,
-            file.put_all,
-        )  # a lost node has version 0
+        # A lost node has version 0, so writing it creates it.
+        self.changed, self.put, self.put_all = file.changed, file.put, file.put_all
         self._last: Inventory | None = None
         self._lost: dict[str, Node] = {}
         self._lock = asyncio.Lock()
-        self._copied: int | None = None
-        self._saver = Saver(self._copy, clock)
+        self._backup_index: int | None = None
+        self._saver = Saver(self._back_up, clock)
 
     async def read(self) -> Inventory:
-        """All nodes now, including those that the file has lost."""
+        """Read all nodes, including those that the file has lost."""
         async with self._lock:
             found = await self._file.read()
             await self._compare(found)
-            if self._copied != found.index:
-                self._saver.soon()
+            if self._backup_index != found.index:
+                self._saver.schedule()
             return self._with_lost(found)
 
     async def delete(self, node_id: str, version: int) -> None:
@@ -66,7 +62,7 @@ class RecoverableRegistry:
                     raise
                 if version:
                     raise Conflict(f"node {node_id!r} has version 0 now: the registry has lost it") from None
-                await self._keep_lost(node for node in self._lost.values() if node.id != node_id)
+                await self._set_lost(node for node in self._lost.values() if node.id != node_id)
             await self._file.add(())
 
     async def confirm(self) -> tuple[str, ...]:
@@ -82,17 +78,17 @@ class RecoverableRegistry:
     async def restore(self) -> tuple[str, ...]:
         """Write the lost nodes into the registry again; returns their ids."""
         async with self._lock:
-            back = dict(self._lost)
-        if back:
-            await self._file.add(back.values())
-        return tuple(back)
+            lost = dict(self._lost)
+        if lost:
+            await self._file.add(lost.values())
+        return tuple(lost)
 
     async def close(self) -> None:
-        """Make the last copy and close all files; later calls raise Unavailable. May be called again."""
+        """Make the last backup and close all files; later calls raise Unavailable. Idempotent."""
         await self._saver.finish()
         await self._file.close()
 
-    # What was lost
+    # Lost nodes
 
     async def _compare(self, found: Inventory) -> None:
         """Compare the file's nodes with the last known ones, and keep those that it has lost."""
@@ -101,40 +97,40 @@ class RecoverableRegistry:
             if self._sibling("lost").exists():
                 async with self._opened(self._sibling("lost")) as file:
                     self._lost = _without_version((await file.read()).nodes)
-            before = await self._read_copy(found)
+            before = await self._read_backup(found)
         present = {node.id for node in found.nodes}
         if before is not None and found.index < before.index:
-            self._copied = None
-            missing = [node for node in before.nodes if node.id not in present and matters(node)]
+            self._backup_index = None
+            missing = [node for node in before.nodes if node.id not in present and is_worth_keeping(node)]
             if missing:
-                await self._keep_lost([*missing, *self._lost.values()])
+                await self._set_lost([*missing, *self._lost.values()])
         if self._lost.keys() & present:
-            await self._keep_lost(node for node in self._lost.values() if node.id not in present)
+            await self._set_lost(node for node in self._lost.values() if node.id not in present)
         self._last = found
 
     def _with_lost(self, found: Inventory) -> Inventory:
         if not self._lost:
             return found
         nodes = {node.id: node for node in found.nodes} | self._lost
-        why = f"registry {self._path} is a new file, or an old copy"
+        cause = f"registry {self._path} is a new file, or an old copy"
         ordered = tuple(nodes[node_id] for node_id in sorted(nodes))
-        return replace(found, nodes=ordered, loss=loss_of(self._lost, why))
+        return replace(found, nodes=ordered, loss=loss_of(self._lost, cause))
 
-    async def _read_copy(self, found: Inventory) -> Inventory | None:
+    async def _read_backup(self, found: Inventory) -> Inventory | None:
         """The inventory of the backup copy, None when there is none or it is not newer than `found`."""
         path = backup_of(self._path)
         if not path.exists():
             return None
         try:
             async with self._opened(path) as copy:
-                self._copied = await copy.changed(-1)
-                return await copy.read() if found.index < self._copied else None
+                self._backup_index = await copy.changed(-1)
+                return await copy.read() if found.index < self._backup_index else None
         except Unavailable as error:
             log.warning("%s", error)
             return None
 
-    async def _keep_lost(self, nodes: Iterable[Node]) -> None:
-        """These nodes are lost and no others, also for the next start."""
+    async def _set_lost(self, nodes: Iterable[Node]) -> None:
+        """Replace the set of lost nodes, and persist it for the next start."""
         lost, path = _without_version(nodes), self._sibling("lost")
         if lost:
             with tempfile.TemporaryDirectory(dir=path.parent, prefix=f".{path.name}-") as folder:
@@ -156,11 +152,11 @@ class RecoverableRegistry:
     def _sibling(self, what: str) -> Path:
         return self._path.with_name(f"{what}-{self._path.name}")
 
-    async def _copy(self) -> None:
-        if self._last is not None and self._copied != self._last.index:
+    async def _back_up(self) -> None:
+        if self._last is not None and self._backup_index != self._last.index:
             index = self._last.index
             await self._file.copy(backup_of(self._path))
-            self._copied = index
+            self._backup_index = index
 
 
 def _without_version(nodes: Iterable[Node]) -> dict[str, Node]:

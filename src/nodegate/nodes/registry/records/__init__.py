@@ -1,4 +1,4 @@
-"""A node as a document: what operators write, what registries store, what is imported and exported. Pure.
+"""Node documents: what operators write, registries store, and commands import and export. Pure.
 
-One strict model for all of them: unknown fields are faults, and nothing is converted in silence (`"100"` is
-no weight). Only `lists` takes what people and other tools write, in their words."""
+All share one strict model: unknown fields are errors, and values are never coerced (`"100"` is not a weight). Only
+`lists` accepts the formats and field names of other tools."""

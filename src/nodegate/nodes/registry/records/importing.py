@@ -1,7 +1,6 @@
-"""What importing a list of nodes comes to, and lists as `nodes export` writes them. Pure.
+"""Plans the import of a node list, and formats lists for `nodes export`. Pure.
 
-`json` has every field, `toml` the tables of nodegate.toml, `plain` a line `KIND URL` for each node: all else
-has its default."""
+`json` has every field, `toml` the tables of nodegate.toml, and `plain` only a `KIND URL` line per node."""
 
 from __future__ import annotations
 
@@ -28,17 +27,17 @@ _DECLARED = {
 
 
 class ImportStatus(StrEnum):
-    """What becomes of one node of a list."""
+    """The outcome of importing one node."""
 
     ADDED = "added"
     UPDATED = "updated"
     UNCHANGED = "unchanged"
-    DIFFERS = "differs"  # known, not the same, and left alone
+    DIFFERS = "differs"  # exists with other values, and is not updated
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
-    """One node of a list: as it is to be, `former` as it is (None: it is new), and the fields that differ."""
+class ImportStep:
+    """The import of one node: its new state, its `former` state (None if it is new), and the fields that differ."""
 
     outcome: ImportStatus
     node: Node
@@ -47,7 +46,6 @@ class Step:
 
     @property
     def writes(self) -> bool:
-        """Whether the registry gets something."""
         return self.outcome in {ImportStatus.ADDED, ImportStatus.UPDATED}
 
 
@@ -57,40 +55,39 @@ def import_steps(
     settings: Settings,
     *,
     update: bool,
-) -> tuple[Step, ...]:
-    """A step for each of `nodes`, in their order. Known nodes are changed only with `update`.
+) -> tuple[ImportStep, ...]:
+    """Plan one step for each of `nodes`, in order. Existing nodes are changed only with `update`.
 
-    A node is known by its id or, where the list says none, by its URL. What the list does not say of it stays.
-    Raises BadDocument with the faults of all nodes that cannot be taken, by their place: `nodes[3].kind`.
-    """
+    Nodes are matched by id or, if the list has none, by URL. Fields that the list omits keep their values. Raises
+    BadDocument with the errors of all invalid nodes, keyed by path: `nodes[3].kind`."""
     by_id = {node.id: node for node in inventory.nodes}
     by_url = {node.url: node for node in inventory.nodes}
     document = Document(file="list", data={}, lines={})
-    steps: list[Step] = []
+    steps: list[ImportStep] = []
     faults: list[Fault] = []
     for number, given in enumerate(nodes):
         node = given.node()
         known = by_id.get(node.id) or (by_url.get(node.url) if given.id is None else None)
         if known is None:
             faults += kind_faults(node, document, ("nodes", number))
-            steps.append(Step(outcome=ImportStatus.ADDED, node=node))
+            steps.append(ImportStep(outcome=ImportStatus.ADDED, node=node))
             continue
         try:
-            steps.append(_revised(known, given, update=update))
+            steps.append(_update_step(known, given, update=update))
         except BadDocument as error:
             faults += [_at(number, fault) for fault in error.faults]
-            steps.append(Step(outcome=ImportStatus.UNCHANGED, node=known))
-    faults += _misfits(steps, inventory, settings)
+            steps.append(ImportStep(outcome=ImportStatus.UNCHANGED, node=known))
+    faults += _pool_conflicts(steps, inventory, settings)
     if faults:
         raise BadDocument(faults)
     return tuple(steps)
 
 
-def _revised(known: Node, given: NodeDocument, *, update: bool) -> Step:
-    """What becomes of a node that is there. Raises BadDocument."""
+def _update_step(known: Node, given: NodeDocument, *, update: bool) -> ImportStep:
+    """Plan the step for an existing node. Raises BadDocument."""
     before, wanted = document_of(known), document_of(given.node())
     if known.key is not None and given.key == known.secret.value:
-        wanted["key"] = known.key  # it was typed again
+        wanted["key"] = known.key  # the same key, given literally
     defaults = {name: field.default for name, field in NodeDocument.model_fields.items()}
     changes: dict[str, Any] = {
         name: value
@@ -101,7 +98,7 @@ def _revised(known: Node, given: NodeDocument, *, update: bool) -> Step:
         changes.setdefault("intent", wanted["intent"])
     names = tuple(name for name in FIELDS if name in changes)
     if not changes or not update:
-        return Step(
+        return ImportStep(
             outcome=ImportStatus.DIFFERS if changes else ImportStatus.UNCHANGED,
             node=known,
             former=known,
@@ -109,15 +106,15 @@ def _revised(known: Node, given: NodeDocument, *, update: bool) -> Step:
         )
     if known.source is not Source.REGISTRY and names != ("intent",):
         raise BadDocument.at("list", f"{_DECLARED[known.source]}: change it there", key=names[0])
-    return Step(outcome=ImportStatus.UPDATED, node=revise(known, changes), former=known, changes=names)
+    return ImportStep(outcome=ImportStatus.UPDATED, node=revise(known, changes), former=known, changes=names)
 
 
-def _misfits(steps: Sequence[Step], inventory: Inventory, settings: Settings) -> list[Fault]:
-    """Nodes that cannot join their pool as it is, or as the list would make it."""
-    coming = {step.node.id: step.node for step in steps if step.writes}
-    before = replace(inventory, nodes=tuple(node for node in inventory.nodes if node.id not in coming))
-    after = replace(before, nodes=(*before.nodes, *coming.values()))
-    judged: dict[tuple[str, str], Fault | None] = {}
+def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings: Settings) -> list[Fault]:
+    """Errors for nodes that cannot join their pool, either as it is or after the import."""
+    incoming = {step.node.id: step.node for step in steps if step.writes}
+    before = replace(inventory, nodes=tuple(node for node in inventory.nodes if node.id not in incoming))
+    after = replace(before, nodes=(*before.nodes, *incoming.values()))
+    checked: dict[tuple[str, str], Fault | None] = {}
     first: dict[str, int] = {}
     faults = []
     for number, step in enumerate(steps):
@@ -125,13 +122,13 @@ def _misfits(steps: Sequence[Step], inventory: Inventory, settings: Settings) ->
             continue
         node = step.node
         if (other := first.setdefault(node.id, number)) != number:
-            words = f"the node {node.id!r} is meant by nodes[{other}] too"
-            faults.append(_at(number, Fault(file="list", line=None, key="id", message=words)))
-        place = (node.pool, node.kind)
-        if place not in judged:  # nodes of one pool and kind fit all or none
+            message = f"the node {node.id!r} is also matched by nodes[{other}]"
+            faults.append(_at(number, Fault(file="list", line=None, key="id", message=message)))
+        group = (node.pool, node.kind)
+        if group not in checked:  # nodes of the same pool and kind share one result
             unnamed = replace(node, id="")  # so that `after` has the node itself among the others
-            judged[place] = conflicts(node, before, settings) or conflicts(unnamed, after, settings)
-        if (fault := judged[place]) is not None:
+            checked[group] = conflicts(node, before, settings) or conflicts(unnamed, after, settings)
+        if (fault := checked[group]) is not None:
             faults.append(_at(number, fault))
     return faults
 
@@ -151,28 +148,27 @@ _DEFAULTS: Mapping[str, object] = {
 
 
 def format_of(filename: str) -> Format:
-    """The format that a file's name stands for: `.json`, `.toml`, plain for any other."""
+    """The format for a file name: `.json`, `.toml`, otherwise plain."""
     suffix = filename.lower().rpartition(".")[2]
     return "json" if suffix == "json" else "toml" if suffix == "toml" else "plain"
 
 
 def format_nodes(nodes: Iterable[Node], format: Format) -> str:
-    """The nodes as text that `read_list` reads back: the same, but for source and version, in JSON and
-    TOML; kind and URL alone in the plain format."""
+    """Format the nodes for `read_list`. JSON and TOML keep all but source and version; plain only kind and URL."""
     documents = [document_of(node) for node in nodes]
     if format == "toml":
         text = tomlkit.dumps({"nodes": list(map(_without_defaults, documents))})
         return text.replace("\n\n[nodes.", "\n[nodes.")
     if format == "plain":
         return "".join(f"{document['kind']} {document['url']}\n" for document in documents)
-    whole = [
+    complete = [
         document | {name: _DEFAULTS[name] for name in _DEFAULTS if name not in document}
         for document in documents
     ]
-    return json.dumps({"nodes": whole}, ensure_ascii=False, allow_nan=False, indent=2) + "\n"
+    return json.dumps({"nodes": complete}, ensure_ascii=False, allow_nan=False, indent=2) + "\n"
 
 
 def _without_defaults(document: dict[str, Any]) -> dict[str, Any]:
-    """As an operator would write it, options at the end."""
+    """Omit default values and put the options last, as an operator would."""
     written = {name: value for name, value in document.items() if value != _DEFAULTS.get(name)}
     return written | ({"options": written.pop("options")} if "options" in written else {})

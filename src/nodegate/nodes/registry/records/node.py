@@ -1,4 +1,4 @@
-"""One node as operators write it: checked as a whole, made new, or revised; and as registries store it."""
+"""The node document: validation, creation and updates, and the record that registries store."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pydantic import AfterValidator, ConfigDict, Field, ValidationError, field_v
 
 from nodegate.common.documents import Document, KeyPath, faults_of, validate
 from nodegate.common.errors import BadDocument, Fault, Malformed
-from nodegate.common.kind_names import no_kind
+from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model import Intent, Node, Provider, Source, provider_of
 from nodegate.common.settings import Name, ProviderSettings, Scalar, Settings
 from nodegate.common.settings.nodes import KEY, NodeSettings
@@ -21,14 +21,13 @@ from nodegate.nodes.kinds import adapters, option_faults
 from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.records.strictjson import strict_json
 
-# What the kind's options and the meaning of the URL depend on; a change of anything else needs no check
-# by the kind, so that a node with an outdated option can still be drained.
+# Only changes to these fields are validated by the kind, so that a node with an outdated option can still be drained.
 _KIND_FIELDS = frozenset({"kind", "url", "options"})
 _UNCHANGEABLE = frozenset({"id"})
 
 
 def _checked_ip(text: str) -> str:
-    """An IP address in its usual spelling, without zone."""
+    """Validate and normalise an IP address; zones are not allowed."""
     try:
         address = ip_address(text)
     except ValueError as error:
@@ -42,7 +41,7 @@ IpAddress = Annotated[str, AfterValidator(_checked_ip)]
 
 
 class NodeDocument(NodeSettings):
-    """A node as operators write it: as in the file, and what only commands say. `address`: see `Node`."""
+    """A node as operators write it: the fields of nodegate.toml, plus those that only commands set."""
 
     model_config = ConfigDict(strict=True)
 
@@ -54,47 +53,55 @@ class NodeDocument(NodeSettings):
     @field_validator("options")
     @classmethod
     def _is_text(cls, options: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
-        """JSON can spell halves of characters; no file, log or terminal could show them."""
+        """Reject lone surrogates: JSON can encode them, but no file, log or terminal can show them."""
         for text in (text for pair in options.items() for text in pair if isinstance(text, str)):
             if any("\ud800" <= character <= "\udfff" for character in text):
                 raise ValueError(f"{text!r} is not text")
         return options
 
     def node(self, **others: Any) -> Node:
-        """The value that this document describes; `others` are what it does not say, such as the version."""
+        """Build the node; `others` are fields that the document lacks, such as the version."""
         return _node(self, **others)
 
 
 class TextNodeDocument(NodeDocument):
-    """A node as other programs write it: every value may be text."""
+    """A node as other programs write it: any value may be a string."""
 
     model_config = ConfigDict(strict=False, coerce_numbers_to_str=True)
 
 
-_OF_NODE = tuple(field.name for field in fields(Node))
-FIELDS = tuple(name for name in _OF_NODE if name in NodeDocument.model_fields)
-"""What an operator can write of a node, in the order in which it is shown."""
-_LATER: Mapping[str, object] = {"address": None, "tier": 1, "provider": None, "headers": {}, "key": None}
-"""Fields that are left out where they say nothing, so that a nodegate that does not know them yet can read the record."""
+_NODE_FIELDS = tuple(field.name for field in fields(Node))
+FIELDS = tuple(name for name in _NODE_FIELDS if name in NodeDocument.model_fields)
+"""The fields that an operator can set, in display order."""
+_NEWER_FIELDS: Mapping[str, object] = {
+    "address": None,
+    "tier": 1,
+    "provider": None,
+    "headers": {},
+    "key": None,
+}
+"""Fields that are omitted at their defaults, so that an older nodegate can read the record."""
 
 
 def _node(given: NodeSettings, **others: Any) -> Node:
-    members = {name: getattr(given, name) for name in _OF_NODE if name in type(given).model_fields}
+    values = {name: getattr(given, name) for name in _NODE_FIELDS if name in type(given).model_fields}
     provider = None if given.provider is None else provider_of(given.provider.model_dump())
-    return Node(**members | {"id": given.node_id, "provider": provider} | others)
+    return Node(**values | {"id": given.node_id, "provider": provider} | others)
 
 
 def document_of(node: Node) -> dict[str, Any]:
-    """All that an operator can write of the node."""
     document = {name: getattr(node, name) for name in FIELDS}
     document |= {"intent": node.intent.value, "options": dict(node.options), "headers": dict(node.headers)}
     if node.provider is not None:
-        document["provider"] = _written(node.provider)
-    return {name: value for name, value in document.items() if name not in _LATER or value != _LATER[name]}
+        document["provider"] = _provider_document(node.provider)
+    return {
+        name: value
+        for name, value in document.items()
+        if name not in _NEWER_FIELDS or value != _NEWER_FIELDS[name]
+    }
 
 
-def _written(provider: Provider) -> dict[str, Any]:
-    """Only what it says."""
+def _provider_document(provider: Provider) -> dict[str, Any]:
     return ProviderSettings(**asdict(provider)).model_dump(mode="json", exclude_defaults=True)
 
 
@@ -104,7 +111,7 @@ def new_node(
     file: str = "node",
     model: type[NodeDocument] = NodeDocument,
 ) -> Node:
-    """The node that `fields` of `model` describe. Raises BadDocument with every fault in `file`."""
+    """Validate `fields` against `model` and build the node. Raises BadDocument with all errors, located in `file`."""
     document = Document(file=file, data=dict(fields), lines={})
     node = validate(model, document).node()
     if faults := kind_faults(node, document):
@@ -113,11 +120,10 @@ def new_node(
 
 
 def revise(node: Node, changes: Mapping[str, object]) -> Node:
-    """`node` with `changes` to its fields; `options` are replaced as a whole, source and version stay. Raises
-    BadDocument with the key of every fault, also for a change of the id."""
+    """Apply `changes`, replacing all `options`, keeping source and version. Raises BadDocument, also for a new id."""
     before = document_of(node)
     if "url" in changes:
-        before.pop("address", None)  # it belonged to the old one
+        before.pop("address", None)  # it belonged to the old URL
         if KEY not in str(changes["url"]) and KEY not in str(changes.get("headers", node.headers)):
             before.pop("key", None)
     document = Document(file="node", data={**before, **changes}, lines={})
@@ -140,25 +146,24 @@ def revise(node: Node, changes: Mapping[str, object]) -> Node:
 
 
 def kind_faults(node: Node, document: Document, key: KeyPath = ()) -> list[Fault]:
-    """What the node's kind finds wrong; `key` is where in the document the node stands."""
+    """The errors that the node's kind finds; `key` is the node's path in the document."""
     adapter = adapters().get(node.kind)
     if adapter is None:
-        return [document.fault((*key, "kind"), no_kind(node.kind, adapters()))]
+        return [document.fault((*key, "kind"), unknown_kind_message(node.kind, adapters()))]
     try:
-        sentences = option_faults(adapter, node)
+        messages = option_faults(adapter, node)
     except Malformed:
-        return []  # not known; the node is down, and its reason says why
+        return []  # cannot be checked; the node is down, and its reason explains why
     faults = []
-    for sentence in sentences:
-        option = _option_named_first(sentence, node.options)
-        words = sentence[len(option) :].lstrip(" :") if option else sentence
-        faults.append(document.fault((*key, "options", *([option] if option else [])), words))
+    for message in messages:
+        option = _option_named_first(message, node.options)
+        detail = message[len(option) :].lstrip(" :") if option else message
+        faults.append(document.fault((*key, "options", *([option] if option else [])), detail))
     return faults
 
 
 def declared_nodes(settings: Settings, document: Document | None = None) -> tuple[Node, ...]:
-    """The nodes of `[[nodes]]`, source FILE. Raises BadDocument for unknown kinds and options that the kind
-    does not take; the faults have lines when the `document` that the settings came from is given."""
+    """`[[nodes]]`, with source FILE. Raises BadDocument for unknown kinds and options, with lines from `document`."""
     origin = document or Document(file="nodegate.toml", data={}, lines={})
     nodes = tuple(_node(declared, source=Source.FILE) for declared in settings.nodes)
     faults = [
@@ -169,17 +174,17 @@ def declared_nodes(settings: Settings, document: Document | None = None) -> tupl
     return nodes
 
 
-def _option_named_first(sentence: str, options: Iterable[str]) -> str:
-    """The option that a kind's finding is about: a declared one if it begins with it, else its first word."""
+def _option_named_first(message: str, options: Iterable[str]) -> str:
+    """The option that a kind's error is about: the declared one that it starts with, or else its first word."""
     declared = [
-        name for name in options if name and re.match(rf"{re.escape(name)}(?![A-Za-z0-9_-])", sentence)
+        name for name in options if name and re.match(rf"{re.escape(name)}(?![A-Za-z0-9_-])", message)
     ]
-    first = re.match(r"[a-z][a-z0-9_]*(?=[: ])", sentence)
+    first = re.match(r"[a-z][a-z0-9_]*(?=[: ])", message)
     return max(declared, key=len) if declared else first.group() if first else ""
 
 
 RECORD_FORMAT = 1
-"""Version of the stored record; a record with another one is a fault, never guessed at."""
+"""Version of the stored record; any other version is an error."""
 
 
 class _NodeRecord(NodeDocument):
@@ -192,23 +197,23 @@ class _NodeRecord(NodeDocument):
 
 
 def write_record(node: Node) -> str:
-    """As JSON, without the version. Raises BadDocument for what `read_record` would not take."""
+    """Serialise as JSON, without the version. Raises BadDocument for what `read_record` would reject."""
     record = {"format": RECORD_FORMAT, **document_of(node), "source": node.source.value}
-    if node.by_owner:  # else left out, so that a nodegate that does not know it yet can read the record
+    if node.by_owner:  # otherwise omitted, so that an older nodegate can read the record
         record["by_owner"] = True
     validate(_NodeRecord, Document(file=f"node {node.id!r}", data=record, lines={}))
     return json.dumps(record, ensure_ascii=True, allow_nan=False, separators=(",", ":"))
 
 
 def read_record(text: str | bytes, *, node_id: str, version: int) -> Node:
-    """The node of a record. Raises Malformed with a sentence that names it and its wrong fields."""
+    """Parse a record. Raises Malformed, naming the node and its invalid fields."""
     name = f"record of node {node_id!r} (version {version})"
     try:
         data = strict_json(text)
     except ValueError as error:
         raise Malformed(f"{name}: {error}") from error
     if not isinstance(data, dict):
-        raise Malformed(f"{name}: it is no JSON object")
+        raise Malformed(f"{name}: not a JSON object")
     if isinstance(data.get("format"), int) and data["format"] > RECORD_FORMAT:
         raise Malformed(
             f"{name}: written by a newer nodegate (format {data['format']}, this one knows {RECORD_FORMAT})"
@@ -217,8 +222,10 @@ def read_record(text: str | bytes, *, node_id: str, version: int) -> Node:
         record = _NodeRecord.model_validate(data)
     except ValidationError as error:
         found = faults_of(error, Document(file="", data=data, lines={}))
-        words = "; ".join(f"{fault.key}: {fault.message}" if fault.key else fault.message for fault in found)
-        raise Malformed(f"{name}: {words}") from error
+        details = "; ".join(
+            f"{fault.key}: {fault.message}" if fault.key else fault.message for fault in found
+        )
+        raise Malformed(f"{name}: {details}") from error
     if record.id != node_id:
         raise Malformed(f"{name}: id: it says {record.id!r}")
     return record.node(version=version)
@@ -227,7 +234,7 @@ def read_record(text: str | bytes, *, node_id: str, version: int) -> Node:
 def read_records(
     records: Mapping[str, tuple[str | bytes, int]], memo: Memo[str, Node | str]
 ) -> tuple[tuple[Node, ...], tuple[str, ...]]:
-    """The nodes of stored records (text and version by id), and a sentence for each one that cannot be understood."""
+    """Parse stored records (JSON and version by id) into nodes, with a message for each invalid one."""
 
     def read(node_id: str, text: str | bytes, version: int) -> Node | str:
         try:
@@ -241,8 +248,8 @@ def read_records(
     )
 
 
-def why_conflict(node_id: str, found: int, expected: int) -> str:
-    """Why a record cannot be written whose version is `found` and not `expected`; 0: there is none."""
+def conflict_message(node_id: str, found: int, expected: int) -> str:
+    """Explain a version mismatch; version 0 means that the record does not exist."""
     if not found:
         return f"node {node_id!r} was deleted meanwhile (it had version {expected})"
     if not expected:

@@ -1,4 +1,4 @@
-"""What makes a node fit its pool."""
+"""Pool membership rules: one kind per pool, duplicate nodes, and default paths and routes."""
 
 from __future__ import annotations
 
@@ -11,23 +11,22 @@ from nodegate.common.errors import Fault
 from nodegate.common.model import Intent, Inventory, Node, Source
 from nodegate.common.settings import Settings, routes_of
 
-_MOST = 1_000_000
-"""Nodes of a registry that one of nodegate.toml outvotes."""
+_FILE_NODE_VOTES = 1_000_000
+"""The vote of a node in nodegate.toml; a registry node has 1."""
 
 
 def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str = "node") -> Fault | None:
     """Why `node` cannot join its pool, None if it can.
 
-    A pool holds one kind, because HAProxy may send a request to any of its nodes; and a pool that only this
-    node brings into being must not claim a route that has an owner. A known node with the same pool, kind and
-    URL is not asked again."""
+    A pool holds one kind, because HAProxy may send a request to any of its nodes. A pool that this node would create
+    must not claim another pool's route. An existing node with the same pool, kind and URL is not checked again."""
     others = [other for other in inventory.nodes if other.id != node.id]
     known = next((other for other in inventory.nodes if other.id == node.id), None)
     if known is not None and (known.pool, known.kind, known.url) == (node.pool, node.kind, node.url):
         return None
     pool = settings.pool(node.pool)
     kinds = Counter(other.kind for other in others if other.pool == node.pool)
-    # Of several kinds that of most nodes: `of_one_kind` leaves out the rest.
+    # In a mixed pool, use the majority's kind: `enforce_pool_kinds` drops the other nodes.
     kind = pool.kind or max(kinds, key=kinds.__getitem__, default=None)
     if kind is not None and kind != node.kind:
         return _fault(
@@ -43,30 +42,30 @@ def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str
     return None
 
 
-def place_in_pool(node: Node) -> Hashable:
-    """What makes two names one node. Another key is another account; so may other headers be."""
+def endpoint_key(node: Node) -> Hashable:
+    """The key under which two ids are the same node. A different API key, or headers, may mean another account."""
     return (
         node.pool, url_host_port(node.url), url_path(node.url).rstrip("/"), node.address,
         node.secret.value or node.key, frozenset(node.headers.items()),
     )  # fmt: skip
 
 
-def names_by_place(nodes: Iterable[Node]) -> dict[Hashable, list[str]]:
-    """The ids of `nodes` by `place_in_pool`, without those that leave."""
+def ids_by_endpoint(nodes: Iterable[Node]) -> dict[Hashable, list[str]]:
+    """The ids of `nodes` by `endpoint_key`, except those being removed."""
     names: dict[Hashable, list[str]] = {}
     for node in nodes:
         if node.intent is not Intent.REMOVE:
-            names.setdefault(place_in_pool(node), []).append(node.id)
+            names.setdefault(endpoint_key(node), []).append(node.id)
     return names
 
 
 def upstream_paths(nodes: Iterable[Node], before: Mapping[str, str]) -> dict[str, str]:
-    """The usual path of each pool's nodes, which costs nothing: that of nodegate.toml's nodes, else of most. As long as
-    some node has the one of `before` it stays, because another one takes a reload."""
+    """Each pool's default upstream path, which adds no cost per request: that of nodegate.toml's nodes, or else the
+    most common. The path in `before` is kept while any node has it, because changing it needs a reload."""
     counts: dict[str, Counter[str]] = {}
     for node in nodes:
-        if node.key is None:  # else its path is its own
-            weight = _MOST if node.source is Source.FILE else 1
+        if node.key is None:  # a node with a key always has its own path
+            weight = _FILE_NODE_VOTES if node.source is Source.FILE else 1
             counts.setdefault(node.pool, Counter())[url_path(node.url)] += weight
     return {
         pool: before[pool] if before.get(pool) in paths else max(sorted(paths), key=paths.__getitem__)
@@ -74,16 +73,15 @@ def upstream_paths(nodes: Iterable[Node], before: Mapping[str, str]) -> dict[str
     }
 
 
-def of_one_kind(
+def enforce_pool_kinds(
     inventory: Inventory, settings: Settings, before: Mapping[str, str], known: Container[str]
 ) -> tuple[Inventory, dict[str, str]]:
-    """The inventory without nodes that are not of their pool's kind, each with a fault, and the kinds by pool.
+    """Drop nodes that are not of their pool's kind, each with an error; return the inventory and the kinds by pool.
 
-    Whoever registers a service elsewhere may name any kind and any pool. A pool's kind decides which firewall stands
-    before it and how its nodes are compared, so no newcomer may change it. In this order it is the one that the
-    settings say, that nodegate.toml's nodes have, that is `known` at all, that the pool had `before`, that the
-    registry's own nodes have, that most nodes have. Nodes that are being removed stay: they do not serve.
-    """
+    An externally registered service can name any kind and pool. A pool's kind determines its firewall and how its
+    nodes are compared, so a new node must not change it. In order of precedence, the kind is the one that is in the
+    settings, that nodegate.toml's nodes have, that is `known`, that the pool had `before`, that the registry's own
+    nodes have, or that most nodes have. Nodes being removed are kept, since they do not serve."""
     seen: dict[str, Counter[str]] = {}
     for node in inventory.nodes:
         seen.setdefault(node.pool, Counter())[node.kind] += 1
@@ -101,16 +99,16 @@ def of_one_kind(
             for kind, count in seen[pool].items()
         }  # fmt: skip
         kinds[pool] = settings.pool(pool).kind or ranks[min(ranks)]
-    strangers = [
+    mismatched = [
         node for node in inventory.nodes if node.kind != kinds[node.pool] and node.intent is not Intent.REMOVE
     ]
     faults = (
         f"node {node.id!r}: pool {node.pool!r} holds {kinds[node.pool]} nodes, this one is {node.kind}; "
-        "it is left out. Give it another pool"
-        for node in strangers
+        "it is ignored. Give it another pool"
+        for node in mismatched
     )
-    out = {node.id for node in strangers}
-    fitting = tuple(node for node in inventory.nodes if node.id not in out)
+    dropped = {node.id for node in mismatched}
+    fitting = tuple(node for node in inventory.nodes if node.id not in dropped)
     return replace(inventory, nodes=fitting, faults=(*inventory.faults, *faults)), {**before, **kinds}
 
 
@@ -119,7 +117,7 @@ def _fault(file: str, key: str, message: str) -> Fault:
 
 
 def _owned_route(pool: str, present: set[str], settings: Settings) -> tuple[str, str] | None:
-    """A route that `pool` would claim by its default and that another pool has, with that pool's name."""
+    """A default route of `pool` that another pool already has, with that pool's name."""
     if pool in present or pool in settings.pools:
         return None
     wanted = routes_of(pool, settings.pool(pool))

@@ -1,4 +1,4 @@
-"""JSON with one meaning."""
+"""Strict JSON parsing."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ import json
 
 
 def strict_json(text: str | bytes) -> object:
-    """JSON without what parsers disagree about: duplicate names, NaN, bottomless nesting. Raises ValueError."""
+    """Parse JSON, rejecting what parsers disagree on: duplicate keys, NaN, excessive nesting. Raises ValueError."""
 
     def unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
-        members = dict(pairs)
-        if len(members) < len(pairs):
+        fields = dict(pairs)
+        if len(fields) < len(pairs):
             names = [name for name, _ in pairs]
-            twice = next(name for name in names if names.count(name) > 1)
-            raise ValueError(f"the key {twice!r} stands there twice")
-        return members
+            duplicate = next(name for name in names if names.count(name) > 1)
+            raise ValueError(f"the key {duplicate!r} appears twice")
+        return fields
 
     def refused(word: str) -> object:
         raise ValueError(f"{word} is not JSON")

@@ -1,2 +1,2 @@
-"""The registry that gateways keep together, each with a whole copy. `keys` has a gateway's copy, how two copies become the same, and
-the nodes in them; `nodegate.gateway.cluster.replication` brings them from gateway to gateway."""
+"""The replicated registry, of which every gateway has a full copy. `keys` has the local copy, the merge rule and the
+nodes; `nodegate.gateway.cluster.replication` exchanges changes between gateways."""

@@ -1,1 +1,1 @@
-"""The source `kubernetes://NAMESPACE`, and a client of the API, also for `nodegate.gateway.cluster.lease`."""
+"""The source `kubernetes://NAMESPACE`, and the API client that `nodegate.gateway.cluster.lease` also uses."""

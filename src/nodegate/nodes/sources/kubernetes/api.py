@@ -1,4 +1,4 @@
-"""A client of Kubernetes' API, with the rights of this pod or of a kubeconfig, and its failures in words."""
+"""Kubernetes API client, with the credentials of this pod's service account or of a kubeconfig."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ import yaml
 
 from nodegate.common.addresses import bracketed
 from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
-from nodegate.nodes.consul.client import reason_of
+from nodegate.nodes.consul.client import describe_error
 
-ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-"""Where each pod has its own rights."""
+SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+"""Where each pod has its service account's credentials."""
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The API at `server`. Of `token` and `token_file` at most one is set."""
+    """Connection settings for the API at `server`. At most one of `token` and `token_file` is set."""
 
     server: str
     tls: ssl.SSLContext | bool
@@ -36,7 +36,7 @@ class Access:
     tls_name: str | None = None
 
     def headers(self) -> dict[str, str]:
-        """For one request: tokens are renewed while a program runs. Raises Unavailable."""
+        """Headers for one request; the token file is re-read because tokens rotate. Raises Unavailable."""
         token = self.token
         if self.token_file is not None:
             try:
@@ -47,37 +47,37 @@ class Access:
 
 
 def find_access(kubeconfig: str, context: str, environ: Mapping[str, str]) -> Access:
-    """By the file `kubeconfig` if one is named, else by $KUBECONFIG, as this pod, or by ~/.kube/config. Raises Unavailable."""
+    """Use the first of: `kubeconfig`, $KUBECONFIG, the pod's service account, ~/.kube/config. Raises Unavailable."""
     named = kubeconfig or environ.get("KUBECONFIG", "").partition(os.pathsep)[0]
-    usual = Path(environ.get("HOME", "/")) / ".kube/config"
+    default = Path(environ.get("HOME", "/")) / ".kube/config"
     host = environ.get("KUBERNETES_SERVICE_HOST")
     try:
         if not named and host:
             port = environ.get("KUBERNETES_SERVICE_PORT", "443")
-            tls = _context(cafile=str(ACCOUNT / "ca.crt"))
-            return Access(f"https://{bracketed(host)}:{port}", tls, token_file=ACCOUNT / "token")
-        if not named and not usual.exists():
+            tls = _context(cafile=str(SERVICE_ACCOUNT_DIR / "ca.crt"))
+            return Access(f"https://{bracketed(host)}:{port}", tls, token_file=SERVICE_ACCOUNT_DIR / "token")
+        if not named and not default.exists():
             raise Unavailable(
-                f"there is no way to Kubernetes: this is no pod, and neither `kubeconfig` nor {usual} is there"
+                f"no Kubernetes credentials: not running in a pod, `kubeconfig` is not set, and {default} does not exist"
             )
-        return _by_kubeconfig(Path(named or usual), context)
-    except OSError as error:  # ssl.SSLError is one, too
-        place = named or (ACCOUNT if host else usual)
-        raise Unavailable(f"{place}: {error.strerror or error}") from error
+        return _load_kubeconfig(Path(named or default), context)
+    except OSError as error:  # includes ssl.SSLError
+        path = named or (SERVICE_ACCOUNT_DIR if host else default)
+        raise Unavailable(f"{path}: {error.strerror or error}") from error
 
 
-def _by_kubeconfig(path: Path, context: str) -> Access:
+def _load_kubeconfig(path: Path, context: str) -> Access:
     try:
         document = yaml.safe_load(path.read_text(encoding="utf-8"))
         chosen = context or document.get("current-context") or ""
-        about = _named(document, "context", chosen)
-        cluster = _named(document, "cluster", about["cluster"])
-        user = _named(document, "user", about["user"]) if about.get("user") else {}
+        entry = _named(document, "context", chosen)
+        cluster = _named(document, "cluster", entry["cluster"])
+        user = _named(document, "user", entry["user"]) if entry.get("user") else {}
         server = str(cluster["server"])
         if "exec" in user or "auth-provider" in user:
             raise Unavailable(
-                f"{path}: context {chosen!r} asks another program for its token, which nodegate does not do; "
-                "make a service account with a token, and name that in a kubeconfig of its own"
+                f"{path}: context {chosen!r} gets its token from another program, which nodegate does not support; "
+                "create a service account with a token, and use it in a separate kubeconfig"
             )
         token_file = user.get("tokenFile")
         return Access(
@@ -86,11 +86,10 @@ def _by_kubeconfig(path: Path, context: str) -> Access:
             token_file=path.parent / token_file if token_file else None, tls_name=cluster.get("tls-server-name"),
         )  # fmt: skip
     except (yaml.YAMLError, UnicodeDecodeError, AttributeError, TypeError, KeyError, binascii.Error) as error:
-        raise Unavailable(f"{path} is no valid kubeconfig: {' '.join(str(error).split())}") from error
+        raise Unavailable(f"{path} is not a valid kubeconfig: {' '.join(str(error).split())}") from error
 
 
 def _named(document: Mapping[str, Any], what: str, name: str) -> Mapping[str, Any]:
-    """The cluster, user or context of that name."""
     for one in document.get(f"{what}s") or ():
         if one["name"] == name:
             found: Mapping[str, Any] = one[what]
@@ -99,7 +98,7 @@ def _named(document: Mapping[str, Any], what: str, name: str) -> Mapping[str, An
 
 
 def _context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSLContext:
-    """Python 3.13 refuses authorities without the extensions that RFC 5280 wants, as many clusters have them."""
+    """A TLS context that, unlike Python 3.13's, accepts CAs without RFC 5280's extensions, as many clusters have."""
     context = ssl.create_default_context(cafile=cafile, cadata=cadata)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
@@ -107,15 +106,15 @@ def _context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSL
 
 def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> ssl.SSLContext:
     """Raises OSError for files that cannot be read."""
-    authority, data = cluster.get("certificate-authority"), cluster.get("certificate-authority-data")
+    ca_file, ca_data = cluster.get("certificate-authority"), cluster.get("certificate-authority-data")
     tls = _context(
-        cafile=str(folder / authority) if authority else None,
-        cadata=base64.b64decode(data).decode() if data else None,
+        cafile=str(folder / ca_file) if ca_file else None,
+        cadata=base64.b64decode(ca_data).decode() if ca_data else None,
     )
     if cluster.get("insecure-skip-tls-verify"):
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     if "client-certificate-data" in user:
-        with tempfile.NamedTemporaryFile() as file:  # ssl takes a key from files only; this one is private
+        with tempfile.NamedTemporaryFile() as file:  # ssl loads keys only from files; this one is private
             for part in ("client-certificate-data", "client-key-data"):
                 file.write(base64.b64decode(user[part]) + b"\n")
             file.flush()
@@ -125,51 +124,51 @@ def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> s
     return tls
 
 
-PATIENCE = 5.0
-"""Seconds without a byte that an answer may take."""
+REQUEST_TIMEOUT = 5.0
+"""Seconds to connect, and to wait for the next byte of a response."""
 
 
 class Api:
-    """The API of the cluster that `connected` found, at the URL `server`."""
+    """The API of the cluster that `connect` found, at the URL `server`."""
 
     def __init__(self, client: aiohttp.ClientSession, access: Access) -> None:
         self._client = client
         self._access, self.server = access, access.server
 
-    async def ask(
+    async def request(
         self, method: str, path: str, document: object = None, params: Mapping[str, str] | None = None
     ) -> Any:
-        """The document that it answers with. Raises Unavailable, and with the API's own words Refused for a right that is
-        missing, NotFound, and Conflict for a document that somebody else has changed."""
+        """Send a request and return the response's JSON. Raises Unavailable, or with the API's message Refused for a
+        missing permission, NotFound, and Conflict for a concurrent change."""
         try:
             async with self.open(method, path, document, params) as response:
                 try:
-                    answer = await response.json(content_type=None)
+                    body = await response.json(content_type=None)
                 except ValueError:
-                    answer = None
+                    body = None
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Unavailable(f"{self.server}: {reason_of(error)}") from error
+            raise Unavailable(f"{self.server}: {describe_error(error)}") from error
         if response.status in {200, 201}:
-            return answer
-        words = answer.get("message") if isinstance(answer, dict) else None
+            return body
+        message = body.get("message") if isinstance(body, dict) else None
         if response.status == 401:
-            raise Refused("Kubernetes does not accept the token (401); a renewed one is taken at once")
+            raise Refused("Kubernetes does not accept the token (401); a renewed one is used at once")
         if response.status == 403:
-            raise Refused(f"a right is missing, which a Role has to give (403): {words}")
-        kinds = {404: NotFound, 409: Conflict}
-        raise kinds.get(response.status, Unavailable)(
-            f"Kubernetes answers {response.status}: {words or response.reason}"
+            raise Refused(f"missing permission, which a Role must grant (403): {message}")
+        error_types = {404: NotFound, 409: Conflict}
+        raise error_types.get(response.status, Unavailable)(
+            f"Kubernetes returned {response.status}: {message or response.reason}"
         )
 
     async def watch(
         self, path: str, params: Mapping[str, str], seconds: int
     ) -> AsyncGenerator[list[bytes], None]:
-        """The lines of a watch of so many `seconds`, all that came together. It may end earlier."""
-        params, rest = {**params, "watch": "1", "timeoutSeconds": str(seconds)}, b""
+        """Watch for up to `seconds`, yielding the lines in batches as they arrive."""
+        params, partial_line = {**params, "watch": "1", "timeoutSeconds": str(seconds)}, b""
         try:
             async with self.open("GET", path, params=params, seconds=seconds) as response:
                 while response.status == 200 and (chunk := await response.content.readany()):
-                    *lines, rest = (rest + chunk).split(b"\n")
+                    *lines, partial_line = (partial_line + chunk).split(b"\n")
                     if lines:
                         yield lines
         except (aiohttp.ClientError, TimeoutError, OSError):
@@ -179,18 +178,18 @@ class Api:
         self, method: str, path: str, document: object = None, params: Mapping[str, str] | None = None,
         seconds: float = 0.0,
     ) -> Any:  # fmt: skip
-        """One request, as aiohttp has them. It may be quiet for `seconds` more than others."""
+        """Start an aiohttp request, whose read timeout is extended by `seconds`."""
         access = self._access
         return self._client.request(
             method, access.server + path, json=document, params=params, headers=access.headers(),
-            timeout=aiohttp.ClientTimeout(total=None, connect=PATIENCE, sock_read=seconds + PATIENCE),
+            timeout=aiohttp.ClientTimeout(total=None, connect=REQUEST_TIMEOUT, sock_read=seconds + REQUEST_TIMEOUT),
             server_hostname=access.tls_name, allow_redirects=False,
         )  # fmt: skip
 
 
 @asynccontextmanager
-async def connected(kubeconfig: str = "", context: str = "") -> AsyncIterator[Api]:
-    """The API that `find_access` finds. Raises Unavailable as that does."""
+async def connect(kubeconfig: str = "", context: str = "") -> AsyncIterator[Api]:
+    """Connect to the API that `find_access` finds. Raises Unavailable."""
     access = await asyncio.to_thread(find_access, kubeconfig, context, os.environ)
     connector = aiohttp.TCPConnector(ssl=access.tls)
     async with aiohttp.ClientSession(connector=connector, trust_env=False) as client:

@@ -1,4 +1,4 @@
-"""EndpointSlices as nodes: a pod is one node, however many Services name it. Pure."""
+"""Converts EndpointSlices to nodes: a pod is one node, however many Services select it. Pure."""
 
 from __future__ import annotations
 
@@ -29,25 +29,23 @@ def _ports(document: Mapping[str, Any]) -> set[Port]:
 def nodes_of(
     slices: Iterable[Mapping[str, Any]], *, port: str, kind: str | None
 ) -> list[Mapping[str, object]]:
-    """The pods of all `slices`, documents of the API. Whether they are ready is not asked: probes find out more. Of Services
-    that say different things of a pod the first one by name counts, and of its addresses the one of IPv4. Raises KeyError,
-    IndexError, TypeError and AttributeError for what is no EndpointSlice."""
+    """The pods of all `slices`. Readiness is ignored, since probes find out more. If Services disagree about a pod,
+    the first by name wins, and IPv4 is preferred. Raises KeyError, IndexError, TypeError or AttributeError for an
+    invalid EndpointSlice."""
     pods: dict[str, _Pod] = {}
     for one in sorted(slices, key=lambda one: (one.get("addressType") == "IPv6", one["metadata"]["name"])):
-        about, ports = one["metadata"], _ports(one)
-        labels = own_labels(about.get("labels") or {})
+        metadata, ports = one["metadata"], _ports(one)
+        labels = own_labels(metadata.get("labels") or {})
         for endpoint in one.get("endpoints") or ():
             target, address = endpoint.get("targetRef") or {}, endpoint["addresses"][0]
             target = target if target.get("kind") == "Pod" else {}
-            name = (
-                f"{target.get('name') or address.replace(':', '-').strip('-')}.{about.get('namespace', '')}"
-            )
+            name = f"{target.get('name') or address.replace(':', '-').strip('-')}.{metadata.get('namespace', '')}"
             pod = pods.setdefault(target.get("uid") or name, _Pod(name, address))
             pod.terminating |= (endpoint.get("conditions") or {}).get("terminating") is True
             pod.ports |= ports
             pod.labels = {**labels, **pod.labels}
     nodes: dict[object, Mapping[str, object]] = {}
-    # A pod of a StatefulSet has the name of the one that it follows, which may still be about to go.
+    # A StatefulSet's pod has the same name as its predecessor, which may still be terminating.
     for pod in sorted(pods.values(), key=lambda pod: (pod.name, not pod.terminating)):
         node = node_at(pod.name, pod.address, pod.ports, pod.labels, port=port, kind=kind)
         nodes[node["id"]] = {**node, "intent": "drain"} if pod.terminating else node

@@ -1,4 +1,4 @@
-"""The source `kubernetes://NAMESPACE`: the pods behind its Services, as EndpointSlices tell of them."""
+"""Kubernetes discovery (`kubernetes://NAMESPACE`): the pods behind Services, from their EndpointSlices."""
 
 from __future__ import annotations
 
@@ -11,23 +11,22 @@ from typing import Any
 
 from nodegate.common.errors import Malformed
 from nodegate.common.settings import SourceSettings
-from nodegate.nodes.sources.kubernetes.api import Api, connected
+from nodegate.nodes.sources.kubernetes.api import Api, connect
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
-from nodegate.nodes.sources.workload import LABEL, checked_port
+from nodegate.nodes.sources.workload import LABEL_PREFIX, checked_port
 
-WATCH = 40
-"""Seconds of one watch; then all is listed anew, so that one that hangs is never believed for longer."""
-PAUSE = 2.0
-"""Seconds from one list to the next at least, where something ends each watch at once, or no Role allows any."""
-
+WATCH_SECONDS = 40
+"""Seconds per watch. Everything is then relisted, which limits how long a hung watch goes unnoticed."""
+MIN_RELIST_INTERVAL = 2.0
+"""Minimum seconds between lists, in case watches end at once or no Role allows them."""
 
 Slices = dict[str, Mapping[str, Any]]
 """The API's documents by name."""
 
 
 class KubernetesSource:
-    """The pods of a namespace. `select` picks their Services by label, in Kubernetes' own words; `port` is a name or number.
-    `kubeconfig` and `context` say which cluster, where that is not this pod's."""
+    """The pods of a namespace. `select` is a label selector for their Services; `port` is a name or number.
+    `kubeconfig` and `context` select a cluster other than this pod's."""
 
     options = ("select", "port", "kubeconfig", "context")
 
@@ -35,23 +34,23 @@ class KubernetesSource:
         namespace = settings.url.partition("://")[2].rstrip("/")
         if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", namespace):
             raise ValueError(f"write kubernetes://NAMESPACE, not {settings.url}")
-        texts = {name: settings.options.get(name, "") for name in ("select", "kubeconfig", "context")}
-        if wrong := [name for name, value in texts.items() if not isinstance(value, str)]:
-            raise ValueError(f"`{wrong[0]}` is a text")
+        strings = {name: settings.options.get(name, "") for name in ("select", "kubeconfig", "context")}
+        if invalid := [name for name, value in strings.items() if not isinstance(value, str)]:
+            raise ValueError(f"`{invalid[0]}` must be a string")
         self._port, self._kind = checked_port(settings), settings.kind
         self._path = f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
-        self._select = str(texts["select"]) or f"{LABEL}kind"
-        self._kubeconfig, self._context = str(texts["kubeconfig"]), str(texts["context"])
+        self._select = str(strings["select"]) or f"{LABEL_PREFIX}kind"
+        self._kubeconfig, self._context = str(strings["kubeconfig"]), str(strings["context"])
 
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
-        """The pods, at once after each change. Raises Unavailable and Refused with the API's own words."""
-        async with connected(self._kubeconfig, self._context) as api:
+        """Yield the pods after each change. Raises Unavailable and Refused with the API's message."""
+        async with connect(self._kubeconfig, self._context) as api:
             while True:
-                again_at = asyncio.get_running_loop().time() + PAUSE
+                again_at = asyncio.get_running_loop().time() + MIN_RELIST_INTERVAL
                 slices, version = await self._list(api)
                 yield self._nodes(api, slices)
                 params = {"labelSelector": self._select, "resourceVersion": version}
-                async with aclosing(api.watch(self._path, params, WATCH)) as watch:
+                async with aclosing(api.watch(self._path, params, WATCH_SECONDS)) as watch:
                     async for lines in watch:
                         if not _apply(lines, slices):
                             break
@@ -59,27 +58,27 @@ class KubernetesSource:
                 await asyncio.sleep(again_at - asyncio.get_running_loop().time())
 
     def _nodes(self, api: Api, slices: Slices) -> Sequence[Mapping[str, object]]:
-        with _understood(api):
+        with _parsing(api):
             return nodes_of(slices.values(), port=self._port, kind=self._kind)
 
     async def _list(self, api: Api) -> tuple[Slices, str]:
-        """All slices by name, and the version from which a watch goes on."""
-        document = await api.ask("GET", self._path, params={"labelSelector": self._select})
-        with _understood(api):
+        """All slices by name, and the resource version to watch from."""
+        document = await api.request("GET", self._path, params={"labelSelector": self._select})
+        with _parsing(api):
             slices = {one["metadata"]["name"]: one for one in document["items"]}
             return slices, document["metadata"]["resourceVersion"]
 
 
 @contextmanager
-def _understood(api: Api) -> Iterator[None]:
+def _parsing(api: Api) -> Iterator[None]:
     try:
         yield
     except (KeyError, TypeError, IndexError, AttributeError) as error:
-        raise Malformed(f"{api.server} answers with no list of EndpointSlices") from error
+        raise Malformed(f"{api.server} did not return a list of EndpointSlices") from error
 
 
 def _apply(lines: Sequence[bytes], slices: Slices) -> bool:
-    """Change `slices` as the events in these lines say. False when they have to be listed anew."""
+    """Apply the watch events in `lines` to `slices`. False if a relist is needed."""
     for line in lines:
         try:
             event = json.loads(line)

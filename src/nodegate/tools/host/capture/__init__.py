@@ -1,5 +1,6 @@
-"""What hits a node's API, and what never gets an answer, from captured packets.
+"""Packet capture analysis: the requests that reach a node's API, and those that never get a response.
 
-`pcapfile` gives frames, `packets` the TCP segments in them, `streams` puts each direction in order, `http` finds
-messages in it, `exchange` pairs requests with answers, `tally` counts, `report` tells. tshark takes forty times as long, and one lost packet spoils its pairing of a whole connection.
+`pcapfile` yields frames, `packets` extracts TCP segments, `streams` reassembles each direction, `http` parses
+messages, `exchange` pairs requests with responses, `tally` counts and `report` summarises. tshark takes forty times
+as long, and one lost packet breaks its pairing for a whole connection.
 """

@@ -1,4 +1,4 @@
-"""From frames to counts: finds the connections to the ports, and keeps their number bounded."""
+"""Connection tracking: assigns frames to a bounded number of connections on the monitored ports."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from collections.abc import Iterable
 from nodegate.tools.host.capture.exchange import Conversation
 from nodegate.tools.host.capture.packets import SYN, Fragmented, Segment, segment_of
 from nodegate.tools.host.capture.pcapfile import Frame
-from nodegate.tools.host.capture.tally import Book
+from nodegate.tools.host.capture.tally import CaptureStats
 
 MAX_CONVERSATIONS = 20_000
 LINGER = 5.0
-"""Seconds for which a closed connection is kept: its last packets may come late."""
+"""Seconds to keep a closed connection, for late packets."""
 MAX_PORTS = 1000
 
 Key = tuple[bytes, int, bytes, int]
 
 
 class Analysis:
-    """Counts what the frames hold. Time is that of the packets, in seconds since the epoch."""
+    """Accumulates statistics from frames. Times are packet timestamps in seconds since the epoch."""
 
     def __init__(self, ports: Iterable[int], *, keep: int = 100) -> None:
         self.ports = frozenset(ports)
-        self.book = Book(keep)
+        self.book = CaptureStats(keep)
         self.open: dict[Key, Conversation] = {}
         self.packets = self.segments = self.fragments = self.cut = 0
         self.unknown_links: Counter[int] = Counter()
@@ -65,15 +65,15 @@ class Analysis:
             self.first = time
         if len(data) < size:
             self.cut += 1
-        found = self.open.get(key)
-        if found is None or (flags & SYN and client and self._is_new(found, seq)):
-            found = self._start(key, found)
-        found.packet("client" if client else "server", seq, ack, flags, size, data, time)
-        if found.closed is not None:
-            self._close(key, found)
+        connection = self.open.get(key)
+        if connection is None or (flags & SYN and client and self._is_new(connection, seq)):
+            connection = self._start(key, connection)
+        connection.packet("client" if client else "server", seq, ack, flags, size, data, time)
+        if connection.closed is not None:
+            self._close(key, connection)
 
     def finish(self) -> None:
-        """The capture ends: what the connections still hold is read. What waits stays open."""
+        """Flush all connections at the end of the capture. Pending requests stay open."""
         for conversation in self.open.values():
             if conversation.fins:
                 conversation.settle(self.now)
@@ -82,22 +82,21 @@ class Analysis:
 
     @property
     def unreadable(self) -> bool:
-        """Whether there were frames, and none of a link type that is known."""
+        """True if there were frames, but none of a supported link type."""
         return bool(self.unknown_links) and self.unknown_links.total() == self.packets
 
     @staticmethod
-    def _is_new(found: Conversation, seq: int) -> bool:
-        """A SYN with another number than the last one starts another connection; one behind data that were
-        captured before it does not."""
-        return found.closed is not None or (found.started is not None and found.started != seq)
+    def _is_new(connection: Conversation, seq: int) -> bool:
+        """A SYN with a different sequence number starts a new connection; one merely captured late does not."""
+        return connection.closed is not None or (connection.started is not None and connection.started != seq)
 
     def _start(self, key: Key, before: Conversation | None) -> Conversation:
         if before is not None:
             before.settle(self.now)
         elif len(self.open) >= MAX_CONVERSATIONS:
-            self._make_room()
-        found = self.open[key] = Conversation(key[0], self.book)
-        return found
+            self._evict_idle()
+        connection = self.open[key] = Conversation(key[0], self.book)
+        return connection
 
     def _close(self, key: Key, conversation: Conversation) -> None:
         if not conversation.leaving:
@@ -109,10 +108,10 @@ class Analysis:
                 conversation.settle(self.now)
                 del self.open[key]
 
-    def _make_room(self) -> None:
-        """Forget the tenth that was silent for longest; what waited there is counted as forgotten."""
-        many = max(1, MAX_CONVERSATIONS // 10)
-        for key, found in heapq.nsmallest(many, self.open.items(), key=lambda item: item[1].last):
-            found.finish()
-            self.book.forgotten += len(found.waiting())
+    def _evict_idle(self) -> None:
+        """Evict the tenth of the connections that were idle longest; their pending requests count as forgotten."""
+        count = max(1, MAX_CONVERSATIONS // 10)
+        for key, connection in heapq.nsmallest(count, self.open.items(), key=lambda item: item[1].last):
+            connection.finish()
+            self.book.forgotten += len(connection.waiting())
             del self.open[key]

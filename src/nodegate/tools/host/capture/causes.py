@@ -1,6 +1,6 @@
-"""Why requests are never answered: a table of likely causes, with what the operator can do. Pure.
+"""Diagnosis of unanswered requests: likely causes and advice. Pure.
 
-The shipped policies know which commands are heavy, and which no client should call.
+The shipped policies define which commands are heavy and which no client should call.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from functools import cache
 
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.formats import span
-from nodegate.enforcement.dry_run import GuardRequest, guard
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds import adapters, conventions_of
 from nodegate.nodes.kinds.policies import load_policy
-from nodegate.tools.host.capture.tally import OTHERS, Silence
+from nodegate.tools.host.capture.tally import OTHERS, UnansweredGroup
 
 APPROVE = "getTransactionsToApprove"
 LOCKED = frozenset({"attachToTangle", "findTransactions", "getTips", "getTrytes"})
@@ -23,11 +23,11 @@ LOCKED = frozenset({"attachToTangle", "findTransactions", "getTips", "getTrytes"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cause:
-    """Why requests wait. `rule` is the rule that refuses them, as in X-Nodegate-Rule, and `key` the setting of the shipped
-    policy of `kind` that it comes from; both are empty for none. `{see}` in the advice names them."""
+    """A reason why requests hang. `rule` is the rule that refuses them (as in X-Nodegate-Rule) and `key` its setting
+    in the shipped policy of `kind`; both may be empty. `{see}` in the advice expands to them."""
 
     name: str
-    words: str = ""
+    summary: str = ""
     advice: str
     rule: str = ""
     key: str = ""
@@ -35,8 +35,8 @@ class Cause:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Finding:
-    """What an operator should know: `count` requests of `command`, whose waits are in seconds."""
+class CaptureFinding:
+    """A diagnosis for `count` unanswered requests of `command`; wait times are in seconds."""
 
     cause: str
     command: str
@@ -50,29 +50,29 @@ class Finding:
 
 STALL = Cause(
     name="old-reference-stall",
-    words="the old-reference stall",
+    summary="the old-reference stall",
     advice="the node walks from it for minutes and holds the lock that other commands need; {see}, and restart the node "
-    "to be rid of the walks",
+    "to end the walks",
     rule="body-pattern",
     key="body.denied",
 )
 BEHIND = Cause(
     name="behind-the-stall",
-    words="they wait behind the stall",
+    summary="they wait behind the stall",
     advice="they need what getTransactionsToApprove holds, and end with it",
     rule="body-pattern",
     key="body.denied",
 )
 TIP_SELECTION = Cause(
     name="tip-selection",
-    words="tip selection takes too long",
-    advice="few at once and a bounded depth keep it short; {see}",
+    summary="tip selection takes too long",
+    advice="limit its concurrency and depth; {see}",
     rule="queue",
     key="methods.getTransactionsToApprove.concurrency",
 )
 PROOF_OF_WORK = Cause(
     name="proof-of-work",
-    words="proof of work on the node",
+    summary="proof of work on the node",
     advice="it takes whole cores, one request after the other; {see}",
     rule="method-denied",
     key="methods.attachToTangle.deny",
@@ -83,40 +83,38 @@ UNANSWERED = Cause(
 )
 
 
-def findings_of(silences: list[Silence], commands: Collection[str] = ()) -> tuple[Finding, ...]:
-    """One finding for each command without answers, the most first. `commands` are all that were seen: they tell of which
-    kind the node is."""
-    stalled = any(silence.command == APPROVE and silence.reference for silence in silences)
-    found = [_finding(silence, _cause(silence, stalled, commands)) for silence in silences]
+def findings_of(groups: list[UnansweredGroup], commands: Collection[str] = ()) -> tuple[CaptureFinding, ...]:
+    """One finding per unanswered command, most frequent first. `commands` (all seen) identify the node's kind."""
+    stalled = any(group.command == APPROVE and group.reference for group in groups)
+    found = [_finding(group, _cause(group, stalled, commands)) for group in groups]
     return tuple(sorted(found, key=lambda finding: (finding.cause != STALL.name, -finding.count)))
 
 
-def _cause(silence: Silence, stalled: bool, commands: Collection[str]) -> Cause:
-    if silence.command == APPROVE:
-        return STALL if silence.reference else TIP_SELECTION
-    if stalled and silence.command in LOCKED:
+def _cause(group: UnansweredGroup, stalled: bool, commands: Collection[str]) -> Cause:
+    if group.command == APPROVE:
+        return STALL if group.reference else TIP_SELECTION
+    if stalled and group.command in LOCKED:
         return BEHIND
-    if silence.command == "attachToTangle":
+    if group.command == "attachToTangle":
         return PROOF_OF_WORK
-    return _by_policy(silence.command, commands) or UNANSWERED
+    return _by_policy(group.command, commands) or UNANSWERED
 
 
-def _finding(silence: Silence, cause: Cause) -> Finding:
+def _finding(group: UnansweredGroup, cause: Cause) -> CaptureFinding:
     reference = " with a reference" if cause is STALL else ""
-    words = f": {cause.words}" if cause.words else ""
+    summary = f": {cause.summary}" if cause.summary else ""
     advice = cause.advice.replace(
         "{see}", f"see policy rule {cause.rule} ({cause.key} of policy {cause.kind})"
     )
-    return Finding(
-        cause=cause.name, command=silence.command, count=silence.count, shortest=silence.shortest,
-        longest=silence.longest, rule=cause.rule, key=cause.key,
-        text=f"{silence.count:,} {silence.command}{reference} unanswered for > {span(silence.shortest)}{words}; {advice}",
+    return CaptureFinding(
+        cause=cause.name, command=group.command, count=group.count, shortest=group.shortest,
+        longest=group.longest, rule=cause.rule, key=cause.key,
+        text=f"{group.count:,} {group.command}{reference} unanswered for > {span(group.shortest)}{summary}; {advice}",
     )  # fmt: skip
 
 
 def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
-    """What the policy of the kind that knows most of `commands` says of one. None where no policy knows any, and for a
-    method that is neither closed nor costly."""
+    """The cause in the policy listing most `commands`. None if none lists any, or the method is not denied or costly."""
     known = {
         policy.kind: sum(_method(policy, name) is not None for name in commands) for policy in _policies()
     }
@@ -125,30 +123,30 @@ def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
         return None
     name = _method(policy, command)
     if name is None and (command == OTHERS or (" " in command) != (policy.form == "rest")):
-        return None  # no method's name, but a path, or what was not told apart
+        return None  # a path or the overflow bucket, not a method name
     method = policy.unlisted if name is None else policy.methods[name]
-    closed = ("closed-method", "a method that no stranger should call", "close it; {see}")
+    closed = ("closed-method", "a method that should not be public", "close it; {see}")
     if name is None and policy.default == "deny":
         rule, key = "method-unknown" if policy.form != "rest" else "path-unknown", "default"
-        cause, words, advice = closed
+        cause, summary, advice = closed
     elif method.deny:
         rule, key = "method-denied", f"methods.{name}.deny"
-        cause, words, advice = closed
+        cause, summary, advice = closed
     elif method.class_ in _COSTLY:
         own = method.concurrency is not None
         rule, key = "queue", f"methods.{name}.concurrency" if own else f"classes.{method.class_}.concurrency"
-        cause, words, advice = _COSTLY[method.class_]
+        cause, summary, advice = _COSTLY[method.class_]
     else:
         return None
-    return Cause(name=cause, words=words, advice=advice, rule=rule, key=key, kind=policy.kind)
+    return Cause(name=cause, summary=summary, advice=advice, rule=rule, key=key, kind=policy.kind)
 
 
 _COSTLY = {
     "pow": ("proof-of-work", "proof of work on the node", "it takes whole cores; {see}"),
     "heavy": (
         "heavy-method",
-        "a method that costs the node much",
-        "few at once leave it time for the others; {see}",
+        "an expensive method",
+        "limit its concurrency to leave time for the others; {see}",
     ),
 }
 
@@ -159,7 +157,7 @@ def _policies() -> tuple[Policy, ...]:
 
 
 def _method(policy: Policy, command: str) -> str | None:
-    """The policy's name for a command, None if it does not list it. Paths have `{id}` where numbers and hashes were."""
+    """The policy's name for a command, or None if unlisted. In paths, `{id}` replaces numbers and hashes."""
     if command in policy.methods:
         return command
     method, space, path = command.partition(" ")
@@ -167,5 +165,5 @@ def _method(policy: Policy, command: str) -> str | None:
         return None
     target = path.replace("{id}", "0").encode()
     headers = tuple((name, value.encode()) for name, value in conventions_of(policy.kind).headers.items())
-    verdict = guard(policy, GuardRequest(method=method, target=target, headers=headers))
-    return verdict.method or (verdict.facts.method if verdict.facts is not None else None)
+    decision = validate_request(policy, GuardRequest(method=method, target=target, headers=headers))
+    return decision.method or (decision.facts.method if decision.facts is not None else None)

@@ -1,4 +1,4 @@
-"""What a request asks for: the command of IRI, the methods of JSON-RPC, else the HTTP method and path. Pure."""
+"""Request naming: the IRI command or the JSON-RPC methods, otherwise the HTTP method and path. Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 import re
 
 MAX_BODY = 65536
-"""Bytes of a request's body that are kept until its command is known."""
+"""Bytes of a request body buffered to find its command."""
 MAX_EXCERPT = 200
 """Characters of a body that are shown."""
 MAX_CALLS = 1000
@@ -17,15 +17,15 @@ _OLD_REFERENCE = re.compile(rb'"reference"\s*:\s*"')
 _VARIABLE = re.compile(
     r"(?<=/)(?:0x)?(?=[^/]*\d)[0-9A-Za-z_-]{16,}(?=/|$)|(?<=/)\d+(?=/|$)|(?<=/)[A-Z9]{27,}(?=/|$)"
 )
-PARTS = 6
-PATH = 80
+MAX_PATH_SEGMENTS = 6
+MAX_PATH_LENGTH = 80
 
 
 def commands_of(method: str, target: bytes, body: bytes) -> tuple[str, ...]:
-    """The names of what is asked for, at least one. A batch has one for each of its calls.
+    """Name the request: at least one name, and one per call of a batch.
 
-    Bodies that are broken, cut or no JSON are searched for the name; when there is none, it is the HTTP method with
-    the path, whose numbers and hashes become `{id}`.
+    Malformed, truncated and non-JSON bodies are searched with a regular expression. The fallback is the HTTP method
+    and path, with numbers and hashes replaced by `{id}`.
     """
     if body and b'"' in body:
         names = _flat(body) if body.count(b"{") == 1 else _deep(body)
@@ -35,7 +35,7 @@ def commands_of(method: str, target: bytes, body: bytes) -> tuple[str, ...]:
 
 
 def has_reference(body: bytes) -> bool:
-    """Whether the body has a `reference`, as the call that stalled nodes in January 2018 has."""
+    """True if the body has a `reference`, like the call that stalled nodes in January 2018."""
     return _OLD_REFERENCE.search(body) is not None
 
 
@@ -49,7 +49,7 @@ def excerpt(body: bytes) -> str:
 
 
 def _flat(body: bytes) -> tuple[str, ...]:
-    """For an object without objects in it, the first name is the only one."""
+    """Fast path: without nested objects, the first name is the only one."""
     found = _NAMED.search(body)
     return () if found is None else (_clean(found[2]),)
 
@@ -67,7 +67,7 @@ def _deep(body: bytes) -> tuple[str, ...]:
 
 
 def _printable(text: str) -> str:
-    """What stands in a packet must not move the cursor of an operator."""
+    """Replace control characters, so that packet contents cannot manipulate the terminal."""
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in text)
@@ -79,5 +79,5 @@ def _clean(name: bytes) -> str:
 
 def _path(target: bytes) -> str:
     text = target[:512].partition(b"?")[0].decode("utf-8", "replace")
-    text = "/".join(_VARIABLE.sub("{id}", text).split("/")[:PARTS])[:PATH]
+    text = "/".join(_VARIABLE.sub("{id}", text).split("/")[:MAX_PATH_SEGMENTS])[:MAX_PATH_LENGTH]
     return _printable(text) or "/"

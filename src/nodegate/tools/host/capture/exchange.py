@@ -1,9 +1,8 @@
-"""One connection between a client and the node: which answer belongs to which request, and which never came.
+"""Request/response pairing on one connection, and detection of unanswered requests.
 
-The rule for "never answered" does not trust the parsed answers, for a capture that lost one packet in a hundred
-lacks thousands of them. Each request keeps the client's acknowledgement number from when it began: how much of the
-server's bytes the client had. There is no answer if, and only if, no byte of the server exists behind that mark;
-acknowledgements are cumulative, so that lost packets cannot hide that there was one.
+Detection does not rely on parsed responses, because a capture with 1 % packet loss lacks thousands of them. Each
+request records a mark: the client's acknowledgement number when it began. It is unanswered if and only if the
+server sent no byte beyond that mark. Acknowledgements are cumulative, so lost packets cannot hide a response.
 """
 
 from __future__ import annotations
@@ -12,21 +11,21 @@ from collections import deque
 from typing import Literal
 
 from nodegate.tools.host.capture.commands import MAX_EXCERPT, commands_of, has_reference
-from nodegate.tools.host.capture.http import AnswerParser, Parser, RequestParser
+from nodegate.tools.host.capture.http import Parser, RequestParser, ResponseParser
 from nodegate.tools.host.capture.packets import ACK, FIN, RST, SYN
 from nodegate.tools.host.capture.streams import Stream
-from nodegate.tools.host.capture.tally import Book, Request
+from nodegate.tools.host.capture.tally import CaptureStats, Request
 
 MAX_OPEN = 1000
-"""Requests of one connection that wait at once; older ones are forgotten."""
+"""Pending requests per connection; older ones are forgotten."""
 MAX_EARLY = 64
 Side = Literal["client", "server"]
 
 
 class Conversation:
-    """One connection. `last` is the time of its latest packet; `closed` when it ended, None while it has not."""
+    """One connection. `last` is the time of its latest packet, `closed` the time when it ended (or None)."""
 
-    def __init__(self, client: bytes, book: Book) -> None:
+    def __init__(self, client: bytes, book: CaptureStats) -> None:
         self._client = client
         self._book = book
         self._exact = True
@@ -41,7 +40,6 @@ class Conversation:
         self.fins: dict[Side, float] = {}
 
     def packet(self, side: Side, seq: int, ack: int, flags: int, size: int, data: bytes, now: float) -> None:
-        """A packet that `side` sent."""
         self.last = now
         is_client, first = side == "client", bool(flags & SYN)
         if first:
@@ -51,43 +49,43 @@ class Conversation:
         if flags & ACK:
             synchronised = self.started is not None if is_client else first
             other = self._stream("server" if is_client else "client", ack, synchronised=synchronised)
-            acked = other.place(ack)
+            acked = other.unwrap(ack)
             other.acknowledged(acked, now)
             other.catch_up(now)
-        # The sequence number of an empty packet of the server is evidence, too: the bytes before it exist.
+        # Even an empty server packet proves, by its sequence number, that the preceding bytes exist.
         if size if is_client else not flags & RST:
-            own.segment(own.place(seq), data, size, acked, now)
+            own.segment(own.unwrap(seq), data, size, acked, now)
         if flags & (FIN | RST):
             if flags & FIN:
-                own.ended = own.place(seq) + size
+                own.ended = own.unwrap(seq) + size
             self.fins.setdefault(side, now)
             if flags & RST or len(self.fins) == 2:
                 self.closed = now
         own.catch_up(now)
 
     def finish(self) -> None:
-        """No more packets of it come. Requests without an answer stay in `open`."""
+        """Flush both streams. Unanswered requests stay in `open`."""
         for _, stream in sorted(self._streams.items()):  # requests first
             self._exact = self._exact and stream.whole
             stream.finish()
         for request in self.open:
-            if self._has_answer(request):
-                self._book.answered_unseen(request)
+            if self._has_response(request):
+                self._book.record_unpaired(request)
         self.open = deque(self.waiting())
         if "client" in self._streams and self._streams["client"].reader.unfinished:
             self._book.unfinished += 1
 
     def settle(self, now: float) -> None:
-        """`finish`, and write down what was never answered."""
+        """`finish`, then record the remaining requests as unanswered."""
         self.finish()
-        how, when = self._outcome(now)
+        outcome, when = self._outcome(now)
         for request in self.open:
-            self._book.never_answered(request, how, max(0.0, when - request.began))
+            self._book.record_unanswered(request, outcome, max(0.0, when - request.began))
         self.open.clear()
 
     def waiting(self) -> list[Request]:
-        """The requests without an answer so far."""
-        return [request for request in self.open if not self._has_answer(request)]
+        """The requests without a response so far."""
+        return [request for request in self.open if not self._has_response(request)]
 
     def _outcome(self, now: float) -> tuple[str, float]:
         if not self.fins:
@@ -96,13 +94,14 @@ class Conversation:
         return "the client gave up" if side == "client" else "the node closed the connection", when
 
     def _stream(self, side: Side, start: int, *, synchronised: bool) -> Stream:
-        """What the side sends, from `start` on where nothing of it was seen yet."""
         if side not in self._streams:
             self._exact = self._exact and synchronised
-            parser: Parser = RequestParser(synchronised=synchronised, loss=self._lossy, complete=self._asked)
+            parser: Parser = RequestParser(
+                synchronised=synchronised, loss=self._lossy, complete=self._on_request
+            )
             if side == "server":
-                parser = AnswerParser(
-                    synchronised=synchronised, loss=self._lossy, began=self._answer, ended=self._answer_ended,
+                parser = ResponseParser(
+                    synchronised=synchronised, loss=self._lossy, began=self._on_response, ended=self._on_response_end,
                     next_is_head=lambda: bool(self.open) and self.open[0].head,
                 )  # fmt: skip
             self._streams[side] = Stream(parser, start)
@@ -111,16 +110,16 @@ class Conversation:
     def _lossy(self) -> None:
         self._exact = False
 
-    def _asked(self, method: str, target: bytes, body: bytes, size: int, mark: int, time: float) -> None:
+    def _on_request(self, method: str, target: bytes, body: bytes, size: int, mark: int, time: float) -> None:
         request = Request(
             began=time, client=self._client, commands=commands_of(method, target, body), size=size, mark=mark,
             head=method == "HEAD", excerpt=body[: MAX_EXCERPT * 4], reference=has_reference(body),
         )  # fmt: skip
-        self._book.asked(request)
+        self._book.record_request(request)
         while self._early and self._early[0][0] < mark:
             self._early.popleft()
         if self._early:
-            _place, status, when = self._early.popleft()
+            _position, status, when = self._early.popleft()
             self._book.answers_alone -= 1
             self._pair(request, status, when)
             return
@@ -130,16 +129,16 @@ class Conversation:
             self._book.forgotten += 1
         self.open.append(request)
 
-    def _answer(self, status: int, place: int, time: float) -> None:
-        """An answer began at `place`. In a whole capture it is that of the oldest request; after loss, that of the
-        latest request that can have it, and those before got theirs in what was lost."""
+    def _on_response(self, status: int, position: int, time: float) -> None:
+        """Pair a response that began at `position`. In a complete capture it belongs to the oldest request. After
+        loss it belongs to the latest possible one, and the responses to earlier requests were lost."""
         if not self._exact:
-            while len(self.open) > 1 and self.open[1].mark <= place:
-                self._book.answered_unseen(self.open.popleft())
-        if not self.open or self.open[0].mark > place:
-            # Captures swap packets: the request may come behind its answer.
+            while len(self.open) > 1 and self.open[1].mark <= position:
+                self._book.record_unpaired(self.open.popleft())
+        if not self.open or self.open[0].mark > position:
+            # Captures reorder packets, so the request may follow its response.
             self._exact = False
-            self._early.append((place, status, time))
+            self._early.append((position, status, time))
             self._book.answers_alone += 1
             self._latest = None
             return
@@ -147,17 +146,16 @@ class Conversation:
 
     def _pair(self, request: Request, status: int, time: float) -> None:
         self._latest = request
-        self._book.answer(request, status, max(0.0, time - request.began))
+        self._book.record_response(request, status, max(0.0, time - request.began))
 
-    def _answer_ended(self, size: int) -> None:
+    def _on_response_end(self, size: int) -> None:
         if self._latest is not None:
-            self._book.answer_ended(self._latest, size)
+            self._book.record_response_end(self._latest, size)
             self._latest = None
 
-    def _has_answer(self, request: Request) -> bool:
-        """Whether the ACK rule says so. One byte is no answer: it is the end of the server's stream, which counts
-        one, where the capture lost the packet that says so."""
-        answers = self._streams.get("server")
-        if answers is None or (self._exact and answers.whole):
+    def _has_response(self, request: Request) -> bool:
+        """Apply the ACK rule. A single byte is no response: it is the server's FIN, if the capture lost that packet."""
+        responses = self._streams.get("server")
+        if responses is None or (self._exact and responses.whole):
             return False
-        return answers.high > request.mark + 1
+        return responses.high > request.mark + 1

@@ -1,5 +1,5 @@
-"""HTTP/1.x in the two directions of a connection, by httptools. Each parser survives loss: it goes on within a body
-of known length, else it waits for a segment that begins like a message."""
+"""Loss-tolerant HTTP/1.x parsers for both directions of a connection, built on httptools. After a gap, a parser
+continues within a body of known length, or else waits for a segment that starts like a message."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ import httptools
 from nodegate.tools.host.capture.commands import MAX_BODY
 
 REQUEST_START = re.compile(rb"(?:GET|POST|PUT|HEAD|DELETE|OPTIONS|PATCH) \S")
-ANSWER_START = re.compile(rb"HTTP/1\.[01] [1-5]\d\d")
+RESPONSE_START = re.compile(rb"HTTP/1\.[01] [1-5]\d\d")
 LENGTH = re.compile(rb"\r\ncontent-length:[ \t]*(\d{1,10})[ \t]*\r\n", re.IGNORECASE)
 OFFER = re.compile(rb"\r\nupgrade(?=:[ \t]*h2c)", re.IGNORECASE)
 IGNORED = b"\r\nx-grade"
-"""An offer of HTTP/2, which Java's client makes with its first request. Nodes decline it, but the parser would take
-the body for the other protocol."""
+"""Masks the h2c upgrade that Java's client offers in its first request. Nodes decline it, but the parser would
+treat the body as HTTP/2."""
 EXPECT = re.compile(rb"\r\nexpect:[ \t]*100-continue", re.IGNORECASE)
 HEAD_END = b"\r\n\r\n"
 MAX_HEAD = 65536
 SWITCHING = 101
 MAX_FILL = 8 << 20
-"""Bytes of a body that are made up where the capture lost them; after more, the parser starts afresh."""
+"""Lost body bytes that are padded with zeros; after a larger gap the parser resets."""
 
 
 class Parser(ABC):
-    """Gets the bytes of one direction in order. What both share: feeding, and coming to terms with loss.
+    """Base parser for the ordered bytes of one direction: feeding and loss recovery.
 
-    `loss` is called when something was missed, so that counting messages proves nothing any more.
+    `loss` is called when data was missed, after which message counts are unreliable.
     """
 
     _begins: re.Pattern[bytes]
@@ -40,13 +40,13 @@ class Parser(ABC):
         self.loss = loss
         self._lost = not synchronised
         self._deaf = False
-        self._afresh()
+        self._reset()
 
     @abstractmethod
     def _new(self) -> Any:
-        """A parser of httptools that calls this object."""
+        """Create an httptools parser with this object as its callback target."""
 
-    def _afresh(self) -> None:
+    def _reset(self) -> None:
         self._parser = self._new()
         self._inside = self._after_head = self._first = False
         self._body = 0
@@ -54,12 +54,10 @@ class Parser(ABC):
 
     @abstractmethod
     def feed(self, data: bytes, start: int, ack: int, time: float) -> None:
-        """The next segment. `start` is the position of its first byte, `ack` that up to which the sender had the other
-        direction, `time` that of the packet."""
+        """Parse the segment at position `start` and timestamp `time`; `ack` is a position in the other direction."""
 
     @property
     def unfinished(self) -> bool:
-        """Whether a message has begun and not ended."""
         return self._inside and not self._lost
 
     def on_message_begin(self) -> None:
@@ -72,14 +70,14 @@ class Parser(ABC):
         self._head_chunk = self._chunk
 
     def _feed(self, data: bytes) -> None:
-        """Raises nothing: what is no HTTP is passed over until something begins like it."""
+        """Parse `data`. Non-HTTP bytes raise nothing: they are skipped until a segment starts like a message."""
         if self._deaf:
             return
         if self._lost:
             if self._begins.match(data) is None:
                 return
             self._lost = False
-            self._afresh()
+            self._reset()
         self._chunk = data
         self._first = True
         try:
@@ -87,7 +85,7 @@ class Parser(ABC):
         except httptools.HttpParserUpgrade as upgrade:
             self._upgraded(data[upgrade.args[0] :])
         except httptools.HttpParserCallbackError:
-            raise  # a fault of this module, not of the bytes
+            raise  # a bug in this module, not bad input
         except httptools.HttpParserError:
             self._give_up()
 
@@ -96,7 +94,7 @@ class Parser(ABC):
         self.loss()
 
     def lost(self, count: int) -> None:
-        """The capture does not have the next `count` bytes."""
+        """Skip `count` bytes that are missing from the capture."""
         if self._lost or self._deaf:
             return
         self._give_up()
@@ -108,21 +106,20 @@ class Parser(ABC):
             self._parser.feed_data(bytes(count))
             self._lost = False
 
-    def _upgraded(self, rest: bytes) -> None:
-        """A message began another protocol, which is not understood; `rest` stands behind it."""
+    def _upgraded(self, remainder: bytes) -> None:
+        """Handle a switch to an unsupported protocol; `remainder` follows the upgrade message."""
         self._deaf = True
         self.loss()
 
     def _interrupted(self) -> None:
-        """The rest of a message is not to be had."""
+        """Abandon a message whose remainder is lost."""
         self._inside = False
 
 
 class RequestParser(Parser):
     """Calls `complete(method, target, body, body size, mark, time)` for each request.
 
-    `mark` is what the client had of the server's bytes when the request began; when it waited for
-    `100 Continue`, when the request ended.
+    `mark` is the client's acknowledged position at the start of the request, or at its end with `100 Continue`.
     """
 
     _begins = REQUEST_START
@@ -182,11 +179,11 @@ class RequestParser(Parser):
         self.complete(self._method, self._target, body[:MAX_BODY], self._body, mark, self._time)
         self._kept = []
 
-    def _upgraded(self, rest: bytes) -> None:
-        # The server may say no, and the client goes on in HTTP/1.1.
-        self._afresh()
-        if rest:
-            self._feed(rest)
+    def _upgraded(self, remainder: bytes) -> None:
+        # The server may decline, and the client then continues in HTTP/1.1.
+        self._reset()
+        if remainder:
+            self._feed(remainder)
 
     def _interrupted(self) -> None:
         if self._inside and self._after_head:
@@ -194,14 +191,14 @@ class RequestParser(Parser):
             self._done()
 
 
-class AnswerParser(Parser):
-    """Calls `began(status, position, time)` when the headers of an answer are complete, and `ended(body size)`.
+class ResponseParser(Parser):
+    """Calls `began(status, position, time)` when a response's headers are complete, then `ended(body size)`.
 
-    `next_is_head` says whether the answer that comes next is one to a HEAD request, which has no body whatever its
-    headers say; httptools cannot be told.
+    `next_is_head` reports whether the next response is to a HEAD request and so has no body, whatever its headers
+    say. httptools has no option for that.
     """
 
-    _begins = ANSWER_START
+    _begins = RESPONSE_START
 
     def __init__(
         self,
@@ -254,7 +251,7 @@ class AnswerParser(Parser):
             self.ended(self._body)
 
     def _feed_head(self, data: bytes) -> None:
-        """An answer without a body: take its head by hand, and give the rest to the parser."""
+        """Parse the headers of a bodiless response by hand, and feed the remainder to the parser."""
         if self._lost and self._begins.match(data) is None and not self._head:
             return
         self._lost = False
@@ -263,13 +260,13 @@ class AnswerParser(Parser):
         if end < 0:
             self._head = whole if len(whole) <= MAX_HEAD else b""
             return
-        self._afresh()
+        self._reset()
         if self._begins.match(whole) is None:
             self._give_up()
             return
         status = int(whole[9:12])
-        rest = whole[end + len(HEAD_END) :]
+        remainder = whole[end + len(HEAD_END) :]
         if status >= 200:
-            self.began(status, self._end - len(rest) - 1, self._time)
-        if rest:
-            self.feed(rest, self._end - len(rest), 0, self._time)
+            self.began(status, self._end - len(remainder) - 1, self._time)
+        if remainder:
+            self.feed(remainder, self._end - len(remainder), 0, self._time)

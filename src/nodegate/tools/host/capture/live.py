@@ -1,4 +1,4 @@
-"""Where captures come from: a file, a stream such as tcpdump's, or an interface of this machine."""
+"""Capture sources: a file, a stream such as tcpdump's output, or a local interface."""
 
 from __future__ import annotations
 
@@ -17,28 +17,27 @@ from pathlib import Path
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
 from nodegate.tools.host.capture.pcapfile import CaptureReader, Frame
 
-CHUNK = 1 << 18
-BUFFER = 16 << 20
-"""Bytes of the socket's buffer: a second of 130 Mbit/s while Python is busy elsewhere."""
-FRAME = 1 << 19
+CHUNK_BYTES = 1 << 18
+SOCKET_BUFFER_BYTES = 16 << 20
+"""Socket buffer: one second at 130 Mbit/s, while Python is busy."""
+MAX_FRAME_BYTES = 1 << 19
 RAW_IP = 101
 BATCH = 512
-LAST_WORDS = 1.0
-"""Seconds in which a stream may end after Ctrl-C."""
-LAST = 200
-"""Batches at the end: as much as the buffer holds, and no more where packets never cease."""
+STOP_GRACE_SECONDS = 1.0
+"""Seconds that a stream has to end after Ctrl-C."""
+MAX_DRAIN_BATCHES = 200
+"""Batches read after stopping: enough to drain the buffer, but bounded under constant traffic."""
 ETH_P_ALL = 3
 SO_ATTACH_FILTER, SO_RCVBUFFORCE, SO_TIMESTAMPNS = 26, 33, 35
 SOL_PACKET, PACKET_STATISTICS = 263, 6
 STAMP = struct.Struct("@qq")
 
 Instruction = tuple[int, int, int, int]
-"""Code, how many to pass over if a test holds and if not, and a number."""
+"""A BPF instruction: opcode, jump offsets if true and if false, and operand."""
 
 
 class _Source:
-    """`dropped` counts what was lost on the way, `damage` says what is wrong with the capture (None: nothing), `done` and
-    `total` are bytes, for showing progress (0: not known)."""
+    """`dropped` counts lost packets, `damage` describes corruption, `done` and `total` are bytes (0: unknown)."""
 
     dropped = done = total = 0
     damage: str | None = None
@@ -57,8 +56,8 @@ class FileSource(_Source):
             )
 
     def frames(self, wait: float) -> Iterator[list[Frame]]:
-        """Lists of frames until the end; an empty list after `wait` seconds without any. Raises Malformed for what
-        is no capture, Unavailable when it cannot be read, NotFound where there is none."""
+        """Yield batches of frames, and an empty one after `wait` idle seconds. Raises Malformed if the input is not a
+        capture, Unavailable if it is unreadable, and NotFound if it is missing."""
         descriptor = sys.stdin.fileno() if self._stream else self._open()
         try:
             yield from self._frames(descriptor, wait)
@@ -67,9 +66,9 @@ class FileSource(_Source):
                 os.close(descriptor)
 
     def stop(self) -> None:
-        """Give what has come already, and end. May be called by a signal's handler."""
-        # Ctrl-C ends tcpdump too, which then writes what it still has.
-        self._end = time.monotonic() + LAST_WORDS
+        """Stop after the data received so far. Safe to call from a signal handler."""
+        # Ctrl-C also stops tcpdump, which then flushes its buffer.
+        self._end = time.monotonic() + STOP_GRACE_SECONDS
 
     def _open(self) -> int:
         try:
@@ -89,7 +88,7 @@ class FileSource(_Source):
                 yield []
                 continue
             try:
-                data = os.read(descriptor, CHUNK)
+                data = os.read(descriptor, CHUNK_BYTES)
             except OSError as error:
                 raise Unavailable(f"{name}: {error.strerror}") from error
             try:
@@ -108,10 +107,9 @@ class FileSource(_Source):
 
 
 class InterfaceSource(_Source):
-    """An interface, or `any`. The kernel sifts out the ports before anything is copied.
+    """An interface, or `any`. The kernel filters by port before copying packets.
 
-    Needs CAP_NET_RAW and nothing else. Frames start at the IP header; on the loopback, where each packet is seen
-    twice, the outgoing one is left out.
+    Needs only CAP_NET_RAW. Frames start at the IP header. Loopback packets appear twice, so outgoing ones are skipped.
     """
 
     def __init__(self, interface: str, ports: Sequence[int], seconds: float | None = None) -> None:
@@ -120,14 +118,14 @@ class InterfaceSource(_Source):
         self._ports = ports
 
     def frames(self, wait: float) -> Iterator[list[Frame]]:
-        """As those of a file. Raises Refused without the right to listen, NotFound for no interface, and Unavailable."""
-        with _open(self._interface, self._ports) as sock:  # here, for by now Ctrl-C ends in order
+        """As `FileSource.frames`. Raises Refused without CAP_NET_RAW, NotFound (no interface) or Unavailable."""
+        with _open(self._interface, self._ports) as sock:  # only now is Ctrl-C handled cleanly
             sock.setblocking(False)
             while self._end is None or time.monotonic() < self._end:
                 left = wait if self._end is None else max(0.0, min(wait, self._end - time.monotonic()))
                 yield self._batch(sock) if select.select([sock], [], [], left)[0] else []
                 self._count_drops(sock)
-            for _ in range(LAST):
+            for _ in range(MAX_DRAIN_BATCHES):
                 if not (frames := self._batch(sock)):
                     break
                 yield frames
@@ -140,7 +138,7 @@ class InterfaceSource(_Source):
         frames: list[Frame] = []
         for _ in range(BATCH):
             try:
-                data, control, _, sender = sock.recvmsg(FRAME, 64)
+                data, control, _, sender = sock.recvmsg(MAX_FRAME_BYTES, 64)
             except BlockingIOError:
                 break
             except OSError as error:
@@ -154,7 +152,7 @@ class InterfaceSource(_Source):
 
     def _count_drops(self, sock: socket.socket) -> None:
         _, drops = struct.unpack("=II", sock.getsockopt(SOL_PACKET, PACKET_STATISTICS, 8))
-        self.dropped += drops  # the kernel starts again at 0 with each question
+        self.dropped += drops  # the kernel resets the counter on each read
 
 
 FrameSource = FileSource | InterfaceSource
@@ -177,21 +175,23 @@ def _open(interface: str, ports: Sequence[int]) -> socket.socket:
             f"`sudo tcpdump -i {interface} -U -s 0 -w - 'tcp port {ports[0]}' | nodegate capture - --port {ports[0]}`"
         ) from None
     try:
-        # The filter stands before the socket is bound, so that nothing else ever comes.
+        # Attach the filter before binding, so that no other packet is ever received.
         program = port_filter(ports)
         code = b"".join(struct.pack("HBBI", *step) for step in program)
         held = create_string_buffer(code)
         sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HL", len(program), addressof(held)))
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER)  # as much as rmem_max allows
+        sock.setsockopt(
+            socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES
+        )  # as much as rmem_max allows
         with suppress(PermissionError):
-            sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER)
+            sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, SOCKET_BUFFER_BYTES)
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
         sock.bind(("" if interface == "any" else interface, ETH_P_ALL))
     except OSError as error:
         sock.close()
         if error.errno == errno.ENODEV:
-            there = ", ".join(sorted(path.name for path in Path("/sys/class/net").iterdir()))
-            raise NotFound(f"there is no interface {interface}; there are {there} and any") from None
+            available = ", ".join(sorted(path.name for path in Path("/sys/class/net").iterdir()))
+            raise NotFound(f"there is no interface {interface}; there are {available} and any") from None
         raise Unavailable(f"cannot capture on {interface}: {error.strerror}") from error
     return sock
 
@@ -200,14 +200,14 @@ LD_BYTE, LD_HALF, LD_HALF_AT, LDX, LDX_HEADER = 0x30, 0x28, 0x48, 0x01, 0xB1
 RIGHT, JUMP_EQUAL, JUMP_SET, TAKE = 0x74, 0x15, 0x45, 0x06
 ALL = 0xFFFFFFFF
 EXTENSIONS = (0, 43, 44, 51, 60)
-"""Headers of IPv6 that may stand before that of TCP."""
+"""IPv6 extension headers that may precede TCP."""
 
 
 def port_filter(ports: Sequence[int]) -> list[Instruction]:
-    """A classic BPF program for packets that start at the IP header: TCP of one of the ports, either direction.
+    """Build a classic BPF program that accepts TCP to or from `ports`, for packets that start at the IP header.
 
-    IPv6 packets with extension headers pass, for the loop that it would take is not there; so do no fragments.
-    Raises ValueError for more than 50 ports, whose jumps would be too long.
+    IPv6 packets with extension headers all pass, because BPF has no loops. Non-first IPv4 fragments are dropped.
+    Raises ValueError for more than 50 ports, which would exceed the jump range.
     """
     if not 0 < len(ports) <= 50:
         raise ValueError("1 to 50 ports")

@@ -1,4 +1,4 @@
-"""Capture files as bytes: pcap and pcapng in, frames out. Sans-I/O: it is fed chunks of any size.
+"""Sans-I/O parser for pcap and pcapng: takes chunks of any size and returns frames.
 
 Formats: https://www.ietf.org/archive/id/draft-ietf-opsawg-pcap-06.html and
 https://www.ietf.org/archive/id/draft-ietf-opsawg-pcapng-03.html.
@@ -12,8 +12,8 @@ from struct import Struct
 from nodegate.common.errors import Malformed
 
 MAX_FRAME = 1 << 20
-"""Bytes of one frame. libpcap takes 262,144; a frame of the loopback with segmentation offload has 64 KB, with
-"big TCP" up to 512 KB. More is damage, and must not lead to waiting for gigabytes."""
+"""Bytes per frame. libpcap allows 262,144; a loopback frame with segmentation offload has 64 KB, or up to 512 KB
+with BIG TCP. A larger size is corruption, and must not make the reader wait for gigabytes."""
 MAX_BLOCK = MAX_FRAME + 65536
 """Bytes of one pcapng block: a frame and its options."""
 
@@ -36,11 +36,7 @@ Frame = tuple[float, int, bytes]
 
 
 class CaptureReader:
-    """Reads a capture that comes in chunks.
-
-    `damage` says in words where and how the capture is damaged, None while it is not: what stands before that
-    place is good, what stands behind it is not read.
-    """
+    """Incremental capture reader. `damage` describes the first corruption, if any; nothing after it is read."""
 
     def __init__(self) -> None:
         self.damage: str | None = None
@@ -49,7 +45,7 @@ class CaptureReader:
         self._format: _Pcap | _Pcapng | None = None
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that are complete now. Raises Malformed when the bytes are no capture at all."""
+        """Return the newly completed frames. Raises Malformed if the data is not a capture."""
         if self.damage is not None:
             return []
         data = self._rest + data if self._rest else data
@@ -73,8 +69,7 @@ class CaptureReader:
         return frames
 
     def finish(self) -> None:
-        """There is no more. Sets `damage` when the end is in the middle of something. Raises Malformed when there
-        was not even a header."""
+        """Signal end of input. Sets `damage` if the capture is truncated; raises Malformed if it has no header."""
         if self._format is None:
             raise Malformed(_not_a_capture(self._rest) if self._rest else "the capture is empty")
         if self.damage is None and self._rest:
@@ -82,47 +77,45 @@ class CaptureReader:
 
 
 class _DamageError(Exception):
-    """What comes next cannot be read, nor anything behind it."""
+    """The capture is unreadable from this point on."""
 
 
 def _not_a_capture(data: bytes) -> str:
     if tool := COMPRESSED.get(data[:2]):
         return f"this capture is compressed: unpack it on the way, `{tool} FILE | nodegate capture -`"
     return (
-        f"this is no capture: it starts with {data[:4].hex(' ')}, which is neither pcap nor pcapng "
+        f"this is not a capture: it starts with {data[:4].hex(' ')}, which is neither pcap nor pcapng "
         "(write one with `tcpdump -s 0 -w FILE`)"
     )
 
 
 class _Pcap:
-    """The classic format: one header, then records."""
-
     def __init__(self, order: str, unit: float) -> None:
         self._order = order
         self._unit = unit
         self._link: int | None = None
 
     def read(self, data: bytes) -> Iterator[tuple[Frame | None, int]]:
-        """Each frame that is whole, and where it ends. Raises _DamageError."""
-        place = 0
+        """Yield each complete frame with its end offset. Raises _DamageError."""
+        position = 0
         if self._link is None:
-            # The upper bits say whether frames end with a checksum, which does no harm here.
+            # The upper bits indicate whether frames end with a checksum, which does no harm here.
             self._link = Struct(self._order + "I").unpack_from(data, 20)[0] & 0x0FFFFFFF
-            place = 24
-            yield None, place
+            position = 24
+            yield None, position
         unpack, unit, link = Struct(self._order + "IIII").unpack_from, self._unit, self._link
-        while place + 16 <= len(data):
-            seconds, fraction, size, _ = unpack(data, place)
+        while position + 16 <= len(data):
+            seconds, fraction, size, _ = unpack(data, position)
             if size > MAX_FRAME:
                 raise _DamageError(f"a packet claims {size:,} bytes")
-            start, place = place + 16, place + 16 + size
-            if place > len(data):
+            start, position = position + 16, position + 16 + size
+            if position > len(data):
                 return
-            yield (seconds + fraction * unit, link, data[start:place]), place
+            yield (seconds + fraction * unit, link, data[start:position]), position
 
 
 _Interface = tuple[int, float, int, int]
-"""Its link type, the unit of its times and what to add to them in seconds, and how many bytes of a frame were captured."""
+"""Link type, timestamp resolution and offset in seconds, and snap length."""
 
 
 class _Pcapng:
@@ -134,21 +127,21 @@ class _Pcapng:
         self._time = 0.0
 
     def read(self, data: bytes) -> Iterator[tuple[Frame | None, int]]:
-        """The frame of each block that is whole, None where it has none, and where the block ends. Raises _DamageError."""
-        place = 0
-        while place + 12 <= len(data):
-            if data[place : place + 4] == SECTION:
-                order = BYTE_ORDERS.get(data[place + 8 : place + 12])
+        """Yield each complete block's frame (or None) with its end offset. Raises _DamageError."""
+        position = 0
+        while position + 12 <= len(data):
+            if data[position : position + 4] == SECTION:
+                order = BYTE_ORDERS.get(data[position + 8 : position + 12])
                 if order is None:
                     raise _DamageError("a section without a byte order")
                 self._order, self._interfaces = order, []
-            kind, size = Struct(self._order + "II").unpack_from(data, place)
+            kind, size = Struct(self._order + "II").unpack_from(data, position)
             if size < 12 or size % 4 or size > MAX_BLOCK:
                 raise _DamageError(f"a block claims {size:,} bytes")
-            start, place = place + 8, place + size
-            if place > len(data):
+            start, position = position + 8, position + size
+            if position > len(data):
                 return
-            yield self._block(kind, data[start : place - 4]), place
+            yield self._block(kind, data[start : position - 4]), position
 
     def _block(self, kind: int, body: bytes) -> Frame | None:
         if kind in (PACKET, OLD_PACKET):
@@ -157,9 +150,9 @@ class _Pcapng:
             self._interface(body)
         elif kind == SIMPLE_PACKET and len(body) >= 4 and self._interfaces:
             size = Struct(self._order + "I").unpack_from(body)[0]
-            link, _, _, most = self._interfaces[0]
-            # It has no time of its own; the last one seen keeps the order.
-            return self._time, link, body[4 : 4 + min(size, most or size)]
+            link, _, _, snap_length = self._interfaces[0]
+            # A simple packet has no timestamp; reusing the last one preserves the order.
+            return self._time, link, body[4 : 4 + min(size, snap_length or size)]
         return None
 
     def _packet(self, kind: int, body: bytes) -> Frame:
@@ -178,8 +171,8 @@ class _Pcapng:
 
     def _interface(self, body: bytes) -> None:
         if len(body) < 8 or len(self._interfaces) >= MAX_INTERFACES:
-            raise _DamageError("a description of an interface that cannot be")
-        link, _, most = Struct(self._order + "HHI").unpack_from(body)
+            raise _DamageError("an invalid interface description")
+        link, _, snap_length = Struct(self._order + "HHI").unpack_from(body)
         unit, offset = 1e-6, 0
         for code, value in self._options(body[8:]):
             if code == IF_TSRESOL and value:
@@ -187,14 +180,14 @@ class _Pcapng:
                 unit = 2.0**-power if value[0] & 0x80 else 10.0**-power
             elif code == IF_TSOFFSET and len(value) == 8:
                 offset = Struct(self._order + "q").unpack(value)[0]
-        self._interfaces.append((link, unit, offset, most))
+        self._interfaces.append((link, unit, offset, snap_length))
 
     def _options(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        place = 0
+        position = 0
         header = Struct(self._order + "HH")
-        while place + 4 <= len(data):
-            code, size = header.unpack_from(data, place)
+        while position + 4 <= len(data):
+            code, size = header.unpack_from(data, position)
             if code == 0:
                 return
-            yield code, data[place + 4 : place + 4 + size]
-            place += 4 + (size + 3 & ~3)
+            yield code, data[position + 4 : position + 4 + size]
+            position += 4 + (size + 3 & ~3)

@@ -1,4 +1,4 @@
-"""What a capture says, as one value for tables and JSON."""
+"""The capture report, shared by the tables and the JSON output."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from nodegate.tools.host.capture.analysis import Analysis
-from nodegate.tools.host.capture.causes import Finding, findings_of
+from nodegate.tools.host.capture.causes import CaptureFinding, findings_of
 from nodegate.tools.host.capture.commands import excerpt
-from nodegate.tools.host.capture.packets import address_words
+from nodegate.tools.host.capture.packets import format_address
 from nodegate.tools.host.capture.tally import MAX_CLIENTS, Ended, Tally
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """One command. Sizes are bytes of bodies, latencies seconds from the last byte of the request to the head of the
-    answer, None without answers. `unpaired` of the answered have no latency, for the capture lost the beginning of
-    the answer. `pending` are younger than what counts as unanswered."""
+    """Statistics of one command. Sizes are body bytes. Latencies are seconds from the request's last byte to the
+    response's headers, or None without responses. `unpaired` calls were answered, but the start of the response was
+    not captured, so they have no latency. `pending` calls are too recent to count as unanswered."""
 
     command: str
     calls: int
@@ -37,16 +37,16 @@ class Row:
     more_clients: bool = False
 
 
-AS_COUNTED = (
+TALLY_FIELDS = (
     "calls", "answered", "unpaired", "failed", "unanswered", "pending", "request_bytes", "request_bytes_max", "answer_bytes",
     "answer_bytes_max", "more_clients",
 )  # fmt: skip
-"""What a row has of its tally as it is."""
+"""Row fields copied unchanged from the tally."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Single:
-    """One request: `at` is seconds since the epoch, `seconds` how long its answer took, or it has waited."""
+class RequestRow:
+    """One request. `at` is seconds since the epoch; `seconds` is its latency or its wait so far."""
 
     command: str
     client: str
@@ -60,8 +60,6 @@ class Single:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientRow:
-    """One client, by address."""
-
     client: str
     requests: int
     unanswered: int
@@ -69,7 +67,7 @@ class ClientRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """All of it. `requests` are HTTP requests, of which a batch is one."""
+    """The full report. `requests` counts HTTP requests, so a batch counts once."""
 
     ports: tuple[int, ...]
     first: float | None
@@ -88,9 +86,9 @@ class Report:
     forgotten: int
     commands: tuple[Row, ...]
     clients: tuple[ClientRow, ...]
-    slowest: tuple[Single, ...]
-    oldest: tuple[Single, ...]
-    findings: tuple[Finding, ...]
+    slowest: tuple[RequestRow, ...]
+    oldest: tuple[RequestRow, ...]
+    findings: tuple[CaptureFinding, ...]
     notes: tuple[str, ...]
 
     def document(self) -> dict[str, Any]:
@@ -100,14 +98,14 @@ class Report:
 def report_of(
     analysis: Analysis, *, after: float, top: int, dropped: int = 0, damage: str | None = None
 ) -> Report:
-    """The report now. Requests that wait for `after` seconds or longer count as unanswered; the lists have `top`
-    entries. `dropped` packets did not reach the analysis; `damage` says what is wrong with the capture."""
-    book, now = analysis.book.copy(), analysis.now
+    """Build the current report. Requests pending for `after` seconds or longer count as unanswered, and lists have
+    `top` entries. `dropped` and `damage` come from the capture source."""
+    stats, now = analysis.book.copy(), analysis.now
     for request in (request for conversation in analysis.open.values() for request in conversation.waiting()):
-        book.waits(request, max(0.0, now - request.began), after)
-    unanswered = book.clients_unanswered
-    busiest = sorted(book.clients.items(), key=lambda item: (-unanswered[item[0]], -item[1]))[:top]
-    rows = (_row(name, tally) for name, tally in book.commands.items())
+        stats.record_pending(request, max(0.0, now - request.began), after)
+    unanswered = stats.clients_unanswered
+    busiest = sorted(stats.clients.items(), key=lambda item: (-unanswered[item[0]], -item[1]))[:top]
+    rows = (_row(name, tally) for name, tally in stats.commands.items())
     return Report(
         ports=tuple(sorted(analysis.ports)),
         first=analysis.first,
@@ -116,22 +114,22 @@ def report_of(
         packets=analysis.packets,
         segments=analysis.segments,
         dropped=dropped,
-        requests=book.requests,
-        answered=book.requests - book.unanswered - book.pending - book.forgotten,
-        unpaired=book.unpaired,
-        unanswered=book.unanswered,
-        pending=book.pending,
-        unfinished=book.unfinished,
-        answers_alone=book.answers_alone,
-        forgotten=book.forgotten,
+        requests=stats.requests,
+        answered=stats.requests - stats.unanswered - stats.pending - stats.forgotten,
+        unpaired=stats.unpaired,
+        unanswered=stats.unanswered,
+        pending=stats.pending,
+        unfinished=stats.unfinished,
+        answers_alone=stats.answers_alone,
+        forgotten=stats.forgotten,
         commands=tuple(sorted(rows, key=lambda row: (-row.unanswered, -row.calls, row.command))),
         clients=tuple(
-            ClientRow(client=address_words(client), requests=count, unanswered=unanswered[client])
+            ClientRow(client=format_address(client), requests=count, unanswered=unanswered[client])
             for client, count in busiest
         ),
-        slowest=tuple(_single(item) for item in sorted(book.slowest, reverse=True)[:top]),
-        oldest=tuple(_single(item) for item in sorted(book.given_up, reverse=True)[:top]),
-        findings=findings_of(list(book.silent.values()), book.commands),
+        slowest=tuple(_single(item) for item in sorted(stats.slowest, reverse=True)[:top]),
+        oldest=tuple(_single(item) for item in sorted(stats.given_up, reverse=True)[:top]),
+        findings=findings_of(list(stats.silent.values()), stats.commands),
         notes=_notes(analysis, dropped, damage),
     )  # fmt: skip
 
@@ -145,16 +143,16 @@ def _row(command: str, tally: Tally) -> Row:
         p99=latencies.percentile(0.99),
         longest=latencies.largest if latencies.total else None,
         clients=len(tally.clients),
-        **{name: getattr(tally, name) for name in AS_COUNTED},
+        **{name: getattr(tally, name) for name in TALLY_FIELDS},
     )
 
 
-def _single(item: Ended) -> Single:
+def _single(item: Ended) -> RequestRow:
     request = item.request
     names = dict.fromkeys(request.commands)
-    return Single(
+    return RequestRow(
         command=", ".join(list(names)[:5]) + (", …" if len(names) > 5 else ""),
-        client=address_words(request.client),
+        client=format_address(request.client),
         at=request.began,
         seconds=item.seconds,
         status=request.status,
@@ -165,8 +163,7 @@ def _single(item: Ended) -> Single:
 
 
 def _notes(analysis: Analysis, dropped: int, damage: str | None) -> tuple[str, ...]:
-    """What an operator has to know about the capture itself."""
-    book = analysis.book
+    stats = analysis.book
     busiest = ", ".join(f"{port} ({count:,})" for port, count in analysis.other_ports.most_common(3))
     ports = " or ".join(map(str, sorted(analysis.ports)))
     links = ", ".join(f"{link} ({count:,} packets)" for link, count in analysis.unknown_links.most_common(3))
@@ -178,20 +175,20 @@ def _notes(analysis: Analysis, dropped: int, damage: str | None) -> tuple[str, .
             f"{analysis.cut:,} packets were cut when they were captured: use `tcpdump -s 0`, or commands stay unknown",
         ),
         (analysis.fragments > 0, f"{analysis.fragments:,} IP fragments are not counted"),
-        (bool(links), f"packets of link types that are not known were passed over: {links}"),
+        (bool(links), f"packets of unknown link types were skipped: {links}"),
         (
             analysis.packets > 0 and not analysis.segments,
             f"none of {analysis.packets:,} packets is of TCP port {ports}"
             + (f"; the busiest ports are {busiest}" if busiest else ""),
         ),
         (
-            analysis.segments > 0 and not book.requests,
-            f"{analysis.segments:,} packets of port {ports}, and no HTTP/1 request in them: TLS? Capture behind its end",
+            analysis.segments > 0 and not stats.requests,
+            f"{analysis.segments:,} packets of port {ports}, and no HTTP/1 request in them: TLS? Capture after TLS termination",
         ),
         (
-            book.more_clients,
+            stats.more_clients,
             f"more than {MAX_CLIENTS:,} clients: the list of clients lacks those that came later",
         ),
-        (book.forgotten > 0, f"{book.forgotten:,} requests were forgotten: too many connections at once"),
+        (stats.forgotten > 0, f"{stats.forgotten:,} requests were forgotten: too many connections at once"),
     )  # fmt: skip
     return tuple(text for holds, text in notes if holds)

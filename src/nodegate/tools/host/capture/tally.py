@@ -1,4 +1,4 @@
-"""Counts of what was seen, by command and by client, in bounded memory."""
+"""Capture statistics by command and by client, in bounded memory."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from itertools import accumulate, count
 from typing import NamedTuple
 
 MAX_COMMANDS = 500
-"""Names that have a row of their own; more come under OTHERS. A hostile client can invent names."""
+"""Commands with their own row; the others count as OTHERS. A hostile client can invent names."""
 MAX_CLIENTS = 20_000
-"""Clients that are told apart in the list of clients."""
+"""Clients tracked individually."""
 MAX_SENDERS = 200_000
-"""Clients that are counted for commands, all commands together: one that sent three commands counts three times."""
+"""Tracked (client, command) pairs."""
 OTHERS = "(others)"
 STEPS = 32
-"""Steps of the latency histogram for each factor of 2: percentiles are right within 1.1 %."""
+"""Latency histogram buckets per doubling, which makes percentiles accurate to 1.1 %."""
 SMALLEST = 1e-6
 
 
 class Latencies:
-    """A histogram of seconds with steps of equal ratio."""
+    """A logarithmic histogram of seconds."""
 
     def __init__(self) -> None:
         self._steps: Counter[int] = Counter()
@@ -36,7 +36,7 @@ class Latencies:
         self.largest = max(self.largest, seconds)
 
     def percentile(self, share: float) -> float | None:
-        """Seconds that `share` (0 to 1) of all took at most; None when there are none."""
+        """The quantile `share` (0 to 1) in seconds; None without samples."""
         if not self.total:
             return None
         steps = sorted(self._steps)
@@ -47,7 +47,7 @@ class Latencies:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Request:
-    """A request that was seen whole. `mark` is a position in the server's bytes: the answer begins there or behind.
+    """A complete request. `mark` is the earliest position in the server's stream at which its response can begin.
 
     `began` is the time of its last byte, in seconds since the epoch.
     """
@@ -64,7 +64,7 @@ class Request:
 
 
 class Ended(NamedTuple):
-    """A request that is over, for the lists of the slowest: seconds first, so that it sorts."""
+    """A finished request for the top lists; `seconds` comes first so that the tuple sorts by it."""
 
     seconds: float
     number: int
@@ -73,7 +73,7 @@ class Ended(NamedTuple):
 
 
 class Tally:
-    """What is counted for one command: calls, so that a batch counts each of its calls."""
+    """Counters for one command. Each call of a batch counts."""
 
     def __init__(self) -> None:
         self.calls = self.answered = self.unpaired = self.failed = self.unanswered = self.pending = 0
@@ -84,8 +84,8 @@ class Tally:
 
 
 @dataclass(slots=True, kw_only=True)
-class Silence:
-    """Requests of one command that got no answer: how many, and the shortest and longest wait in seconds."""
+class UnansweredGroup:
+    """The unanswered requests of one command: their count, and the shortest and longest wait in seconds."""
 
     command: str
     reference: bool
@@ -99,9 +99,7 @@ class Silence:
         self.longest = max(self.longest, seconds)
 
 
-class Book:
-    """All that is counted."""
-
+class CaptureStats:
     def __init__(self, keep: int = 100) -> None:
         self.keep = keep
         self.commands: dict[str, Tally] = {}
@@ -113,11 +111,11 @@ class Book:
         self.answers_alone = self.forgotten = self.unfinished = 0
         self.slowest: list[Ended] = []
         self.given_up: list[Ended] = []
-        self.silent: dict[tuple[str, bool], Silence] = {}
+        self.silent: dict[tuple[str, bool], UnansweredGroup] = {}
         self._numbers = count()
 
-    def copy(self) -> Book:
-        """One in which requests can be written down that still wait, and perhaps get their answers later."""
+    def copy(self) -> CaptureStats:
+        """A copy in which pending requests can be recorded without affecting later results."""
         found = copy(self)
         found.commands = {name: copy(tally) for name, tally in self.commands.items()}
         found.silent = {key: copy(silence) for key, silence in self.silent.items()}
@@ -125,7 +123,7 @@ class Book:
         return found
 
     def tally(self, command: str) -> Tally:
-        """That of the command, or that of all others when there are too many."""
+        """The command's tally, or that of OTHERS if there are too many commands."""
         found = self.commands.get(command)
         if found is None:
             if len(self.commands) >= MAX_COMMANDS:
@@ -133,7 +131,7 @@ class Book:
             found = self.commands.setdefault(command, Tally())
         return found
 
-    def asked(self, request: Request) -> None:
+    def record_request(self, request: Request) -> None:
         self.requests += 1
         client, size = request.client, request.size
         if client in self.clients or len(self.clients) < MAX_CLIENTS:
@@ -151,7 +149,7 @@ class Book:
                 else:
                     tally.more_clients = True
 
-    def answer(self, request: Request, status: int, seconds: float) -> None:
+    def record_response(self, request: Request, status: int, seconds: float) -> None:
         request.status = status
         for tally in map(self.tally, request.commands):
             tally.answered += 1
@@ -160,20 +158,19 @@ class Book:
                 tally.failed += 1
         self._keep(self.slowest, seconds, request, "answered")
 
-    def answer_ended(self, request: Request, size: int) -> None:
+    def record_response_end(self, request: Request, size: int) -> None:
         for tally in map(self.tally, request.commands):
             tally.answer_bytes += size
             tally.answer_bytes_max = max(tally.answer_bytes_max, size)
 
-    def answered_unseen(self, request: Request) -> None:
-        """There was an answer, of which the capture lost the beginning."""
+    def record_unpaired(self, request: Request) -> None:
         self.unpaired += 1
         for tally in map(self.tally, request.commands):
             tally.answered += 1
             tally.unpaired += 1
 
-    def never_answered(self, request: Request, how: str, seconds: float) -> None:
-        """The connection ended without an answer."""
+    def record_unanswered(self, request: Request, outcome: str, seconds: float) -> None:
+        """Record a request whose connection ended without a response."""
         self.unanswered += 1
         self.clients_unanswered[request.client] += 1
         for tally in map(self.tally, request.commands):
@@ -181,13 +178,13 @@ class Book:
         key = (request.commands[0], request.reference)
         if key not in self.silent and len(self.silent) >= MAX_COMMANDS:
             key = (OTHERS, False)
-        self.silent.setdefault(key, Silence(command=key[0], reference=key[1])).add(seconds)
-        self._keep(self.given_up, seconds, request, how)
+        self.silent.setdefault(key, UnansweredGroup(command=key[0], reference=key[1])).add(seconds)
+        self._keep(self.given_up, seconds, request, outcome)
 
-    def waits(self, request: Request, seconds: float, after: float) -> None:
-        """There is no answer yet, which counts as none `after` some seconds."""
+    def record_pending(self, request: Request, seconds: float, after: float) -> None:
+        """Record a pending request, as unanswered if it has waited `after` seconds."""
         if seconds >= after:
-            self.never_answered(request, "it waits", seconds)
+            self.record_unanswered(request, "it waits", seconds)
             return
         self.pending += 1
         for tally in map(self.tally, request.commands):

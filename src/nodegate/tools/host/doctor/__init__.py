@@ -1,1 +1,1 @@
-"""`nodegate doctor`: facts are gathered on a host, read-only; rules are judged here, purely; results are shown."""
+"""`nodegate doctor`: gathers facts on a host (read-only), evaluates the rules locally and reports the results."""

@@ -1,7 +1,7 @@
-"""Which commands a stranger is answered: what to ask, and how to read it. Pure.
+"""API exposure check: builds the requests and parses the responses that show which commands are public. Pure.
 
-Most kinds have a thorough look of their own (`Conventions.examination`), which tells that; of EVM nodes one harmless
-method of each namespace that belongs to the operator is asked. Nothing is changed by any of them.
+Most kinds have their own thorough probe for this (`Conventions.examination`). For EVM nodes, one harmless method
+per administrative namespace is called. No request changes anything.
 """
 
 from __future__ import annotations
@@ -21,35 +21,33 @@ EVM_METHODS = (
     "txpool_status",
     "engine_exchangeCapabilities",
 )
-"""`miner_stop` is asked with a wrong parameter on purpose: it fails after the namespace was found open."""
+"""`miner_stop` deliberately gets an invalid parameter, so it fails after revealing that the namespace is open."""
 _NOT_FOUND = -32601
-_SAY_NOTHING = frozenset({429, 502, 503, 504})
-"""Answers of a proxy. To a probe they are no fault of the node; an audit has to be sure."""
-_NO_PARAMETERS: dict[str, list[object]] = {"miner_stop": [{}], "engine_exchangeCapabilities": [[]]}
+_INCONCLUSIVE_STATUSES = frozenset({429, 502, 503, 504})
+"""Proxy statuses. A probe does not blame the node for them, but an audit must be certain."""
+_PARAMS: dict[str, list[object]] = {"miner_stop": [{}], "engine_exchangeCapabilities": [[]]}
 
 
-def can_be_asked(kind: str) -> bool:
-    """Whether nodes of the kind have commands that can be found open."""
+def has_exposure_check(kind: str) -> bool:
     return kind == "evm" or bool(conventions_of(kind).examination)
 
 
-def questions(kind: str, answers: Sequence[Answer]) -> tuple[Question, ...]:
-    """What to ask next; empty when all is asked."""
+def next_requests(kind: str, responses: Sequence[Answer]) -> tuple[Question, ...]:
+    """Return the next requests to send; empty when done."""
     if kind != "evm":
-        return adapter_of(kind).ask(_node(kind), tuple(answers))
-    return tuple(_call(name) for name in EVM_METHODS) if not answers else ()
+        return adapter_of(kind).ask(_node(kind), tuple(responses))
+    return tuple(_call(name) for name in EVM_METHODS) if not responses else ()
 
 
-def as_json(question: Question) -> dict[str, object]:
-    """The question for `nodegate.tools.host.doctor.gather.outside`."""
+def as_json(request: Question) -> dict[str, object]:
     return {
-        "method": question.method, "path": question.path, "headers": dict(question.headers),
-        "body": question.body.decode(),
+        "method": request.method, "path": request.path, "headers": dict(request.headers),
+        "body": request.body.decode(),
     }  # fmt: skip
 
 
-def first_questions() -> dict[str, dict[str, object]]:
-    """By kind what a probe asks first, of the kinds that speak HTTP/1."""
+def first_requests() -> dict[str, dict[str, object]]:
+    """The first probe request of each kind that uses HTTP/1."""
     found = {}
     for kind, adapter in adapters().items():
         first = adapter.ask(Node(id="audited", url="http://audited", kind=kind), ())[0]
@@ -58,14 +56,16 @@ def first_questions() -> dict[str, dict[str, object]]:
     return found
 
 
-def exposed(kind: str, answers: Sequence[Answer]) -> tuple[str, ...]:
-    """The commands that were taken. Raises Malformed when the answers are not those of such a node, or do not tell."""
+def exposed(kind: str, responses: Sequence[Answer]) -> tuple[str, ...]:
+    """List the accepted commands. Raises Malformed if the responses do not fit the kind or are inconclusive."""
     if kind != "evm":
-        for answer in answers[1:]:
-            if answer.status in _SAY_NOTHING or 300 <= answer.status < 400:
-                raise Malformed(f"cannot tell whether all commands are closed: status {answer.status}")
-        return adapter_of(kind).read(_node(kind), tuple(answers)).exposed
-    return tuple(name for name, answer in zip(EVM_METHODS, answers, strict=True) if _is_open(name, answer))
+        for response in responses[1:]:
+            if response.status in _INCONCLUSIVE_STATUSES or 300 <= response.status < 400:
+                raise Malformed(f"cannot determine whether all commands are closed: status {response.status}")
+        return adapter_of(kind).read(_node(kind), tuple(responses)).exposed
+    return tuple(
+        name for name, response in zip(EVM_METHODS, responses, strict=True) if _is_open(name, response)
+    )
 
 
 def _node(kind: str) -> Node:
@@ -73,16 +73,16 @@ def _node(kind: str) -> Node:
 
 
 def _call(name: str) -> Question:
-    call = {"jsonrpc": "2.0", "id": 1, "method": name, "params": _NO_PARAMETERS.get(name, [])}
+    call = {"jsonrpc": "2.0", "id": 1, "method": name, "params": _PARAMS.get(name, [])}
     return Question(headers={"Content-Type": "application/json"}, body=json.dumps(call).encode())
 
 
-def _is_open(name: str, answer: Answer) -> bool:
-    if answer.status in {401, 403}:
+def _is_open(name: str, response: Answer) -> bool:
+    if response.status in {401, 403}:
         return False
     try:
-        error = json.loads(answer.body).get("error") or {}
-        code, words = error.get("code"), str(error.get("message", "")).lower()
+        error = json.loads(response.body).get("error") or {}
+        code, message = error.get("code"), str(error.get("message", "")).lower()
     except (ValueError, AttributeError, RecursionError) as problem:
-        raise Malformed(f"{name}: status {answer.status}, not an answer of JSON-RPC") from problem
-    return not (code == _NOT_FOUND or "not available" in words or "not allowed" in words)
+        raise Malformed(f"{name}: status {response.status}, not a JSON-RPC response") from problem
+    return not (code == _NOT_FOUND or "not available" in message or "not allowed" in message)

@@ -1,4 +1,4 @@
-"""Facts of one host as they came, and what is judged of them. Pure."""
+"""Data types of an audit: a host's raw facts, the expected values and the check results."""
 
 from __future__ import annotations
 
@@ -12,22 +12,21 @@ from nodegate.common.model import Instant
 from nodegate.tools.host.rules import WANTED, Rule, Wanted
 
 
-class Unsure(Exception):
-    """A rule cannot be judged; the text says why."""
+class Inconclusive(Exception):
+    """A rule cannot be evaluated; the message gives the reason."""
 
 
 class State(StrEnum):
-    """What became of a rule on a host."""
+    """The outcome of a rule on a host."""
 
-    PASS = "pass"  # noqa: S105  # a verdict
+    PASS = "pass"  # noqa: S105  # not a password
     FAIL = "fail"
     UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """One rule on one host; `text` says what was found, or why nothing could be. `silenced` is the reason that an
-    operator gave, None for none: such a result is shown and does not count."""
+    """One rule on one host. `text` is the finding, or why there is none. A `silenced` result is shown but not counted."""
 
     rule: Rule
     state: State
@@ -37,26 +36,24 @@ class Result:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Expect:
-    """What the audit holds a host against. `ssh_port` None: any but 22. `unit` None: the node is searched for. `places` are
-    files of certificates, secrets and states besides the usual ones."""
+    """Expected values for a host. `ssh_port` None: any but 22. `unit` None: detect the node. `extra_paths` lists
+    additional certificates, secrets and state directories."""
 
     wanted: Wanted = WANTED
     ssh_port: int | None = None
     unit: str | None = None
     kind: str = "iri"
     version: str = ""
-    places: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    extra_paths: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
-    def ask(self, **more: object) -> dict[str, object]:
-        """What the gathering script has to know."""
+    def script_params(self, **more: object) -> dict[str, object]:
         usual, own = (
             {"node_port": each.wanted.node_port, "client_port": each.wanted.client_port, "kind": each.kind}
             for each in (Expect(), self)
         )
-        return {"unit": self.unit, "usual": usual, **own, **self.places, **more}
+        return {"unit": self.unit, "usual": usual, **own, **self.extra_paths, **more}
 
-    def on(self, facts: Mapping[str, Any]) -> Expect:
-        """The same for one host: its nodegate.toml may name other ports and another kind than the usual ones."""
+    def for_host(self, facts: Mapping[str, Any]) -> Expect:
         found = facts.get("expected", {}).get("value")
         if not isinstance(found, dict):
             return self
@@ -68,42 +65,39 @@ class Expect:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
-    """`{"name": {"value": …} | {"unknown": why}}` as the script printed it, and when that was."""
+class HostFacts:
+    """The script's output, `{"name": {"value": …} | {"unknown": reason}}`, and the time of the audit."""
 
     values: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     now: Instant
 
     def get(self, name: str) -> Any:
-        """The value of a fact. Raises Unsure with the reason that the host gave."""
-        fact = self.values.get(name, {"unknown": f"the host told nothing about {name}"})
+        """Return a fact's value. Raises Inconclusive with the host's reason if it is unknown."""
+        fact = self.values.get(name, {"unknown": f"the host reported nothing about {name}"})
         if "value" not in fact:
-            raise Unsure(str(fact.get("unknown", "no reason given")))
+            raise Inconclusive(str(fact.get("unknown", "no reason given")))
         return fact["value"]
 
     def maybe(self, name: str) -> Any:
-        """The value of a fact, None when it is unknown."""
+        """Return a fact's value, or None if it is unknown."""
         return self.values.get(name, {}).get("value")
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
-    """Whether a rule holds, and what was found."""
-
-    fine: bool
+class CheckResult:
+    passed: bool
     text: str
 
 
-Check = Callable[[Facts, Expect], Verdict | None]
-"""Judges one rule; None where it does not concern this host. Raises Unsure with the reason when it cannot."""
+Check = Callable[[HostFacts, Expect], CheckResult | None]
+"""Evaluates one rule; returns None if it does not apply to the host. Raises Inconclusive."""
 
 
-good, bad = partial(Verdict, True), partial(Verdict, False)
-"""The rule holds, or is broken; called with what was found."""
+good, bad = partial(CheckResult, True), partial(CheckResult, False)
 
 
-def listed(words: Iterable[object], most: int = 4) -> str:
-    """`a, b, c`, and how many more."""
-    items = [str(word) for word in words]
-    more = f" and {len(items) - most} more" if len(items) > most else ""
-    return ", ".join(items[:most]) + more
+def format_list(values: Iterable[object], limit: int = 4) -> str:
+    """Format as `a, b, c and N more`."""
+    items = [str(value) for value in values]
+    more = f" and {len(items) - limit} more" if len(items) > limit else ""
+    return ", ".join(items[:limit]) + more

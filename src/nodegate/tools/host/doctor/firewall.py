@@ -1,39 +1,39 @@
-"""One answer from whichever firewall a host has: what happens to a stranger's packet. Pure."""
+"""Firewall facade: the action that nftables, ufw or firewalld applies to a packet from the internet. Pure."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
 
-from nodegate.tools.host.doctor.facts import Facts, Unsure
-from nodegate.tools.host.doctor.nft import TCP, Packet, Ruleset, Way
+from nodegate.tools.host.doctor.facts import HostFacts, Inconclusive
+from nodegate.tools.host.doctor.nft import TCP, FirewallAction, Packet, Ruleset
 from nodegate.tools.host.doctor.zones import Firewalld, Ufw, parse_firewalld, parse_ufw
 
-STRANGERS = ("93.184.215.14", "2606:2800:21f:cb07::14")
-"""Public addresses that stand for everybody: in no list of private or bogus networks, in nobody's allow list."""
+PUBLIC_SOURCES = ("93.184.215.14", "2606:2800:21f:cb07::14")
+"""Sample public addresses: in no list of private or bogon networks, and in no allowlist."""
 UNUSED_PORT = 64_977
-"""A port that no rule names: what happens to it is the default."""
+"""A port that no rule mentions, so it reveals the default policy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Firewall:
-    """What could be read; each None when it is not there or does not run."""
+    """The host's firewalls; each is None if absent or inactive."""
 
     ruleset: Ruleset | None
     ufw: Ufw | None
     firewalld: Firewalld | None
     interfaces: tuple[str, ...]
 
-    def tcp(self, port: int) -> Way:
-        """What happens to a stranger's connection to the port."""
+    def tcp(self, port: int) -> FirewallAction:
+        """The action for a connection from the internet to `port`."""
         if self.ruleset is not None and self.ruleset.forwards(port):
-            return Way.ACCEPT
-        return self.way(STRANGERS, port=port)
+            return FirewallAction.ACCEPT
+        return self.action_for(PUBLIC_SOURCES, port=port)
 
-    def way(self, sources: tuple[str, ...], *, protocol: int = TCP, port: int = 0) -> Way:
-        """What happens to such packets from those sources; the luckiest of them counts.
+    def action_for(self, sources: tuple[str, ...], *, protocol: int = TCP, port: int = 0) -> FirewallAction:
+        """The most permissive action for packets from any of `sources`.
 
-        The kernel's rules decide; what they say unclearly (iptables modules) the front ends may know.
+        The kernel's ruleset decides. If it is inconclusive (iptables modules), the front ends are consulted.
         """
         packets = [
             Packet(source=source, interface=interface, protocol=protocol, port=port)
@@ -41,21 +41,24 @@ class Firewall:
             for interface in self.interfaces or ("eth0",)
         ]
         for rules in (self.ruleset, self.ufw, self.firewalld):
-            ways = {Way.UNKNOWN} if rules is None else {rules.way(packet) for packet in packets}
-            if Way.ACCEPT in ways:
-                return Way.ACCEPT
-            if Way.UNKNOWN not in ways:
-                return Way.DROP
-        return Way.UNKNOWN
+            actions = (
+                {FirewallAction.UNKNOWN}
+                if rules is None
+                else {rules.action_for(packet) for packet in packets}
+            )
+            if FirewallAction.ACCEPT in actions:
+                return FirewallAction.ACCEPT
+            if FirewallAction.UNKNOWN not in actions:
+                return FirewallAction.DROP
+        return FirewallAction.UNKNOWN
 
     @property
     def name(self) -> str:
-        """Which firewall an operator would look at."""
         return "ufw" if self.ufw is not None else "firewalld" if self.firewalld is not None else "nftables"
 
 
-def firewall_of(facts: Facts) -> Firewall:
-    """The host's firewall. Raises Unsure when none of them could be asked."""
+def firewall_of(facts: HostFacts) -> Firewall:
+    """Build the host's firewall model. Raises Inconclusive if none could be queried."""
     status, zones, rules = (facts.maybe(name) for name in ("ufw", "firewalld", "nftables"))
     ufw = None if status is None else parse_ufw(status)
     if rules is None and ufw is None and zones is None:
@@ -68,27 +71,26 @@ def firewall_of(facts: Facts) -> Firewall:
     )
 
 
-def listens(facts: Facts, port: int) -> bool:
-    """Whether somebody listens on an address beyond this host alone. Raises Unsure when unknown."""
+def listens(facts: HostFacts, port: int) -> bool:
+    """True if `port` has a listener on a non-loopback address. Raises Inconclusive if unknown."""
     found = [item["address"] for item in facts.get("listeners") if item["port"] == port]
     return any(not address.startswith("127.") and address != "::1" for address in found)
 
 
-def reached(facts: Facts, port: int) -> Any:
-    """`open`, `refused` or `filtered` as a connection from outside met it, None when nobody tried."""
+def external_state(facts: HostFacts, port: int) -> Any:
+    """The port's state from outside: `open`, `refused` or `filtered`; None if it was not tested."""
     tried = facts.maybe("outside")
     return None if tried is None else tried["ports"].get(str(port))
 
 
-def outsider(facts: Facts) -> str:
-    """Who tried from outside."""
+def probe_host(facts: HostFacts) -> str:
     return str(facts.get("outside")["name"])
 
 
-def known(way: Way, what: str) -> Way:
-    """The way; raises Unsure for UNKNOWN."""
-    if way is Way.UNKNOWN:
-        raise Unsure(
+def require_known(action: FirewallAction, what: str) -> FirewallAction:
+    """Return `action`. Raises Inconclusive for UNKNOWN."""
+    if action is FirewallAction.UNKNOWN:
+        raise Inconclusive(
             f"the rules for {what} use matches that are not understood here; try it with --from HOST"
         )
-    return way
+    return action

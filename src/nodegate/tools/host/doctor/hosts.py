@@ -1,5 +1,5 @@
-"""The gathering modules as one script, which leaves nothing behind, and running it on this host, or on another one by the
-system's own ssh. The only I/O of the audit."""
+"""Remote execution: bundles the gatherers into one script and runs it locally or over the system's ssh, leaving
+no files behind. This is the audit's only I/O."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ from nodegate.common.errors import Malformed, Unavailable
 from nodegate.tools.host.doctor import gather
 
 CLOSED = "kex_exchange_identification"
-"""In ssh's words when the daemon closes the connection before it has said anything."""
+"""Appears in ssh's error if the daemon closes the connection before sending its banner."""
 
-TURNED_AWAY = (
+PENALTY_HINT = (
     "the connection is closed at once. After failed logins a host does so for half a minute: try again then"
 )
 """OpenSSH has done so since 9.8, as in Debian 13 (`PerSourcePenalties` in sshd_config(5))."""
 
-CONNECT = 10
-"""Seconds that ssh has for a connection."""
-GATHER = 60.0
-"""Seconds for all facts of a host; two are usual."""
+CONNECT_TIMEOUT = 10
+"""Seconds."""
+GATHER_TIMEOUT = 60.0
+"""Seconds for all facts of a host; two are typical."""
 MAX_OUTPUT = 32_000_000
 LOCAL = "localhost"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
-    """A host to audit. `name` is what ssh is told (`user@host`, or a name of ~/.ssh/config), LOCAL for this one.
-    `options` are further words for ssh, `sudo` asks for root by `sudo -n`."""
+    """A host to audit. `name` is the ssh destination (`user@host` or an alias from ~/.ssh/config), or LOCAL.
+    `options` are extra ssh arguments; `sudo` runs the script through `sudo -n`."""
 
     name: str = LOCAL
     port: int | None = None
@@ -49,97 +49,100 @@ class Host:
         return self.name == LOCAL
 
     def command(self) -> list[str]:
-        """What to start; it reads a Python program."""
+        """The command that runs a Python program from standard input."""
         python = [sys.executable if self.is_local else "python3", "-IS", "-"]
-        words = ["sudo", "-n", "--", *python] if self.sudo else python
-        return words if self.is_local else [*self.ssh(), "--", *words]
+        argv = ["sudo", "-n", "--", *python] if self.sudo else python
+        return argv if self.is_local else [*self.ssh(), "--", *argv]
 
     def ssh(self, *more: str) -> list[str]:
-        """ssh that asks nothing. Of two values for an option it takes the first."""
+        """A non-interactive ssh command. If an option is repeated, ssh uses the first value."""
         port = [] if self.port is None else ["-p", str(self.port)]
-        options = ["-o", "BatchMode=yes", *self.options, "-o", f"ConnectTimeout={CONNECT}", *port, *more]
+        options = [
+            "-o",
+            "BatchMode=yes",
+            *self.options,
+            "-o",
+            f"ConnectTimeout={CONNECT_TIMEOUT}",
+            *port,
+            *more,
+        ]
         return ["ssh", *options, self.name]
 
 
-async def run_script(host: Host, text: str, *, within: float = GATHER) -> dict[str, Any]:
-    """What the script printed.
+async def run_script(host: Host, text: str, *, timeout: float = GATHER_TIMEOUT) -> dict[str, Any]:
+    """Run a script on the host and return its JSON output.
 
-    Raises Unavailable when the host cannot be reached, has no Python, refuses sudo, or takes longer than `within`
-    seconds; Malformed when it prints no JSON object.
+    Raises Unavailable if the host is unreachable, has no Python, refuses sudo or exceeds `timeout` seconds, and
+    Malformed if the output is not a JSON object.
     """
-    status, output, errors = await _run(host.command(), text.encode(), within, host.name)
+    status, output, errors = await _run(host.command(), text.encode(), timeout, host.name)
     if status != 0:
-        raise Unavailable(f"{host.name}: {_why(host, status, errors)}")
+        raise Unavailable(f"{host.name}: {_explain_failure(host, status, errors)}")
     try:
         found = json.loads(output)
     except (ValueError, RecursionError) as error:
-        raise Malformed(f"{host.name}: its answer is not JSON: {output[:80]!r}") from error
+        raise Malformed(f"{host.name}: its output is not JSON: {output[:80]!r}") from error
     if not isinstance(found, dict):
-        raise Malformed(f"{host.name}: its answer is no object")
+        raise Malformed(f"{host.name}: its output is not a JSON object")
     return found
 
 
 async def address_of(host: Host) -> str:
     """The name or address that ssh would connect to. Raises Unavailable."""
-    status, output, errors = await _run(host.ssh("-G"), b"", CONNECT, host.name)
+    status, output, errors = await _run(host.ssh("-G"), b"", CONNECT_TIMEOUT, host.name)
     lines = dict(line.split(" ", 1) for line in output.decode("utf-8", "replace").splitlines() if " " in line)
     if status != 0 or "hostname" not in lines:
-        raise Unavailable(f"{host.name}: {_why(host, status, errors)}")
+        raise Unavailable(f"{host.name}: {_explain_failure(host, status, errors)}")
     return lines["hostname"]
 
 
 async def offered_methods(host: Host) -> list[str]:
-    """How the running SSH daemon lets somebody in who shows no key: the words of its refusal.
-
-    Raises Unavailable when it does not say.
-    """
+    """The SSH daemon's authentication methods, read from its rejection of a keyless login. Raises Unavailable."""
     target = Host(name="127.0.0.1") if host.is_local else host
     command = target.ssh(
         "-o", "PreferredAuthentications=none", "-o", "PubkeyAuthentication=no", "-o", "StrictHostKeyChecking=no",
         "-o", "UserKnownHostsFile=/dev/null", "-o", "ControlPath=none", "-o", "LogLevel=ERROR",
     )  # fmt: skip
-    _, _, errors = await _run([*command, "true"], b"", CONNECT + 5.0, host.name)
+    _, _, errors = await _run([*command, "true"], b"", CONNECT_TIMEOUT + 5.0, host.name)
     _, denied, methods = errors.rpartition("Permission denied (")
     if not denied:
-        raise Unavailable(f"the daemon did not say which methods it offers: {_last(errors)}")
+        raise Unavailable(f"the daemon did not say which methods it offers: {_last_line(errors)}")
     return sorted(methods.partition(")")[0].split(","))
 
 
-async def _run(command: list[str], text: bytes, within: float, name: str) -> tuple[int, bytes, str]:
-    """Status, output and errors."""
+async def _run(command: list[str], text: bytes, timeout: float, name: str) -> tuple[int, bytes, str]:
+    """Return the exit status, stdout and stderr."""
     try:
-        ended = await programs.run(
-            command, environ=os.environ, stdin=text, timeout=within, limit=MAX_OUTPUT + 1
+        result = await programs.run(
+            command, environ=os.environ, stdin=text, timeout=timeout, limit=MAX_OUTPUT + 1
         )
     except Unavailable as error:
         raise Unavailable(f"{name}: {error}") from error
-    if ended.code is None:
-        raise Unavailable(f"{name}: no answer within {within:g} s")
-    if len(ended.output) > MAX_OUTPUT:
+    if result.code is None:
+        raise Unavailable(f"{name}: no response within {timeout:g} s")
+    if len(result.output) > MAX_OUTPUT:
         raise Malformed(f"{name}: it printed more than {MAX_OUTPUT:,} bytes")
-    return ended.code, ended.output, ended.errors.decode("utf-8", "replace")
+    return result.code, result.output, result.errors.decode("utf-8", "replace")
 
 
-def _why(host: Host, status: int, text: str) -> str:
-    """A failure in words for who has to mend it."""
+def _explain_failure(host: Host, status: int, text: str) -> str:
     if host.sudo and ("sudo:" in text or "password is required" in text):
-        return f"sudo refused ({_last(text)}); allow it without a password, or leave --sudo away"
+        return f"sudo refused ({_last_line(text)}); allow it without a password, or omit --sudo"
     if status == 127:
         return "python3 is not installed there"
     if status == 255 and not host.is_local:
-        return f"SSH failed: {TURNED_AWAY if CLOSED in text else _last(text)}"
-    return _last(text) or f"ended with status {status}"
+        return f"SSH failed: {PENALTY_HINT if CLOSED in text else _last_line(text)}"
+    return _last_line(text) or f"ended with status {status}"
 
 
-def _last(text: str) -> str:
-    """The last line, shortened."""
+def _last_line(text: str) -> str:
     return text.strip().rpartition("\n")[2].strip()[:300]
 
 
-_BORROWED = ("nodegate.common.errors", "nodegate.tools.host.sockets.inetdiag")
-"""Of the product itself, and for a newer Python: what they tell is left away where they cannot be imported."""
+_EXTRA_MODULES = ("nodegate.common.errors", "nodegate.tools.host.sockets.inetdiag")
+"""nodegate modules that need a newer Python; their facts are omitted if the import fails."""
 
-_TEXT = """\
+_SCRIPT_TEMPLATE = """\
 import sys
 if sys.version_info < (3, 9):  # Debian 11 has that
     sys.exit("needs Python 3.9 or newer, here is " + sys.version.split()[0])
@@ -158,13 +161,12 @@ import_module("{package}.{entry}").main({ask!r})
 """
 
 
-def script(entry: str, ask: Mapping[str, object]) -> str:
-    """A Python program that prints what module `entry` finds; `ask` has JSON types only."""
-    return _TEXT.format(sources=_sources(), package=gather.__name__, entry=entry, ask=dict(ask))
+def script(entry: str, params: Mapping[str, object]) -> str:
+    """Build a Python program that runs the gather module `entry`. `params` may contain JSON types only."""
+    return _SCRIPT_TEMPLATE.format(sources=_sources(), package=gather.__name__, entry=entry, ask=dict(params))
 
 
 @cache
 def _sources() -> dict[str, str]:
-    """The text of each module that is sent, by name."""
     gathering = [f"{gather.__name__}.{module.name}" for module in iter_modules(gather.__path__)]
-    return {name: getsource(import_module(name)) for name in (*_BORROWED, *gathering)}
+    return {name: getsource(import_module(name)) for name in (*_EXTRA_MODULES, *gathering)}

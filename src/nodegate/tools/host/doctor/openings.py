@@ -1,121 +1,139 @@
-"""Rules about who gets in: the firewall, who reaches which port, and SSH, judged. Pure."""
+"""Access checks: firewall, port reachability and SSH. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nodegate.tools.host.doctor.exposure import can_be_asked
-from nodegate.tools.host.doctor.facts import Expect, Facts, Unsure, Verdict, bad, good, listed
-from nodegate.tools.host.doctor.firewall import UNUSED_PORT, firewall_of, known, listens, outsider, reached
-from nodegate.tools.host.doctor.nft import Ruleset, Way
+from nodegate.tools.host.doctor.exposure import has_exposure_check
+from nodegate.tools.host.doctor.facts import (
+    CheckResult,
+    Expect,
+    HostFacts,
+    Inconclusive,
+    bad,
+    format_list,
+    good,
+)
+from nodegate.tools.host.doctor.firewall import (
+    UNUSED_PORT,
+    external_state,
+    firewall_of,
+    listens,
+    probe_host,
+    require_known,
+)
+from nodegate.tools.host.doctor.nft import FirewallAction, Ruleset
 
 
-def firewall_default_drop(facts: Facts, _expect: Expect) -> Verdict:
+def firewall_default_drop(facts: HostFacts, _expect: Expect) -> CheckResult:
     firewall = firewall_of(facts)
-    if known(firewall.tcp(UNUSED_PORT), "unnamed ports") is Way.DROP:
+    if require_known(firewall.tcp(UNUSED_PORT), "unnamed ports") is FirewallAction.DROP:
         return good(f"{firewall.name} drops")
     loaded = firewall.ruleset is not None and firewall.ruleset.filters()
     return bad(f"{firewall.name} accepts by default" if loaded or firewall.ufw else "no firewall is active")
 
 
-def firewall_persistent(facts: Facts, _expect: Expect) -> Verdict:
+def firewall_persistent(facts: HostFacts, _expect: Expect) -> CheckResult:
     units = [name for name, on in facts.get("firewall_at_boot").items() if on]
     if len(units) > 1:
-        return bad(f"{listed(units)} all start at boot, and replace or block each other's rules")
-    return good(f"{listed(units)} at boot") if units else bad("no firewall's unit is enabled")
+        return bad(f"{format_list(units)} all start at boot, and replace or block each other's rules")
+    return good(f"{format_list(units)} at boot") if units else bad("no firewall's unit is enabled")
 
 
-def firewall_admin_closed(facts: Facts, expect: Expect) -> Verdict:
+def firewall_admin_closed(facts: HostFacts, expect: Expect) -> CheckResult:
     return _closed(facts, expect.wanted.admin_port)
 
 
-def firewall_node_closed(facts: Facts, expect: Expect) -> Verdict:
+def firewall_node_closed(facts: HostFacts, expect: Expect) -> CheckResult:
     return _closed(facts, expect.wanted.node_port)
 
 
-def _closed(facts: Facts, port: int) -> Verdict:
-    """Held together: who listens, what the rules say, and what happened to a connection from outside.
+def _closed(facts: HostFacts, port: int) -> CheckResult:
+    """Check that a port is closed, combining listeners, firewall rules and the external probe.
 
-    A connection that came through from an address of the operator's own proves nothing about strangers when the
-    rules drop those; one that did not come through proves more than the rules.
+    A successful connection from the operator's own address proves nothing if the rules drop public sources.
+    A failed connection is stronger evidence than the rules.
     """
-    met, rules = reached(facts, port), facts.maybe("nftables")
+    external, rules = external_state(facts, port), facts.maybe("nftables")
     published = rules is not None and Ruleset.of(rules).forwards(port)
-    if not listens(facts, port) and met != "open" and not published:
-        return good(f"nobody listens on {port} but for this host itself")
+    if not listens(facts, port) and external != "open" and not published:
+        return good(f"port {port} has no listener beyond loopback")
     try:
-        way = firewall_of(facts).tcp(port)
-    except Unsure:
-        if met is None:
+        action = firewall_of(facts).tcp(port)
+    except Inconclusive:
+        if external is None:
             raise
-        way = Way.UNKNOWN
-    if way is Way.DROP:
-        allowed = f"; {outsider(facts)} may" if met == "open" else ""
-        return good(f"the firewall drops strangers on {port}{allowed}")
-    if met == "open":
-        return bad(f"{outsider(facts)} reached port {port}")
-    if met in {"filtered", "refused"}:
-        return good(f"{outsider(facts)} did not reach port {port} ({met})")
-    known(way, f"port {port}")
+        action = FirewallAction.UNKNOWN
+    if action is FirewallAction.DROP:
+        allowed = f"; {probe_host(facts)} is allowed" if external == "open" else ""
+        return good(f"the firewall drops public traffic on {port}{allowed}")
+    if external == "open":
+        return bad(f"{probe_host(facts)} reached port {port}")
+    if external in {"filtered", "refused"}:
+        return good(f"{probe_host(facts)} did not reach port {port} ({external})")
+    require_known(action, f"port {port}")
     return bad(f"the firewall lets everybody reach port {port}")
 
 
-def firewall_clients_open(facts: Facts, expect: Expect) -> Verdict | None:
-    """Concerns only hosts where a gateway listens, or has its port mapped."""
+def firewall_clients_open(facts: HostFacts, expect: Expect) -> CheckResult | None:
+    """Applies only if a gateway listens on the port or has it mapped."""
     port = expect.wanted.client_port
-    met = reached(facts, port)
+    external = external_state(facts, port)
     nobody_listens = all(item["port"] != port for item in facts.get("listeners"))
-    if nobody_listens and not (met == "open" and facts.get("units")["gateway"]):
+    if nobody_listens and not (external == "open" and facts.get("units")["gateway"]):
         return None
-    if met == "open":
-        return good(f"{outsider(facts)} reached port {port}")
+    if external == "open":
+        return good(f"{probe_host(facts)} reached port {port}")
     if not listens(facts, port):
-        return bad(f"the gateway listens on port {port} for this host alone")
-    if met in {"filtered", "refused"}:
-        return bad(f"{outsider(facts)} did not reach port {port} ({met})")
-    way = known(firewall_of(facts).tcp(port), f"port {port}")
-    return good(f"port {port} is let in") if way is Way.ACCEPT else bad(f"the firewall drops port {port}")
+        return bad(f"the gateway listens on port {port} on loopback only")
+    if external in {"filtered", "refused"}:
+        return bad(f"{probe_host(facts)} did not reach port {port} ({external})")
+    action = require_known(firewall_of(facts).tcp(port), f"port {port}")
+    return (
+        good(f"port {port} is allowed")
+        if action is FirewallAction.ACCEPT
+        else bad(f"the firewall drops port {port}")
+    )
 
 
-def firewall_ssh_open(facts: Facts, _expect: Expect) -> Verdict:
-    """Whether the next login comes through."""
+def firewall_ssh_open(facts: HostFacts, _expect: Expect) -> CheckResult:
     ports = sorted({int(item["port"]) for item in facts.get("ssh_listeners")})
     firewall = firewall_of(facts)
-    ways = {port: firewall.tcp(port) for port in ports}
-    if let_in := [port for port, way in ways.items() if way is Way.ACCEPT]:
-        return good(f"port {listed(let_in)} is let in")
-    if met := [port for port in ports if reached(facts, port) == "open"]:
-        return good(f"{outsider(facts)} reached port {listed(met)}; strangers are dropped")
-    if Way.UNKNOWN in ways.values():
-        raise Unsure("the rules for SSH use matches that are not understood here")
-    words = "an allowed address would pass unseen here"
-    return bad(f"no rule lets anybody reach SSH on {listed(ports)}; {words}")
+    actions = {port: firewall.tcp(port) for port in ports}
+    if allowed_ports := [port for port, action in actions.items() if action is FirewallAction.ACCEPT]:
+        return good(f"port {format_list(allowed_ports)} is allowed")
+    if external := [port for port in ports if external_state(facts, port) == "open"]:
+        return good(f"{probe_host(facts)} reached port {format_list(external)}; public traffic is dropped")
+    if FirewallAction.UNKNOWN in actions.values():
+        raise Inconclusive("the rules for SSH use matches that are not understood here")
+    hint = "an allowlisted address may still get through"
+    return bad(f"no rule lets anybody reach SSH on {format_list(ports)}; {hint}")
 
 
-def api_exposed(facts: Facts, expect: Expect) -> Verdict | None:
-    if not can_be_asked(expect.kind):
+def api_exposed(facts: HostFacts, expect: Expect) -> CheckResult | None:
+    if not has_exposure_check(expect.kind):
         return None
     found = facts.get("exposed")
     if not found["asked"]:
-        return good("no API port answers strangers")
-    ports = listed(found["asked"])
+        return good("no API port is public")
+    ports = format_list(found["asked"])
     if found["commands"]:
-        return bad(f"port {ports} answers {listed(found['commands'], 8)}")
+        return bad(f"port {ports} answers {format_list(found['commands'], 8)}")
     return good(f"closed on port {ports}")
 
 
-def ssh_root_login(facts: Facts, expect: Expect) -> Verdict:
+def ssh_root_login(facts: HostFacts, expect: Expect) -> CheckResult:
     value = _option(facts, "permitrootlogin")
     by_key = value in {"prohibit-password", "without-password", "forced-commands-only"}
     text = f"PermitRootLogin {value}{' (by key)' if by_key else ''}"
-    return Verdict(value == expect.wanted.ssh_permit_root_login, text)
+    return CheckResult(value == expect.wanted.ssh_permit_root_login, text)
 
 
-def ssh_passwords(facts: Facts, expect: Expect) -> Verdict:
-    """What the files say, and what the running daemon offers to somebody without a key."""
+def ssh_passwords(facts: HostFacts, expect: Expect) -> CheckResult:
+    """Check the configuration, and the methods that the running daemon offers."""
     offers = facts.maybe("ssh_offers") or ()
     if weak := [word for word in offers if word in {"password", "keyboard-interactive"}]:
-        return bad(f"the daemon offers {listed(weak)}")
+        return bad(f"the daemon offers {format_list(weak)}")
     wanted = {
         "passwordauthentication": expect.wanted.ssh_password_authentication,
         "kbdinteractiveauthentication": expect.wanted.ssh_kbd_interactive_authentication,
@@ -123,80 +141,80 @@ def ssh_passwords(facts: Facts, expect: Expect) -> Verdict:
     }
     try:
         found = {name: _option(facts, name) for name in wanted}
-    except Unsure:
+    except Inconclusive:
         if offers:
-            return good(f"the daemon offers {listed(offers)} only")
+            return good(f"the daemon offers {format_list(offers)} only")
         raise
     wrong = [f"{name} {value}" for name, value in found.items() if value != wanted[name]]
-    return bad(listed(wrong)) if wrong else good("keys only")
+    return bad(format_list(wrong)) if wrong else good("keys only")
 
 
-def ssh_keys(facts: Facts, expect: Expect) -> Verdict:
-    """Whether keys work, and who else may write them."""
+def ssh_keys(facts: HostFacts, expect: Expect) -> CheckResult:
+    """Key login works, and only the owners can write the key files."""
     if _option(facts, "pubkeyauthentication") != expect.wanted.ssh_pubkey_authentication:
         return bad("PubkeyAuthentication is off")
     files = facts.get("ssh_keys")
     if loose := sorted({path for file in files for path in file["loose"]}):
-        return bad(f"others may write {listed(loose)}")
-    able = sorted({file["user"] for file in files if file["keys"]})
-    if not able:
+        return bad(f"others may write {format_list(loose)}")
+    users = sorted({file["user"] for file in files if file["keys"]})
+    if not users:
         return bad("no user has an authorized key: without passwords nobody can log in")
-    return good(f"keys of {listed(able)}")
+    return good(f"keys of {format_list(users)}")
 
 
-def ssh_port(facts: Facts, expect: Expect) -> Verdict:
-    """Where the daemon listens, not where the files say."""
+def ssh_port(facts: HostFacts, expect: Expect) -> CheckResult:
+    """Check the daemon's actual ports, not the configured ones."""
     ports, wanted = _ports(facts), expect.ssh_port
     if wanted is None:
-        return bad("listens on 22") if 22 in ports else good(f"port {_words(ports)}")
+        return bad("listens on 22") if 22 in ports else good(f"port {_format_ports(ports)}")
     if ports == [wanted]:
         return good(f"port {wanted}")
-    return bad(f"listens on {_words(ports)}, not on {wanted} alone")
+    return bad(f"listens on {_format_ports(ports)}, not on {wanted} alone")
 
 
-def ssh_daemon(facts: Facts, _expect: Expect) -> Verdict:
+def ssh_daemon(facts: HostFacts, _expect: Expect) -> CheckResult:
     configured = sorted({int(word) for word in facts.get("ssh_config")["port"]})
     ports = _ports(facts)
     if configured != ports:
-        return bad(f"listens on {_words(ports)}, the files say {_words(configured)}")
+        return bad(f"listens on {_format_ports(ports)}, the files say {_format_ports(configured)}")
     running = facts.get("ssh_daemon")
     if later := [path for path, changed in running["changed"].items() if changed > running["read_at"] + 1]:
-        return bad(f"{listed(later)} changed after the daemon last read it")
+        return bad(f"{format_list(later)} changed after the daemon last read it")
     return good("read all its files")
 
 
-def ssh_tries(facts: Facts, expect: Expect) -> Verdict:
-    most, grace = int(_option(facts, "maxauthtries")), int(_option(facts, "logingracetime"))
-    fine = most <= expect.wanted.ssh_max_auth_tries and 0 < grace <= expect.wanted.ssh_login_grace_time
-    return Verdict(fine, f"MaxAuthTries {most}, LoginGraceTime {grace}")
+def ssh_tries(facts: HostFacts, expect: Expect) -> CheckResult:
+    max_tries, grace = int(_option(facts, "maxauthtries")), int(_option(facts, "logingracetime"))
+    passed = max_tries <= expect.wanted.ssh_max_auth_tries and 0 < grace <= expect.wanted.ssh_login_grace_time
+    return CheckResult(passed, f"MaxAuthTries {max_tries}, LoginGraceTime {grace}")
 
 
-def ssh_records(facts: Facts, _expect: Expect) -> Verdict:
-    """Who logged in, by which key, and when: sshd has to say it, and a log to keep it."""
+def ssh_records(facts: HostFacts, _expect: Expect) -> CheckResult:
+    """sshd logs logins, and the log survives a reboot."""
     level = _option(facts, "loglevel").upper()
     if level in {"QUIET", "FATAL", "ERROR"}:
         return bad(f"LogLevel {level}: logins are not logged")
     return good("logged and kept") if facts.get("journal_kept") else bad("the journal is lost at each reboot")
 
 
-def ssh_x11(facts: Facts, expect: Expect) -> Verdict:
+def ssh_x11(facts: HostFacts, expect: Expect) -> CheckResult:
     value = _option(facts, "x11forwarding")
     return good("off") if value == expect.wanted.ssh_x11_forwarding else bad(f"X11Forwarding {value}")
 
 
-def _option(facts: Facts, name: str) -> str:
+def _option(facts: HostFacts, name: str) -> str:
     values = facts.get("ssh_config").get(name)
     if not values:
-        raise Unsure(f"`sshd -T` says nothing about {name}")
+        raise Inconclusive(f"`sshd -T` says nothing about {name}")
     return str(values[-1])
 
 
-def _ports(facts: Facts) -> list[int]:
+def _ports(facts: HostFacts) -> list[int]:
     found = sorted({int(item["port"]) for item in facts.get("ssh_listeners")})
     if not found:
-        raise Unsure("no SSH daemon listens")
+        raise Inconclusive("no SSH daemon listens")
     return found
 
 
-def _words(ports: Iterable[int]) -> str:
+def _format_ports(ports: Iterable[int]) -> str:
     return ", ".join(map(str, ports))

@@ -1,4 +1,4 @@
-"""Audits as documents for machines, and as an exit code. Pure."""
+"""Audit output: JSON, SARIF and the exit code. Pure."""
 
 from __future__ import annotations
 
@@ -11,17 +11,14 @@ from nodegate.tools.host.doctor.run import Audit
 from nodegate.tools.host.rules import RULES, Rule, Severity
 
 OK, WARNING, CRITICAL, UNKNOWN = 0, 1, 2, 3
-"""As Nagios reads them; a host that could not be audited at all is `Unavailable` (4)."""
+"""Nagios exit codes. A host that could not be audited yields `Unavailable` (4)."""
 
 SARIF = "https://json.schemastore.org/sarif-2.1.0.json"
 _LEVELS = {Severity.INFO: "note", Severity.WARNING: "warning", Severity.CRITICAL: "error"}
 
 
 def exit_code(audits: Iterable[Audit]) -> int:
-    """The worst of: a critical rule broken (2), a host not audited (4), a warning (1), something unknown (3), 0.
-
-    Broken rules for information and silenced results do not count.
-    """
+    """By precedence: critical 2, host not audited 4, warning 1, unknown 3, else 0. Ignores info and silenced results."""
     found = list(audits)
     counted = [result for audit in found for result in audit.results if result.silenced is None]
     broken = {result.rule.severity for result in counted if result.state is State.FAIL}
@@ -35,13 +32,12 @@ def exit_code(audits: Iterable[Audit]) -> int:
 
 
 def counts(audit: Audit) -> dict[str, int]:
-    """How many results of each state, and how many are silenced (those count nowhere else)."""
+    """Count results by state; silenced ones count only as silenced."""
     found = [result.state.value if result.silenced is None else "silenced" for result in audit.results]
     return {name: found.count(name) for name in ("pass", "fail", "unknown", "silenced")}
 
 
 def json_document(audits: Sequence[Audit], expired: Sequence[Fault]) -> dict[str, Any]:
-    """Everything, rules' words included."""
     return {
         "exit_code": exit_code(audits),
         "hosts": [
@@ -68,9 +64,8 @@ def _result(result: Result) -> dict[str, Any]:
 
 
 def sarif_document(audits: Sequence[Audit], *, version: str) -> dict[str, Any]:
-    """SARIF 2.1.0: one run, the rules as its driver's, hosts as logical locations. A host that could not be audited
-    is a notification of the run."""
-    index = {rule.id: place for place, rule in enumerate(RULES)}
+    """SARIF 2.1.0: one run, rules in its driver, hosts as logical locations, unaudited hosts as notifications."""
+    index = {rule.id: position for position, rule in enumerate(RULES)}
     failed = [audit for audit in audits if audit.error is not None]
     invocation: dict[str, Any] = {"executionSuccessful": not failed}
     if failed:
@@ -104,7 +99,7 @@ def _sarif_rule(rule: Rule) -> dict[str, Any]:
 
 
 def _sarif_result(host: str, result: Result, index: int) -> dict[str, Any]:
-    """`level` says how bad only where the kind is `fail`; any other kind must have the level `none` (SARIF 3.27.10)."""
+    """Only the kind `fail` has a severity `level`; all others must use `none` (SARIF 3.27.10)."""
     document: dict[str, Any] = {
         "ruleId": result.rule.id,
         "ruleIndex": index,

@@ -1,4 +1,4 @@
-"""Rules about node and gateway: that they run and answer, how they are kept, their sockets and secrets, judged. Pure."""
+"""Service checks for node and gateway: liveness, sandboxing, limits, VRRP, versions, sockets and secrets. Pure."""
 
 from __future__ import annotations
 
@@ -6,17 +6,25 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from nodegate.tools.host.doctor.facts import Expect, Facts, Unsure, Verdict, bad, good, listed
-from nodegate.tools.host.doctor.firewall import STRANGERS, firewall_of, known, outsider
-from nodegate.tools.host.doctor.nft import Way
+from nodegate.tools.host.doctor.facts import (
+    CheckResult,
+    Expect,
+    HostFacts,
+    Inconclusive,
+    bad,
+    format_list,
+    good,
+)
+from nodegate.tools.host.doctor.firewall import PUBLIC_SOURCES, firewall_of, probe_host, require_known
+from nodegate.tools.host.doctor.nft import FirewallAction
 from nodegate.tools.host.rules import WANTED
 
 _AT_BOOT = ("enabled", "enabled-runtime", "static", "alias", "generated", "indirect")
-_BROKEN = 500
-"""Status of HTTP from which on nobody was served: 503 is the gateway's own word for a pool without nodes."""
+_MIN_ERROR_STATUS = 500
+"""The lowest HTTP status that counts as failure; the gateway itself returns 503 for a pool without nodes."""
 
 
-def node_runs(facts: Facts, _expect: Expect) -> Verdict | None:
+def node_runs(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     """The node's unit, or a process without one."""
     units = facts.get("units")
     if units["node"] is not None:
@@ -26,48 +34,47 @@ def node_runs(facts: Facts, _expect: Expect) -> Verdict | None:
     if not _has_node(facts):
         return None
     if not facts.get("identity")["root"]:
-        raise Unsure("needs root to see who listens; or name the node's unit with --unit")
+        raise Inconclusive("needs root to see who listens; or name the node's unit with --unit")
     return bad("no node was found here, running or not; if there is one, name its unit with --unit")
 
 
-def node_answers(facts: Facts, expect: Expect) -> Verdict | None:
-    """A client on the host itself."""
-    met = facts.get("answers")["node"]
-    if met is None and not _has_node(facts):
+def node_answers(facts: HostFacts, expect: Expect) -> CheckResult | None:
+    probe = facts.get("answers")["node"]
+    if probe is None and not _has_node(facts):
         return None
-    return _own_answer(facts, met, expect.wanted.node_port)
+    return _check_local_probe(facts, probe, expect.wanted.node_port)
 
 
-def gateway_runs(facts: Facts, _expect: Expect) -> Verdict | None:
+def gateway_runs(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     units = facts.get("units")["gateway"]
     return _units(units) if units else None
 
 
-def gateway_answers(facts: Facts, expect: Expect) -> Verdict | None:
-    """A client on the host itself, and one outside if there is any. Whether the firewall lets clients in is another
-    rule's. A port that is mapped to the gateway's own answers outside only."""
-    met, port = facts.get("answers")["gateway"], expect.wanted.client_port
-    if met is None and not facts.get("units")["gateway"]:
+def gateway_answers(facts: HostFacts, expect: Expect) -> CheckResult | None:
+    """The gateway responds locally and, if probed, from outside (a mapped port responds only from outside).
+    The firewall is checked by `firewall_clients_open`."""
+    probe, port = facts.get("answers")["gateway"], expect.wanted.client_port
+    if probe is None and not facts.get("units")["gateway"]:
         return None
     outside = (facts.maybe("outside") or {}).get("answers", {}).get(str(port))
-    if outside is None or (met is not None and not _answer(met, port).fine):
-        return _own_answer(facts, met, port)
-    seen = _answer(outside, port)
-    return Verdict(seen.fine, f"{outsider(facts)}: {seen.text}")
+    if outside is None or (probe is not None and not _check_probe(probe, port).passed):
+        return _check_local_probe(facts, probe, port)
+    seen = _check_probe(outside, port)
+    return CheckResult(seen.passed, f"{probe_host(facts)}: {seen.text}")
 
 
-def _has_node(facts: Facts) -> bool:
-    """Whether a node belongs here: only on a gateway's host it may be elsewhere."""
+def _has_node(facts: HostFacts) -> bool:
+    """True if a node is expected here. Only a gateway host may have none."""
     return bool(facts.get("expected")["node"] or not facts.get("units")["gateway"])
 
 
-def _units(units: list[Mapping[str, Any]]) -> Verdict:
-    wrong = [words for unit in units if (words := _trouble(unit))]
-    return bad(listed(wrong)) if wrong else good(f"{listed(unit['unit'] for unit in units)} active")
+def _units(units: list[Mapping[str, Any]]) -> CheckResult:
+    wrong = [message for unit in units if (message := _unit_problem(unit))]
+    return bad(format_list(wrong)) if wrong else good(f"{format_list(unit['unit'] for unit in units)} active")
 
 
-def _trouble(unit: Mapping[str, Any]) -> str:
-    """What keeps the unit from running now or after the next boot; empty for nothing."""
+def _unit_problem(unit: Mapping[str, Any]) -> str:
+    """The reason why the unit does not run now or after a reboot; empty if there is none."""
     if not unit["there"]:
         return f"there is no {unit['unit']}"
     if unit["active"] not in {"active", "reloading"}:
@@ -76,123 +83,123 @@ def _trouble(unit: Mapping[str, Any]) -> str:
     return "" if unit["at_boot"] in _AT_BOOT else f"{unit['unit']} does not start at boot ({unit['at_boot']})"
 
 
-def _own_answer(facts: Facts, met: Any, port: int) -> Verdict:
-    """What the host itself met. Raises Unsure where nobody listens on a usual port, and the gateway's settings, which may
-    name another one, could not be read."""
+def _check_local_probe(facts: HostFacts, probe: Any, port: int) -> CheckResult:
+    """Evaluate a local probe. Raises Inconclusive if nothing listens on a default port and the gateway's settings,
+    which may name another, are unreadable."""
     unread = (facts.maybe("expected") or {}).get("unread")
-    if met is None and unread and port in {WANTED.client_port, WANTED.node_port}:
-        raise Unsure(unread)
-    return _answer(met, port)
+    if probe is None and unread and port in {WANTED.client_port, WANTED.node_port}:
+        raise Inconclusive(unread)
+    return _check_probe(probe, port)
 
 
-def _answer(met: Any, port: int) -> Verdict:
-    """What `nodegate.tools.host.doctor.gather.running.answers` tells of a port."""
-    if met is None:
+def _check_probe(probe: Any, port: int) -> CheckResult:
+    if probe is None:
         return bad(f"nobody listens on port {port}")
-    if met == "open":
+    if probe == "open":
         return good(f"port {port} is open")
-    if isinstance(met, int):
-        return Verdict(met < _BROKEN, f"port {port} answers with status {met}")
-    return bad(f"port {port}: {met}")
+    if isinstance(probe, int):
+        return CheckResult(probe < _MIN_ERROR_STATUS, f"port {port} answers with status {probe}")
+    return bad(f"port {port}: {probe}")
 
 
-def node_user(facts: Facts, _expect: Expect) -> Verdict:
+def node_user(facts: HostFacts, _expect: Expect) -> CheckResult:
     node = facts.get("node")
-    return Verdict(node["uid"] != 0, f"{node['name']} ({node['pid']}) runs as {node['user']}")
+    return CheckResult(node["uid"] != 0, f"{node['name']} ({node['pid']}) runs as {node['user']}")
 
 
-def node_privileges(facts: Facts, _expect: Expect) -> Verdict:
-    """No capabilities, and no way to get some."""
+def node_privileges(facts: HostFacts, _expect: Expect) -> CheckResult:
+    """The node has no capabilities and cannot gain any."""
     node = facts.get("node")
     wrong = ["has capabilities"] if node["capabilities"] else []
     wrong += [] if node["no_new_privileges"] else ["may gain privileges by setuid programs"]
     return bad(f"{node['name']} {' and '.join(wrong)}") if wrong else good("no capabilities, NoNewPrivileges")
 
 
-def node_sandbox(facts: Facts, expect: Expect) -> Verdict:
-    level, most = float(facts.get("node_exposure")), expect.wanted.sandbox_exposure
-    return Verdict(level <= most, f"exposure {level:.1f} of 10, at most {most:.1f}")
+def node_sandbox(facts: HostFacts, expect: Expect) -> CheckResult:
+    level, maximum = float(facts.get("node_exposure")), expect.wanted.sandbox_exposure
+    return CheckResult(level <= maximum, f"exposure {level:.1f} of 10, at most {maximum:.1f}")
 
 
-def node_restart(facts: Facts, expect: Expect) -> Verdict:
+def node_restart(facts: HostFacts, expect: Expect) -> CheckResult:
     unit = facts.get("node_unit")
     return _restarts(unit["unit"], unit["restart"], expect)
 
 
-def _restarts(name: str, restart: str, expect: Expect) -> Verdict:
-    return Verdict(restart in expect.wanted.restart, f"{name} has Restart={restart or 'no'}")
+def _restarts(name: str, restart: str, expect: Expect) -> CheckResult:
+    return CheckResult(restart in expect.wanted.restart, f"{name} has Restart={restart or 'no'}")
 
 
-def node_fd_limit(facts: Facts, expect: Expect) -> Verdict:
+def node_fd_limit(facts: HostFacts, expect: Expect) -> CheckResult:
     """The running process's limit."""
     limit, wanted = facts.get("node_descriptors")["limit"], expect.wanted.fd_limit
     return (
         good("unlimited")
         if limit is None
-        else Verdict(limit >= wanted, f"limit {limit:,}, wanted {wanted:,}")
+        else CheckResult(limit >= wanted, f"limit {limit:,}, wanted {wanted:,}")
     )
 
 
-def node_fd_use(facts: Facts, expect: Expect) -> Verdict:
+def node_fd_use(facts: HostFacts, expect: Expect) -> CheckResult:
     found = facts.get("node_descriptors")
     if found["open"] is None:
-        raise Unsure("needs root: before Linux 6.2 only root sees how many are open")
+        raise Inconclusive("needs root: before Linux 6.2 only root sees how many are open")
     if found["limit"] is None:
         return good(f"{found['open']:,} open, unlimited")
-    fine = found["open"] <= expect.wanted.fd_use * found["limit"]
-    return Verdict(fine, f"{found['open']:,} of {found['limit']:,} open")
+    passed = found["open"] <= expect.wanted.fd_use * found["limit"]
+    return CheckResult(passed, f"{found['open']:,} of {found['limit']:,} open")
 
 
-def node_close_wait(facts: Facts, expect: Expect) -> Verdict:
-    """Connections that only the client closed."""
+def node_close_wait(facts: HostFacts, expect: Expect) -> CheckResult:
     count = facts.get("node_sockets")["close_wait"]
-    words = f"{count:,} in CLOSE_WAIT on port {expect.wanted.node_port}"
-    return Verdict(count <= expect.wanted.close_wait, words)
+    message = f"{count:,} in CLOSE_WAIT on port {expect.wanted.node_port}"
+    return CheckResult(count <= expect.wanted.close_wait, message)
 
 
-def node_owed(facts: Facts, expect: Expect) -> Verdict:
-    """Requests that wait: unread in a socket, or read and not answered where the kernel was asked for that."""
+def node_owed(facts: HostFacts, expect: Expect) -> CheckResult:
+    """Count pending requests: unread in a socket or, if inet_diag is available, read but unanswered."""
     sockets = facts.get("node_sockets")
     count = max(sockets["unread"], sockets.get("owed") or 0)
-    words = f"{count:,} of {sockets['established'] + sockets['close_wait']:,} connections wait for an answer"
-    return Verdict(count <= expect.wanted.owed, words)
+    message = (
+        f"{count:,} of {sockets['established'] + sockets['close_wait']:,} connections wait for a response"
+    )
+    return CheckResult(count <= expect.wanted.owed, message)
 
 
-def vrrp_restart(facts: Facts, expect: Expect) -> Verdict | None:
+def vrrp_restart(facts: HostFacts, expect: Expect) -> CheckResult | None:
     state = facts.get("keepalived")
     return None if state is None else _restarts("keepalived", state["restart"], expect)
 
 
-def vrrp_firewall(facts: Facts, expect: Expect) -> Verdict | None:
-    """Protocol 112 from the gateways beside it (a rule may name them alone)."""
+def vrrp_firewall(facts: HostFacts, expect: Expect) -> CheckResult | None:
+    """The firewall accepts protocol 112 from peer gateways (a rule may allow only those)."""
     state = facts.get("keepalived")
     if state is None:
         return None
     addresses = [item["address"] for item in facts.maybe("addresses") or ()]
     neighbours = [address for address in addresses if not address.startswith("fe80")]
-    sources = (*STRANGERS, *neighbours, *(state.get("peers") or ()))
-    way = firewall_of(facts).way(sources, protocol=expect.wanted.vrrp_protocol)
-    if known(way, "protocol 112") is Way.ACCEPT:
-        return good("protocol 112 is let in")
+    sources = (*PUBLIC_SOURCES, *neighbours, *(state.get("peers") or ()))
+    action = firewall_of(facts).action_for(sources, protocol=expect.wanted.vrrp_protocol)
+    if require_known(action, "protocol 112") is FirewallAction.ACCEPT:
+        return good("protocol 112 is allowed")
     return bad("protocol 112 is dropped: every gateway takes the address")
 
 
-def vrrp_address(facts: Facts, _expect: Expect) -> Verdict | None:
-    """Held by exactly one of the audited hosts."""
+def vrrp_address(facts: HostFacts, _expect: Expect) -> CheckResult | None:
+    """Exactly one audited host holds each virtual IP."""
     state = facts.get("keepalived")
     if state is None:
         return None
     if state["addresses"] is None:
-        raise Unsure("needs root: keepalived.conf may not be read")
+        raise Inconclusive("needs root: keepalived.conf may not be read")
     if not state["addresses"]:
         return None
     holders = facts.get("vrrp_holders")
-    wrong = [f"{address} is held by {listed(hosts) or 'nobody'}" for address, hosts in holders.items()
+    wrong = [f"{address} is held by {format_list(hosts) or 'nobody'}" for address, hosts in holders.items()
              if address in state["addresses"] and len(hosts) != 1]  # fmt: skip
-    return bad(listed(wrong)) if wrong else good(f"{listed(state['addresses'])}: one holder")
+    return bad(format_list(wrong)) if wrong else good(f"{format_list(state['addresses'])}: one holder")
 
 
-def haproxy_version(facts: Facts, expect: Expect) -> Verdict | None:
+def haproxy_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
     version, wanted = facts.get("versions")["haproxy"], expect.wanted.haproxy_version
     if version is None:
         return None
@@ -200,45 +207,45 @@ def haproxy_version(facts: Facts, expect: Expect) -> Verdict | None:
 
 
 def _numbers(version: str) -> tuple[int, ...]:
-    """Those of `2.8.25-5cf5d06`. Raises Unsure for no version."""
+    """Parse a version such as `2.8.25-5cf5d06`. Raises Inconclusive if it has no numbers."""
     numbers = tuple(map(int, re.findall(r"\d+", version.partition("-")[0])))
     if not numbers:
-        raise Unsure(f"{version!r} is no version")
+        raise Inconclusive(f"{version!r} is not a version")
     return numbers
 
 
-def haproxy_fixes(facts: Facts, _expect: Expect) -> Verdict | None:
-    """What nodegate says of the age of its HAProxy. Others are their distribution's to mend."""
+def haproxy_fixes(facts: HostFacts, _expect: Expect) -> CheckResult | None:
+    """Report nodegate's warning about an outdated HAProxy. Other builds are patched by their distribution."""
     versions = facts.get("versions")
     if "haproxy_fault" not in versions or versions["haproxy"] is None:
         return None
-    fault = versions["haproxy_fault"]
-    return good(versions["haproxy"]) if fault is None else bad(fault)
+    problem = versions["haproxy_fault"]
+    return good(versions["haproxy"]) if problem is None else bad(problem)
 
 
-def nodegate_version(facts: Facts, expect: Expect) -> Verdict | None:
+def nodegate_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
     version = facts.get("versions")["nodegate"]
     if version is None or not expect.version:
         return None
     return good(version) if version == expect.version else bad(f"{version}, here {expect.version}")
 
 
-def socket_modes(facts: Facts, expect: Expect) -> Verdict | None:
+def socket_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
     """Sockets that other users may write to."""
     found = facts.get("sockets")
     if not found:
         return None
-    loose = _loose((item for item in found if not item["shielded"]), expect.wanted.socket_mode)
-    return bad(listed(loose)) if loose else good(f"{len(found)} closed")
+    loose = _too_permissive((item for item in found if not item["shielded"]), expect.wanted.socket_mode)
+    return bad(format_list(loose)) if loose else good(f"{len(found)} closed")
 
 
-def secret_modes(facts: Facts, expect: Expect) -> Verdict | None:
+def secret_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
     """Files with secrets that the group or others may read."""
     files, closed = facts.get("secrets")["files"], facts.get("secrets")["closed"]
-    if loose := _loose(files, expect.wanted.secret_mode):
-        return bad(listed(loose))
+    if loose := _too_permissive(files, expect.wanted.secret_mode):
+        return bad(format_list(loose))
     return good(f"{len(files) + len(closed)} files closed") if files or closed else None
 
 
-def _loose(items: Iterable[Mapping[str, Any]], unwanted: int) -> list[str]:
+def _too_permissive(items: Iterable[Mapping[str, Any]], unwanted: int) -> list[str]:
     return [f"{item['path']} ({item['mode']:04o})" for item in items if item["mode"] & unwanted]

@@ -1,4 +1,4 @@
-"""What ufw and firewalld say in their own words. Pure. Used where nft's rules are not to be had or not understood."""
+"""Parsers for ufw and firewalld output, used if nft's ruleset is unavailable or inconclusive. Pure."""
 
 from __future__ import annotations
 
@@ -8,31 +8,36 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 
-from nodegate.tools.host.doctor.nft import TCP, Packet, Way
+from nodegate.tools.host.doctor.nft import TCP, FirewallAction, Packet
 
 _UFW = re.compile(
     r"^(?P<to>\S.*?)\s{2,}(?P<action>ALLOW|LIMIT|DENY|REJECT)(?: IN)?\s+(?P<source>\S.*?)(?:\s+#.*)?$"
 )
-_UFW_WAYS = {"ALLOW": Way.ACCEPT, "LIMIT": Way.ACCEPT, "DENY": Way.DROP, "REJECT": Way.DROP}
-_DEFAULTS = {"allow": Way.ACCEPT, "deny": Way.DROP, "reject": Way.DROP}
+_UFW_ACTIONS = {
+    "ALLOW": FirewallAction.ACCEPT,
+    "LIMIT": FirewallAction.ACCEPT,
+    "DENY": FirewallAction.DROP,
+    "REJECT": FirewallAction.DROP,
+}
+_DEFAULTS = {"allow": FirewallAction.ACCEPT, "deny": FirewallAction.DROP, "reject": FirewallAction.DROP}
 _SERVICES = {"ssh": 22, "http": 80, "https": 443}
 _NO_SERVICES = {"dhcpv6-client", "mdns", "cockpit", "vrrp", "samba-client"}
-"""Services of firewalld's usual zones that open none of the ports asked for here."""
+"""Services in firewalld's default zones that open none of the audited ports."""
 _RICH = re.compile(r'port port="([\d-]+)" protocol="tcp".*accept$')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ufw:
-    """An active ufw: rules in order, the first that matches counts."""
+    """An active ufw: ordered rules, where the first match wins."""
 
-    default: Way
-    rules: tuple[tuple[str, Way, str], ...]
+    default: FirewallAction
+    rules: tuple[tuple[str, FirewallAction, str], ...]
 
-    def way(self, packet: Packet) -> Way:
-        """What becomes of the packet. ufw knows no other protocols than TCP and UDP in its rules."""
-        for to, way, source in self.rules:
+    def action_for(self, packet: Packet) -> FirewallAction:
+        """The action for a packet. ufw's rules cover only TCP and UDP."""
+        for to, action, source in self.rules:
             if _ufw_port(to, packet) and _from(source, packet):
-                return way
+                return action
         return self.default
 
 
@@ -43,13 +48,13 @@ def parse_ufw(text: str) -> Ufw | None:
     default = re.search(r"^Default: (\w+) \(incoming\)", text, re.MULTILINE)
     rows = (_UFW.match(line.rstrip()) for line in text.splitlines())
     return Ufw(
-        default=_DEFAULTS.get(default.group(1), Way.UNKNOWN) if default else Way.UNKNOWN,
-        rules=tuple((row["to"], _UFW_WAYS[row["action"]], row["source"]) for row in rows if row and " OUT" not in row.group()),
+        default=_DEFAULTS.get(default.group(1), FirewallAction.UNKNOWN) if default else FirewallAction.UNKNOWN,
+        rules=tuple((row["to"], _UFW_ACTIONS[row["action"]], row["source"]) for row in rows if row and " OUT" not in row.group()),
     )  # fmt: skip
 
 
 def _ufw_port(to: str, packet: Packet) -> bool:
-    """Whether `19522/tcp`, `80,443/tcp (v6)`, `6000:6007/tcp on eth0` or `Anywhere` names the packet's port."""
+    """True if `19522/tcp`, `80,443/tcp (v6)`, `6000:6007/tcp on eth0` or `Anywhere` matches the packet."""
     if ("(v6)" in to) != (packet.version == 6):
         return False
     if (interface := re.search(r" on (\S+)", to)) and interface[1] != packet.interface:
@@ -61,12 +66,12 @@ def _ufw_port(to: str, packet: Packet) -> bool:
     if packet.protocol != TCP or protocol not in {"", "tcp"}:
         return False
     if re.fullmatch(r"[\d.]+|[0-9a-f:]*:[0-9a-f:]+", words[0]) and len(words) > 1 and words[1][0].isdigit():
-        ports = words[1].partition("/")[0]  # the host's own address stands before the port
+        ports = words[1].partition("/")[0]  # a destination address precedes the port
     return _among(ports.replace(":", "-"), packet.port)
 
 
 def _among(ports: str, port: int) -> bool:
-    """Whether `22`, `80,443` or `6000-6007` has the port."""
+    """True if `22`, `80,443` or `6000-6007` includes `port`."""
     ranges = re.findall(r"(?:^|,)(\d+)-?(\d*)(?=,|$)", ports)
     return any(int(low) <= port <= int(high or low) for low, high in ranges)
 
@@ -80,7 +85,7 @@ def _from(source: str, packet: Packet) -> bool:
 
 
 Zones = Mapping[str, Mapping[str, str]]
-"""The settings of each zone by their names. Of rich rules each is a line."""
+"""Settings by zone name. Rich rules are stored one per line."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,23 +96,24 @@ class Firewalld:
     active: Zones
     default: str
 
-    def way(self, packet: Packet) -> Way:
-        """What becomes of the packet in the zone of its interface."""
+    def action_for(self, packet: Packet) -> FirewallAction:
         names = (name for name, zone in self.active.items() if packet.interface in zone["interfaces"].split())
         zone = self.zones.get(next(names, self.default))
         if zone is None:
-            return Way.UNKNOWN
+            return FirewallAction.UNKNOWN
         services, rich = zone["services"].split(), zone["rich rules"]
         if packet.protocol != TCP:
             named = "vrrp" in [*services, *zone["protocols"].split()] or 'protocol value="vrrp"' in rich
-            return Way.ACCEPT if named or zone["target"] == "ACCEPT" else Way.DROP
+            return FirewallAction.ACCEPT if named or zone["target"] == "ACCEPT" else FirewallAction.DROP
         ports = [word.removesuffix("/tcp") for word in zone["ports"].split() if word.endswith("/tcp")]
         ports += [str(_SERVICES[name]) for name in services if name in _SERVICES]
-        # Those that name a source do not speak of strangers.
+        # Rules with a source do not apply to public addresses.
         ports += [port for rule in rich.splitlines() if "source " not in rule for port in _RICH.findall(rule)]
         if zone["target"] == "ACCEPT" or any(_among(port, packet.port) for port in ports):
-            return Way.ACCEPT
-        return Way.UNKNOWN if set(services) - _SERVICES.keys() - _NO_SERVICES else Way.DROP
+            return FirewallAction.ACCEPT
+        return (
+            FirewallAction.UNKNOWN if set(services) - _SERVICES.keys() - _NO_SERVICES else FirewallAction.DROP
+        )
 
 
 def parse_firewalld(output: Mapping[str, str]) -> Firewalld:

@@ -1,7 +1,6 @@
-"""A node's neighbours: who brings anything new, who is dead, and how to change them so that it lasts.
+"""Neighbour management for IOTA nodes: monitoring, dead neighbour detection and persistent changes.
 
-A *neighbour* is another node that a node exchanges transactions with; HORNET calls it a peer. A *reading* is what
-the node says of all of them at one moment. *Tracks* are what several readings say together. A neighbour is *quiet*
-while it brings nothing new, and *dead* when it has been quiet for the grace period. *News* are transactions that the
-node had from nobody else before.
+A *neighbour* (HORNET: peer) is a node with which this node exchanges transactions. A *reading* is one poll of all
+neighbours, and a *track* is one neighbour's history. A neighbour is *quiet* while it delivers no new transactions
+(ones that the node had not yet received), and *dead* once it has been quiet for the grace period.
 """

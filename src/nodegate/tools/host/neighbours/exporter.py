@@ -1,4 +1,4 @@
-"""Neighbours as metrics of Prometheus."""
+"""Prometheus metrics for neighbours."""
 
 from __future__ import annotations
 
@@ -11,25 +11,24 @@ from nodegate.tools.host.neighbours.tracks import State, cut_off
 from nodegate.tools.host.neighbours.watch import Watch
 
 METRICS: Mapping[str, str] = {
-    "nodegate_neighbours_up": "1 when the node answered the last look, else 0.",
-    "nodegate_neighbours_look_age_seconds": "Time since the node last answered.",
+    "nodegate_neighbours_up": "1 if the node responded to the last poll, else 0.",
+    "nodegate_neighbours_look_age_seconds": "Time since the node last responded.",
     "nodegate_neighbours": "Neighbours by state: live, quiet or dead.",
-    "nodegate_neighbours_cut_off": "1 when all neighbours are dead: then it is the node or the network.",
+    "nodegate_neighbours_cut_off": "1 if all neighbours are dead, which points to the node or the network.",
     "nodegate_neighbours_removed": "Dead neighbours that were removed since the watch began.",
-    "nodegate_neighbour_connected": "1 when the neighbour is connected, else 0; absent where the node does not say.",
-    "nodegate_neighbour_quiet_seconds": "How long the neighbour has brought nothing new.",
-    "nodegate_neighbour_dead": "1 when it has been quiet for the grace period, else 0.",
+    "nodegate_neighbour_connected": "1 if the neighbour is connected, else 0; absent if not reported.",
+    "nodegate_neighbour_quiet_seconds": "Time since the neighbour last delivered a new transaction.",
+    "nodegate_neighbour_dead": "1 if the neighbour has been quiet for the grace period, else 0.",
     "nodegate_neighbour_transactions": (
         "Transactions (messages, blocks) since it connected, by what: all, new, invalid, stale, known, sent, "
         "requested, dropped."
     ),
 }
-"""Every metric and its help; counters get `_total` behind their name."""
+"""Help text by metric name; counters get the suffix `_total`."""
 
 
 class NeighbourCollector(Collector):
-    """Makes metrics from the newest look. While the node does not answer its neighbours are absent: counters of
-    yesterday would look like those of today."""
+    """Exports the latest poll. Neighbours are omitted while the node is down, so stale counters never look current."""
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch

@@ -1,8 +1,8 @@
-"""Neighbours in a node's own files, so that they survive a restart. Everything else in a file stays as it is: comments,
-order, other keys. Pure.
+"""Edits of the neighbours in a node's config files, so that they survive a restart. Comments, order and other keys
+are preserved. Pure.
 
-HORNET has them in the list `peers` of `peering.json`. IRI has them in one setting of a text file: `IRI_NEIGHBORS="tcp://… tcp://…"`
-of an environment file, as the iri-playbook has it, or `NEIGHBORS = …` of its own configuration file.
+HORNET uses the list `peers` in `peering.json`. IRI uses one setting: `IRI_NEIGHBORS="tcp://… tcp://…"` in an
+environment file (as in the iri-playbook), or `NEIGHBORS = …` in its own config file.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from nodegate.common.documents.lines import Span, cause, members, spans
+from nodegate.common.documents.lines import Span, explain_json_error, field_spans, spans
 from nodegate.common.errors import BadDocument
-from nodegate.tools.host.neighbours.values import same
+from nodegate.tools.host.neighbours.values import normalise_address
 
 KEYS = ("IRI_NEIGHBORS", "NEIGHBORS")
 """The setting's name in an environment file, and in IRI's configuration."""
@@ -23,7 +23,7 @@ KEYS = ("IRI_NEIGHBORS", "NEIGHBORS")
 SECTION = "IRI"
 _SECTION = re.compile(r"\s*\[([^\]]+)\]\s*(?:[#;].*)?")
 _SPACED = re.compile(r"^[ \t]*[A-Za-z_][\w.]*[ \t]+=", re.MULTILINE)
-"""No shell takes that for a setting, so it is IRI's configuration, which needs no section."""
+"""A space before `=` is invalid in a shell, so it identifies IRI's config file even without a section."""
 
 _SETTING = re.compile(r"\s*(?:[#;!]|$|(?:export\s+)?[A-Za-z_][\w.]*\s*=)")
 _QUOTE = re.compile(r"\\.|([\"'])")
@@ -32,51 +32,47 @@ _VALUES = (
     re.compile(r"(?P<quote>[\"'])(?P<value>[^\"']*)(?P=quote)(?P<tail>\s*(?:[#;].*)?)$"),
     re.compile(r"(?P<quote>)(?P<value>[^\"'#;]*?)(?P<tail>\s*(?:[#;].*)?)$"),
 )
-"""A value in quotes, or without; then perhaps a comment."""
+"""A quoted or bare value, and an optional comment."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Edit:
-    """What to change; `remove` and `add` are neighbours. `alias` names an added peer in `peering.json`."""
+    """Neighbours to `add` and `remove`. `alias` names an added peer in `peering.json`."""
 
     add: tuple[str, ...] = ()
     remove: tuple[str, ...] = ()
     alias: str = ""
 
     def kept(self, addresses: Sequence[str]) -> list[int]:
-        """The places of those that stay."""
-        gone = {same(uri) for uri in self.remove}
-        return [place for place, address in enumerate(addresses) if same(address) not in gone]
+        gone = {normalise_address(uri) for uri in self.remove}
+        return [index for index, address in enumerate(addresses) if normalise_address(address) not in gone]
 
     def new(self, left: Iterable[str]) -> list[str]:
-        """Those to add to what is `left`."""
-        have = {same(address) for address in left}
-        return [uri for uri in dict.fromkeys(self.add) if same(uri) not in have]
+        """The neighbours to add that are not in `left`."""
+        have = {normalise_address(address) for address in left}
+        return [uri for uri in dict.fromkeys(self.add) if normalise_address(uri) not in have]
 
 
-def edited(name: str, text: str, edit: Edit, *, keys: Sequence[str] = KEYS) -> str:
-    """The file's new text, the same one when nothing is to change.
-
-    `name` stands in messages. Raises BadDocument for a file that cannot be understood without guessing.
-    """
-    # A copy may have any name, and no file of settings begins with a brace.
+def apply_edit(name: str, text: str, edit: Edit, *, keys: Sequence[str] = KEYS) -> str:
+    """Apply `edit` to a file's text. Raises BadDocument, citing `name`, if the file is ambiguous."""
+    # A copy may have any name, and no settings file starts with a brace.
     is_json = name.lower().endswith(".json") or text.lstrip().startswith("{")
     return _with_peers(name, text, edit) if is_json else _with_setting(name, text, edit, keys)
 
 
 def _with_peers(name: str, text: str, edit: Edit) -> str:
-    """The file's new text. Raises BadDocument for a file that is not HORNET's."""
+    """Edit peering.json. Raises BadDocument if the file is not HORNET's."""
     addresses = _in_peers(name, text)
     kept = edit.kept(addresses)
-    new = edit.new(addresses[place] for place in kept)
+    new = edit.new(addresses[index] for index in kept)
     if len(kept) == len(addresses) and not new:
         return text
     if text.strip(" \t\n{}") == "":
         text = '{\n  "peers": []\n}\n'
-    begin, end = members(text, text.index("{"))["peers"]
-    there = spans(text, begin)
-    entries = [text[slice(*there[place])] for place in kept]
-    array = _array(text, (begin, end), there, entries, [_peer(uri, edit.alias) for uri in new])
+    begin, end = field_spans(text, text.index("{"))["peers"]
+    existing = spans(text, begin)
+    entries = [text[slice(*existing[index])] for index in kept]
+    array = _array(text, (begin, end), existing, entries, [_peer(uri, edit.alias) for uri in new])
     return text[:begin] + array + text[end:]
 
 
@@ -85,14 +81,14 @@ def _in_peers(name: str, text: str) -> list[str]:
 
     def unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         if [key for key, _ in pairs].count("peers") > 1:
-            words = "stands there twice: leave one, so that it is clear which counts"
-            raise BadDocument.at(name, words, key="peers")
+            message = "appears twice: keep only one"
+            raise BadDocument.at(name, message, key="peers")
         return dict(pairs)
 
     try:
         document = json.loads(text, object_pairs_hook=unique) if text.strip() else {}
     except json.JSONDecodeError as error:
-        raise BadDocument.at(name, f"no JSON: {cause(error)}", line=error.lineno) from error
+        raise BadDocument.at(name, f"no JSON: {explain_json_error(error)}", line=error.lineno) from error
     except (ValueError, RecursionError) as error:
         raise BadDocument.at(name, f"no JSON: {error}") from error
     if not isinstance(document, dict) or (document and "peers" not in document):
@@ -100,18 +96,20 @@ def _in_peers(name: str, text: str) -> list[str]:
     found = document.get("peers", [])
     if not isinstance(found, list):
         raise BadDocument.at(name, "must be a list", key="peers")
-    for place, peer in enumerate(found):
+    for index, peer in enumerate(found):
         if not isinstance(peer, dict) or not _address(peer):
-            words = "must be an object with multiAddress (HORNET 1 and 2) or identity (0.x)"
-            raise BadDocument.at(name, words, key=f"peers.{place}")
+            message = "must be an object with multiAddress (HORNET 1 and 2) or identity (0.x)"
+            raise BadDocument.at(name, message, key=f"peers.{index}")
     return [_address(peer) for peer in found]
 
 
-def _array(text: str, array: Span, there: list[Span], entries: list[str], new: list[dict[str, str]]) -> str:
-    """The array with these entries, laid out as it was with what is `there`."""
+def _array(
+    text: str, array: Span, existing: list[Span], entries: list[str], new: list[dict[str, str]]
+) -> str:
+    """Format the array with these entries, in the layout of the `existing` ones."""
     indent = re.search(r"\n([ \t]+)", text)
-    if there:
-        lead, tail = text[array[0] + 1 : there[0][0]], text[there[-1][1] : array[1] - 1]
+    if existing:
+        lead, tail = text[array[0] + 1 : existing[0][0]], text[existing[-1][1] : array[1] - 1]
     else:
         outer = re.match(r"[ \t]*", text[text.rfind("\n", 0, array[0]) + 1 :])
         tail = f"\n{outer[0]}" if indent and outer else ""
@@ -137,33 +135,33 @@ def _address(peer: dict[str, Any]) -> str:
 
 
 def _with_setting(name: str, text: str, edit: Edit, keys: Sequence[str]) -> str:
-    """The file's new text. Raises BadDocument for a file that cannot be understood without guessing."""
+    """Edit an environment or IRI config file. Raises BadDocument if it is ambiguous."""
     lines = text.split("\n")
     plain = _is_configuration(name, text)
-    found = _place(name, lines, keys, plain=plain)
+    found = _find_setting(name, lines, keys, plain=plain)
     if found is None:
         return _added(name, lines, edit, keys[-1] if plain else keys[0], plain=plain) if edit.add else text
-    place, value = found
-    words = [word for word in _SPLIT.split(value["value"]) if word]
-    kept = [words[number] for number in edit.kept(words)]
+    index, value = found
+    uris = [word for word in _SPLIT.split(value["value"]) if word]
+    kept = [uris[number] for number in edit.kept(uris)]
     after = [*kept, *edit.new(kept)]
-    if after == words:
+    if after == uris:
         return text
     joined = ("," if "," in value["value"] else " ").join(after)
-    # A shell takes the second word of an unquoted value for a command.
+    # A shell would run the second word of an unquoted value as a command.
     quote = value["quote"] or ("" if plain or len(after) < 2 else '"')
-    lines[place] = f"{lines[place][: value.start()]}{quote}{joined}{quote}{value['tail']}"
+    lines[index] = f"{lines[index][: value.start()]}{quote}{joined}{quote}{value['tail']}"
     return "\n".join(lines)
 
 
 def _is_configuration(name: str, text: str) -> bool:
-    """Whether it is IRI's own file and no shell's."""
+    """True for IRI's config file, False for a shell environment file."""
     sectioned = any(_SECTION.fullmatch(line) for line in text.split("\n"))
     return sectioned or name.lower().endswith((".ini", ".properties")) or _SPACED.search(text) is not None
 
 
 def _sections(lines: Sequence[str]) -> list[str | None]:
-    """In which section each line stands, None above the first."""
+    """The section of each line; None before the first header."""
     found: list[str | None] = []
     for line in lines:
         header = _SECTION.fullmatch(line)
@@ -171,59 +169,57 @@ def _sections(lines: Sequence[str]) -> list[str | None]:
     return found
 
 
-def _place(
+def _find_setting(
     name: str, lines: Sequence[str], keys: Sequence[str], *, plain: bool
 ) -> tuple[int, re.Match[str]] | None:
-    """The number, from 0, of the one line with the neighbours, and their value in it. Raises BadDocument when it is not one
-    line, or not where IRI looks."""
+    """Find the neighbour setting's line index and value. Raises BadDocument unless it is one line that IRI reads."""
     names = "|".join(map(re.escape, keys))
     starts = re.compile(rf"\s*(?:export\s+)?(?:{names})\s*=[ \t]*", re.IGNORECASE if plain else 0)
-    places = {number: found.end() for number, line in enumerate(lines) if (found := starts.match(line))}
-    if not places:
+    indices = {number: found.end() for number, line in enumerate(lines) if (found := starts.match(line))}
+    if not indices:
         return None
-    number, *others = places
+    number, *others = indices
     if others:
-        where = ", ".join(str(place + 1) for place in places)
-        words = f"neighbours stand in lines {where}: leave one, so that it is clear which counts"
-        raise BadDocument.at(name, words, line=others[0] + 1)
+        where = ", ".join(str(index + 1) for index in indices)
+        message = f"neighbours are set in lines {where}: keep only one"
+        raise BadDocument.at(name, message, line=others[0] + 1)
     section = _sections(lines)[number]
     if section not in {None, SECTION}:
-        words = f"neighbours stand in [{section}], and IRI reads [{SECTION}]: move them"
-        raise BadDocument.at(name, words, line=number + 1)
-    line, start = lines[number], places[number]
+        message = f"neighbours are set in [{section}], and IRI reads [{SECTION}]: move them"
+        raise BadDocument.at(name, message, line=number + 1)
+    line, start = lines[number], indices[number]
     value = next((found for form in _VALUES if (found := form.match(line, start))), None)
     if value is None or line.endswith("\\"):
-        words = "the neighbours must stand on this one line, in one pair of quotes or none"
-        raise BadDocument.at(name, words, line=number + 1)
+        message = "the neighbours must be on this one line, in one pair of quotes or none"
+        raise BadDocument.at(name, message, line=number + 1)
     return number, value
 
 
 def _added(name: str, lines: list[str], edit: Edit, key: str, *, plain: bool) -> str:
-    """The text with a line for the setting, where the node looks for it. Raises BadDocument for a file that is no list of
-    settings, to which a line would do harm."""
+    """Add the setting where the node reads it. Raises BadDocument if this is not a settings file."""
     sections = _sections(lines)
     advice = f"write a line `{key}=` where the node reads it, and run the command again"
     if any(sections) and SECTION not in sections:
         raise BadDocument.at(name, f"there is no section [{SECTION}] in it; {advice}")
     if (number := _not_a_setting(lines)) is not None:
-        words = f"this is no line of settings, so none is added; {advice}"
-        raise BadDocument.at(name, words, line=number + 1)
+        message = f"this line is not a setting, so none is added; {advice}"
+        raise BadDocument.at(name, message, line=number + 1)
     value = " ".join(dict.fromkeys(edit.add))
     new = f"{key} = {value}" if plain else f'{key}="{value}"'
     where = SECTION if any(sections) else None
-    places = [place for place, line in enumerate(lines, 1) if line.strip() and sections[place - 1] == where]
-    end = max(places, default=0)
+    indices = [index for index, line in enumerate(lines, 1) if line.strip() and sections[index - 1] == where]
+    end = max(indices, default=0)
     return "\n".join([*lines[:end], new, *(lines[end:] or [""])])
 
 
 def _not_a_setting(lines: Sequence[str]) -> int | None:
-    """The number of the first line that is neither a setting, nor a part of one, nor a comment or section."""
-    quote, goes_on = "", False
+    """The index of the first line that is not a setting, continuation, comment or section header."""
+    quote, continued = "", False
     for number, line in enumerate(lines):
-        if not (quote or goes_on or _SETTING.match(line) or _SECTION.fullmatch(line)):
+        if not (quote or continued or _SETTING.match(line) or _SECTION.fullmatch(line)):
             return number
         if quote or not line.lstrip().startswith(("#", ";", "!")):
             for found in _QUOTE.finditer(line):
                 quote = (found[1] or quote) if not quote else "" if found[1] == quote else quote
-            goes_on = line.endswith("\\")
+            continued = line.endswith("\\")
     return None

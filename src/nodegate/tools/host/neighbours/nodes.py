@@ -1,4 +1,4 @@
-"""The two kinds of node, each by its own API: read neighbours, add some, remove some."""
+"""API clients for IRI and HORNET that list, add and remove neighbours."""
 
 from __future__ import annotations
 
@@ -15,57 +15,53 @@ from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
 from nodegate.tools.host.neighbours.values import Counters, Neighbour, NodeKind, peer_identity
 
 TIMEOUT = 10.0
-MOST = 8 * 1024 * 1024
-"""Bytes of an answer: a thousand peers of HORNET take less than one megabyte."""
+MAX_RESPONSE_BYTES = 8 * 1024 * 1024
+"""A thousand HORNET peers need less than one megabyte."""
 
 
 class Node(ABC):
-    """A node whose neighbours can be read and changed by its own API. Close it at the end.
-
-    All methods raise Unavailable, Refused with what to do, or Malformed.
-    """
+    """A neighbour API client; close it after use. Methods raise Unavailable, Refused (with advice) or Malformed."""
 
     refusal: str
-    """Said when the node answers 401 or 403."""
+    """Advice shown on status 401 or 403."""
 
     def __init__(self, url: str, *, headers: Mapping[str, str], timeout: float) -> None:
         self.url = url.rstrip("/")
         self._timeout = timeout
-        # A proxy of the environment must not see a token, nor come between us and the loopback.
+        # Ignore proxy variables: a proxy must not see the token or intercept loopback traffic.
         self._http = httpx.AsyncClient(headers=headers, timeout=timeout, trust_env=False)
 
     @abstractmethod
     async def neighbours(self) -> tuple[Neighbour, ...]:
-        """All neighbours now; an empty tuple says that there are none."""
+        """List the current neighbours."""
 
     @abstractmethod
     async def add(self, uris: Sequence[str], alias: str = "") -> int:
-        """Add neighbours; returns how many were new. HORNET shows the alias to its operators, IRI has no such names."""
+        """Add neighbours and return how many were new. Only HORNET supports an alias."""
 
     @abstractmethod
     async def remove(self, uris: Sequence[str]) -> int:
-        """Remove neighbours; returns how many were there."""
+        """Remove neighbours and return how many existed."""
 
     async def close(self) -> None:
-        """Close the connections."""
         await self._http.aclose()
 
-    async def _ask(self, method: str, path: str, document: object = None) -> Any:
-        """The answer's document, None for an empty one. Raises NotFound, too."""
+    async def _request(self, method: str, path: str, document: object = None) -> Any:
+        """Send a request and return the parsed response, or None if it is empty. Also raises NotFound."""
         status, body = await self._exchange(method, path, document)
         if status in {401, 403}:
-            raise Refused(f"{self.url} refuses ({status}{_quoted(body)}): {self.refusal}")
+            raise Refused(f"{self.url} refuses ({status}{_error_suffix(body)}): {self.refusal}")
         if status == 404:
-            raise NotFound(f"{self.url}{path} is not there (404{_quoted(body)})")
+            raise NotFound(f"{self.url}{path} is not there (404{_error_suffix(body)})")
         if status >= 500:
-            raise Unavailable(f"{self.url} failed ({status}{_quoted(body)})")
+            raise Unavailable(f"{self.url} failed ({status}{_error_suffix(body)})")
         if status >= 300:
-            raise Malformed(f"{self.url} did not take the request ({status}{_quoted(body)})")
+            raise Malformed(f"{self.url} rejected the request ({status}{_error_suffix(body)})")
         try:
             return json.loads(body) if body.strip() else None
         except (ValueError, RecursionError) as error:
-            words = "answers with something that is no JSON; is it the node's API?"
-            raise Malformed(f"{self.url} {words}") from error
+            message = "did not respond with JSON; is it the node's API?"
+            raise Malformed(f"{self.url} {message}") from error
 
     async def _exchange(self, method: str, path: str, document: object) -> tuple[int, bytes]:
         try:
@@ -73,21 +69,20 @@ class Node(ABC):
                 body = b""
                 async for chunk in response.aiter_bytes():
                     body += chunk
-                    if len(body) > MOST:
-                        raise Malformed(f"{self.url} answers with more than {MOST >> 20} MiB")
+                    if len(body) > MAX_RESPONSE_BYTES:
+                        raise Malformed(f"{self.url} answers with more than {MAX_RESPONSE_BYTES >> 20} MiB")
                 return response.status_code, body
         except httpx.TimeoutException as error:
             raise Unavailable(f"{self.url} did not answer within {self._timeout:g} s") from error
         except httpx.ConnectError as error:
-            words = f"no node answers at {self.url} ({error}); name its API with --node URL"
-            raise Unavailable(words) from error
+            message = f"no node answers at {self.url} ({error}); name its API with --node URL"
+            raise Unavailable(message) from error
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
-            why = str(error) or type(error).__name__
-            raise Unavailable(f"the connection to {self.url} failed: {why}") from error
+            reason = str(error) or type(error).__name__
+            raise Unavailable(f"the connection to {self.url} failed: {reason}") from error
 
 
-def _quoted(body: bytes) -> str:
-    """The node's own words in a failure, shortened."""
+def _error_suffix(body: bytes) -> str:
     try:
         document = json.loads(body)
         error = document.get("error", document.get("exception", ""))
@@ -107,7 +102,7 @@ _IRI_COUNTERS = {
     "requested": ("numberOfRandomTransactionRequests", "numberOfReceivedTransactionReq"),
     "dropped": ("numberOfDroppedSentPackets",),
 }
-"""The names in IRI, and those that HORNET 0.x has for other things in the same place."""
+"""IRI's field names, and the alternatives that HORNET 0.x uses."""
 _HORNET_COUNTERS = {
     "all": ("receivedMessages", "receivedBlocks"),
     "new": ("newMessages", "newBlocks"),
@@ -120,7 +115,6 @@ _HORNET_COUNTERS = {
 
 
 def node(kind: NodeKind, url: str, *, jwt: str | None = None, timeout: float = TIMEOUT) -> Node:
-    """The node of this kind at `url`."""
     return Iri(url, timeout=timeout) if kind is NodeKind.IRI else Hornet(url, jwt=jwt, timeout=timeout)
 
 
@@ -139,8 +133,8 @@ class Iri(Node):
     async def neighbours(self) -> tuple[Neighbour, ...]:
         found = (await self._command("getNeighbors")).get("neighbors")
         if not isinstance(found, list):
-            words = "answers getNeighbors without a list of neighbors; is it an IRI node?"
-            raise Malformed(f"{self.url} {words}")
+            message = "answers getNeighbors without a list of neighbors; is it an IRI node?"
+            raise Malformed(f"{self.url} {message}")
         return tuple(self._neighbour(one) for one in found)
 
     async def add(self, uris: Sequence[str], alias: str = "") -> int:
@@ -150,7 +144,7 @@ class Iri(Node):
         return self._count(await self._command("removeNeighbors", uris=list(uris)), "removedNeighbors")
 
     async def _command(self, command: str, **parameters: object) -> dict[str, Any]:
-        document = await self._ask("POST", "/", {"command": command, **parameters})
+        document = await self._request("POST", "/", {"command": command, **parameters})
         if not isinstance(document, dict):
             raise Malformed(f"{self.url} does not answer {command} as a node does")
         return document
@@ -190,13 +184,13 @@ class Hornet(Node):
     async def neighbours(self) -> tuple[Neighbour, ...]:
         path = self._path or "/api/v1/peers"
         try:
-            document = await self._ask("GET", path)
+            document = await self._request("GET", path)
         except NotFound:
             if self._path:
                 raise
             path = "/api/core/v2/peers"
-            document = await self._ask("GET", path)
-        # HORNET 1 puts its answers into an envelope, HORNET 2 does not.
+            document = await self._request("GET", path)
+        # HORNET 1 wraps its responses in an envelope, HORNET 2 does not.
         found = document.get("data") if isinstance(document, dict) else document
         if not isinstance(found, list):
             raise Malformed(f"{self.url} answers without a list of peers; is it HORNET's API?")
@@ -208,15 +202,17 @@ class Hornet(Node):
         have = {one.uri for one in await self.neighbours()}
         new = [uri for uri in uris if peer_identity(uri) not in have]
         for uri in new:
-            await self._ask("POST", self._path, {"multiAddress": uri} | ({"alias": alias} if alias else {}))
+            await self._request(
+                "POST", self._path, {"multiAddress": uri} | ({"alias": alias} if alias else {})
+            )
         return len(new)
 
     async def remove(self, uris: Sequence[str]) -> int:
         have = {one.uri for one in await self.neighbours()}
-        there = [identity for identity in map(peer_identity, uris) if identity in have]
-        for identity in there:
-            await self._ask("DELETE", f"{self._path}/{quote(identity, safe='')}")
-        return len(there)
+        present = [identity for identity in map(peer_identity, uris) if identity in have]
+        for identity in present:
+            await self._request("DELETE", f"{self._path}/{quote(identity, safe='')}")
+        return len(present)
 
     def _neighbour(self, found: Any) -> Neighbour:
         if not isinstance(found, dict) or not (identity := _text(found, "id")):
@@ -235,12 +231,12 @@ class Hornet(Node):
 
 
 def _text(found: dict[str, Any], key: str) -> str:
-    """A text of the node's, empty where it sends none, or nonsense."""
+    """A string field; empty if it is missing or has another type."""
     value = found.get(key)
     return value if isinstance(value, str) else ""
 
 
 def _counters(found: Mapping[str, Any], names: Mapping[str, Sequence[str]]) -> Counters:
-    """The counters under the first of their names that the node has; software that sends none, or nonsense, has none."""
+    """Read each counter from the first of its field names that is present. Invalid values are ignored."""
     numbers = {name: value for name, value in found.items() if type(value) is int and value >= 0}
     return {key: numbers[one] for key, known in names.items() for one in reversed(known) if one in numbers}

@@ -1,4 +1,4 @@
-"""Replacing a node's file: whole or not at all, with mode and owner kept, and the version before kept beside it."""
+"""Atomic replacement of a node's file, preserving mode and owner and keeping a backup beside it."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from nodegate.common import systemfile
 from nodegate.common.errors import Conflict, Refused
 
 BACKUPS = 10
-"""So many versions of a file are kept; older ones are deleted."""
+"""Backups kept per file; older ones are deleted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pending:
-    """A change that is worked out and not written: `before` is what the file had, `after` what it gets."""
+    """A prepared change: the file's contents `before` and `after` it."""
 
     path: Path
     before: str
@@ -26,8 +26,8 @@ class Pending:
 
 
 def prepare(path: Path, edit: Callable[[str], str]) -> Pending:
-    """What the file would become. Raises as `systemfile.read`, as `edit` does, and Refused when the file cannot be replaced
-    by this user: known before anything else is changed. `~` is the home directory."""
+    """Compute a change without writing it; `~` is expanded. Raises what `systemfile.read` and `edit` raise, and
+    Refused if this user cannot replace the file, so that the caller knows before changing anything else."""
     path = Path(os.path.expanduser(path))
     before = systemfile.read(path)
     after = edit(before)
@@ -38,10 +38,10 @@ def prepare(path: Path, edit: Callable[[str], str]) -> Pending:
 
 
 def commit(pending: Pending, now: datetime | None = None) -> Path | None:
-    """Write the change; returns the backup, None when there was nothing to change.
+    """Write the change and return the backup's path, or None if nothing changed.
 
-    A link is followed: what it leads to is replaced. Raises Conflict when somebody changed the file meanwhile,
-    Refused or Unavailable when it cannot be written; it is as before then.
+    Symlinks are followed. Raises Conflict if the file changed in the meantime, and Refused or Unavailable if it
+    cannot be written; the file is then untouched.
     """
     if pending.after == pending.before:
         return None

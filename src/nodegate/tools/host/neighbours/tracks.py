@@ -1,9 +1,8 @@
-"""From readings to rates, silence, and who is dead. Pure: the clock comes with each reading.
+"""Neighbour history: rates, idle times and dead neighbour detection. Pure: each reading carries its time.
 
-Two times count for a silent neighbour. `quiet` is how long it has brought nothing new; with that it is shown as dead.
-`behind` is the part of it in which other neighbours did bring something: while all are silent the node itself is cut
-off, or the network stands still, and no neighbour can be blamed. Only who is `behind` for the grace period is ever
-removed.
+`quiet` is the time since a neighbour's last new transaction, and decides whether it is shown as dead. `behind` is
+the part of that time in which other neighbours did deliver. If all are silent, the node is isolated or the network
+has stalled, and no neighbour is to blame. So only neighbours that are `behind` for the grace period are removed.
 """
 
 from __future__ import annotations
@@ -18,29 +17,29 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.tools.host.neighbours.values import Counters, Neighbour
 
 RATE_WINDOW = Seconds(60.0)
-"""Rates are over the last minute, or over the two newest readings if these are farther apart."""
+"""Rates cover the last minute, or the two latest readings if those are further apart."""
 NONE = Seconds(0.0)
-KEPT = 61
-"""Readings kept for each neighbour: a minute at one a second, ten minutes at one in ten seconds."""
+MAX_SAMPLES = 61
+"""Readings per neighbour: one minute at an interval of 1 s, ten minutes at 10 s."""
 SPARKS = 20
 BARS = "▁▂▃▄▅▆▇█"
 GRACE = Seconds(1800.0)
-"""Half an hour: the iri-playbook calls a node stuck after as long, and operators gave neighbours a restart's time."""
+"""Half an hour: the iri-playbook's threshold for a stuck node, and enough for a neighbour to restart."""
 KEEP = 2
-"""A node with fewer neighbours than two is alerted on, and is not made so by us."""
+"""Fewer than two neighbours triggers an alert, so removal never goes below that."""
 
 
 class State(StrEnum):
-    """How a neighbour is."""
+    """A neighbour's activity state."""
 
-    LIVE = "live"  # brought something new since the last reading but one
+    LIVE = "live"  # delivered something new between the last two readings
     QUIET = "quiet"  # nothing new lately, and not for the grace period yet
     DEAD = "dead"  # nothing new for the grace period
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Track:
-    """One neighbour over time. `samples` are its counters at the last moments, oldest first and never empty."""
+    """One neighbour's history. `samples` holds its recent counters, oldest first, and is never empty."""
 
     neighbour: Neighbour
     samples: tuple[tuple[Instant, Counters], ...]
@@ -50,9 +49,10 @@ class Track:
 
     @property
     def news(self) -> tuple[int, ...]:
-        """The new transactions between each two of the last samples, oldest first."""
+        """New transactions per interval between recent samples, oldest first."""
         return tuple(
-            _news(earlier, later) for (_, earlier), (_, later) in pairwise(self.samples[-SPARKS - 1 :])
+            _new_transactions(earlier, later)
+            for (_, earlier), (_, later) in pairwise(self.samples[-SPARKS - 1 :])
         )
 
     @property
@@ -71,15 +71,15 @@ class Track:
 
 
 def observed(
-    before: Sequence[Track], neighbours: Sequence[Neighbour], at: Instant, *, longest: Seconds, grace: Seconds
+    before: Sequence[Track], neighbours: Sequence[Neighbour], at: Instant, *, max_gap: Seconds, grace: Seconds
 ) -> tuple[Track, ...]:
-    """The tracks with one more reading: all neighbours, in the node's order, at one moment of a clock that does not step.
+    """Add a reading: all neighbours in the node's order, at the monotonic time `at`.
 
-    A gap without readings counts as `longest` seconds at most: what was not seen is not held against anybody.
-    A neighbour that is listed no more is forgotten. When the counters of all went back the node was started anew,
-    and everybody's silence begins at zero; when one's did, that one connected again, which is no news by itself.
+    A gap between readings counts as at most `max_gap` seconds, so unobserved time is not held against a neighbour.
+    Unlisted neighbours are dropped. If all counters went backwards, the node restarted and all idle times reset. If
+    only one neighbour's did, it reconnected, which by itself does not count as activity.
     """
-    gap = Seconds(min(at - before[0].samples[-1][0], longest) if before else 0.0)
+    gap = Seconds(min(at - before[0].samples[-1][0], max_gap) if before else 0.0)
     if before and gap <= 0:
         return tuple(before)
     tracks = {track.neighbour.uri: track for track in before}
@@ -87,7 +87,7 @@ def observed(
         one.uri: (tracks[one.uri].neighbour.counters, one.counters) for one in neighbours if one.uri in tracks
     }
     went_back = {uri for uri, (earlier, now) in known.items() if _went_back(earlier, now)}
-    brought = {uri for uri, (earlier, now) in known.items() if _news(earlier, now) > 0}
+    delivered = {uri for uri, (earlier, now) in known.items() if _new_transactions(earlier, now) > 0}
     if len(went_back) == len(known):
         tracks = {}
     found = []
@@ -96,48 +96,46 @@ def observed(
         if old is None:
             found.append(Track(neighbour=one, samples=(sample,)))
             continue
-        kept = () if one.uri in went_back else old.samples[1 - KEPT :]
-        silent = one.uri not in brought
+        kept = () if one.uri in went_back else old.samples[1 - MAX_SAMPLES :]
+        silent = one.uri not in delivered
         quiet = Seconds(old.quiet + gap if silent else 0.0)
         track = Track(
             neighbour=one,
             samples=(*kept, sample),
             state=State.DEAD if quiet >= grace else State.QUIET if quiet > 0 else State.LIVE,
             quiet=quiet,
-            behind=Seconds(old.behind + (gap if brought else 0.0) if silent else 0.0),
+            behind=Seconds(old.behind + (gap if delivered else 0.0) if silent else 0.0),
         )
         found.append(track)
     return tuple(found)
 
 
 def removable(found: Sequence[Track], *, grace: Seconds, keep: int) -> tuple[Track, ...]:
-    """The neighbours to remove: silent for the grace period while others were not, the most silent first, and
-    never so many that fewer than `keep` are left."""
+    """Select the neighbours `behind` for the grace period, worst first, leaving at least `keep`."""
     worst = sorted((row for row in found if row.behind >= grace), key=lambda row: -row.behind)
     return tuple(worst[: max(0, len(found) - keep)])
 
 
 def cut_off(found: Sequence[Track]) -> bool:
-    """Whether all neighbours are dead: then it is the node, or the network, and not they."""
+    """True if all neighbours are dead, which points to the node or the network."""
     return bool(found) and all(row.state is State.DEAD for row in found)
 
 
 def turned(before: Sequence[Track], after: Sequence[Track]) -> tuple[Track, ...]:
-    """The neighbours that died, or came back to life, between two looks."""
     old = {row.neighbour.uri: row.state is State.DEAD for row in before}
     return tuple(row for row in after if old.get(row.neighbour.uri, False) != (row.state is State.DEAD))
 
 
 def sparkline(values: Sequence[int]) -> str:
-    """One bar for each value, the highest for the largest of them; nothing at all is a low line."""
-    most = max(values, default=0)
-    if most <= 0:
+    """One bar per value, scaled to the maximum; all zeros give a flat line."""
+    peak = max(values, default=0)
+    if peak <= 0:
         return BARS[0] * len(values)
-    return "".join(BARS[min(len(BARS) - 1, max(0, value) * (len(BARS) - 1) // most)] for value in values)
+    return "".join(BARS[min(len(BARS) - 1, max(0, value) * (len(BARS) - 1) // peak)] for value in values)
 
 
-def _news(before: Counters, after: Counters) -> int:
-    """New transactions since `before`. Software that does not tell new ones from others is taken by all."""
+def _new_transactions(before: Counters, after: Counters) -> int:
+    """New transactions since `before`. Falls back to `all` if the software has no `new` counter."""
     earlier, later = (each.get("new", each.get("all", 0)) for each in (before, after))
     return later if later < earlier else later - earlier
 
@@ -147,12 +145,11 @@ def _went_back(before: Counters, after: Counters) -> bool:
 
 
 def list_document(node: str, neighbours: Sequence[Neighbour]) -> dict[str, Any]:
-    """What `list` prints."""
     return {"node": node, "url": node, "neighbours": [asdict(one) for one in neighbours]}
 
 
-def look_document(node: str, at: str, found: Sequence[Track], removed: Sequence[str]) -> dict[str, Any]:
-    """What `watch` prints after each look; times are in seconds."""
+def poll_document(node: str, at: str, found: Sequence[Track], removed: Sequence[str]) -> dict[str, Any]:
+    """The JSON output of `watch` after each poll; times are in seconds."""
     return {
         "node": node,
         "url": node,

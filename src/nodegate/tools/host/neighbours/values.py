@@ -1,4 +1,4 @@
-"""What a node says of its neighbours, and when two of their addresses mean the same. Pure."""
+"""Neighbour data types, and address validation and normalisation. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nodegate.common.errors import BadDocument, Fault
 
 
 class NodeKind(StrEnum):
-    """Which software the node is: each has its own way to ask."""
+    """The node's software; each has its own API."""
 
     IRI = "iri"
     HORNET = "hornet"
@@ -21,18 +21,17 @@ class NodeKind(StrEnum):
 COUNTERS = ("all", "new", "invalid", "stale", "known", "sent", "requested", "dropped")
 """Transactions (HORNET: messages or blocks) since the neighbour connected.
 
-`all` came from the neighbour; `new` of them nobody had brought before; `invalid` could not be taken; `stale`
-are older than the node's snapshot; `known` the node had already; `sent` went to the neighbour; `requested` are
-transactions that the neighbour asked for; `dropped` are packets to it that were thrown away.
+`all`: received from the neighbour; `new`: not seen before; `invalid`: rejected; `stale`: older than the node's
+snapshot; `known`: duplicates; `sent`: sent to it; `requested`: requested by it; `dropped`: discarded packets to it.
 """
 Counters = Mapping[str, int]
-"""Those of COUNTERS that the node's software has."""
+"""The COUNTERS that the node's software provides."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Neighbour:
-    """One neighbour. `uri` is what adding and removing takes: `tcp://HOST:PORT` for IRI, the peer's identity for
-    HORNET. `name` is for people. `connected` is None where the software does not say."""
+    """One neighbour. `uri` identifies it for adding and removing: `tcp://HOST:PORT` for IRI, the peer identity for
+    HORNET. `name` is for display. `connected` is None if the software does not report it."""
 
     uri: str
     name: str
@@ -48,42 +47,42 @@ _MULTI = re.compile(r"/(?:ip4|ip6|dns|dns4|dns6|dnsaddr)/[^/\s]+/tcp/([0-9]{1,5}
 _IDENTITY = re.compile(r"[A-Za-z0-9]{20,120}")
 
 
-def checked_iri(text: str) -> str:
-    """`tcp://HOST:PORT`. Raises ValueError in words."""
+def validate_iri_uri(text: str) -> str:
+    """Validate `tcp://HOST:PORT`. Raises ValueError."""
     example = "write tcp://HOST:PORT, such as tcp://node.example.net:15600"
     try:
         parts = urlsplit(text)
         port, host = parts.port, parts.hostname
     except ValueError as error:
-        raise ValueError(f"{text!r} is no neighbour: {error}; {example}") from error
+        raise ValueError(f"{text!r} is not a neighbour: {error}; {example}") from error
     if parts.scheme not in SCHEMES or not host or not port or parts.path or parts.query or parts.username:
-        raise ValueError(f"{text!r} is no neighbour: {example}")
+        raise ValueError(f"{text!r} is not a neighbour: {example}")
     if any(not char.isprintable() or char in " ,;\"'\\$`" for char in text):
         raise ValueError(f"{text!r} has characters that no address has; {example}")
     return text
 
 
-def checked_peer(text: str) -> str:
-    """A peer's multi-address with its identity. Raises ValueError in words."""
+def validate_peer_address(text: str) -> str:
+    """Validate a multi-address with a peer identity. Raises ValueError."""
     found = _MULTI.fullmatch(text)
     if found is None or not 0 < int(found[1]) < 65536:
-        raise ValueError(f"{text!r} is no peer: write /dns/HOST/tcp/PORT/p2p/IDENTITY (or /ip4/…, /ip6/…)")
+        raise ValueError(f"{text!r} is not a peer: write /dns/HOST/tcp/PORT/p2p/IDENTITY (or /ip4/…, /ip6/…)")
     return text
 
 
 def peer_identity(text: str) -> str:
-    """The identity of a peer, from itself or from its multi-address. Raises ValueError in words."""
+    """Extract the peer identity from an identity or a multi-address. Raises ValueError."""
     identity = text.rpartition("/")[2] if "/" in text else text
     if not _IDENTITY.fullmatch(identity):
-        raise ValueError(f"{text!r} is no peer: name its identity, or its whole multi-address")
+        raise ValueError(f"{text!r} is not a peer: name its identity, or its whole multi-address")
     return identity
 
 
-def checked(kind: NodeKind, uris: Sequence[str], *, to_add: bool) -> tuple[str, ...]:
-    """The addresses as the node takes them, each once. Raises BadDocument naming all that are wrong."""
-    check: Callable[[str], str] = checked_iri
+def validate_uris(kind: NodeKind, uris: Sequence[str], *, to_add: bool) -> tuple[str, ...]:
+    """Validate and deduplicate addresses for the node. Raises BadDocument listing all invalid ones."""
+    check: Callable[[str], str] = validate_iri_uri
     if kind is NodeKind.HORNET:
-        check = checked_peer if to_add else peer_identity
+        check = validate_peer_address if to_add else peer_identity
     good, faults = [], []
     for uri in uris:
         try:
@@ -95,8 +94,8 @@ def checked(kind: NodeKind, uris: Sequence[str], *, to_add: bool) -> tuple[str, 
     return tuple(dict.fromkeys(good))
 
 
-def same(text: str) -> str:
-    """A form in which two spellings of one neighbour are equal; other words stay as they are."""
+def normalise_address(text: str) -> str:
+    """Normalise an address for comparison; other strings are unchanged."""
     if "/p2p/" in text:
         return text.rpartition("/p2p/")[2]
     return text.lower().removeprefix("tcp://") if ":" in text else text

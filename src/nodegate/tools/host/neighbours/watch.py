@@ -1,4 +1,4 @@
-"""The watch: asks the node, updates the counters, removes dead neighbours if that is wanted, and reports."""
+"""The watch loop: polls the node, updates the tracks, optionally removes dead neighbours, and reports."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from pathlib import Path
 from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.host.neighbours import store, tracks
-from nodegate.tools.host.neighbours.files import Edit, edited
+from nodegate.tools.host.neighbours.files import Edit, apply_edit
 from nodegate.tools.host.neighbours.nodes import Node
 from nodegate.tools.host.neighbours.tracks import GRACE, KEEP, State, Track
 
 INTERVAL = Seconds(10.0)
-"""As often as IOTA's peer manager asked."""
-GAP = 3
-"""Intervals without an answer that still count as seen: one lost answer is no gap."""
+"""The polling interval of IOTA's peer manager."""
+MAX_GAP_INTERVALS = 3
+"""Intervals without a response that still count as observed, so that one lost response is not a gap."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchOptions:
-    """How to watch; times are in seconds. `file` also loses the neighbours that are removed."""
+    """Watch options; times are in seconds. Removed neighbours are also deleted from `file`."""
 
     interval: Seconds = INTERVAL
     grace: Seconds = GRACE
@@ -33,9 +33,9 @@ class WatchOptions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Seen:
-    """What one look told: rows now, who died or came back, who was removed, and `trouble` in words when the node
-    did not answer or would not let a neighbour go (the rows are then the last known ones)."""
+class PollResult:
+    """The result of one poll: the current rows, the neighbours that died or recovered, and those removed.
+    `trouble` is the error message if polling or removal failed (the rows are then the last known ones)."""
 
     rows: tuple[Track, ...]
     turned: tuple[Track, ...]
@@ -44,14 +44,18 @@ class Seen:
 
 
 class Watch:
-    """Watches one node. `report` is called after each look; `now` is a clock in seconds that does not step.
+    """Watches one node. `report` is called after each poll; `now` is a monotonic clock in seconds.
 
-    `rows` are the neighbours as last known, `up` says whether the node answered the last look, and `removed` how many
-    dead neighbours are gone.
+    `rows` are the last known tracks, `up` is true if the last poll succeeded, and `removed` counts removals.
     """
 
     def __init__(
-        self, node: Node, options: WatchOptions, *, now: Callable[[], Instant], report: Callable[[Seen], None]
+        self,
+        node: Node,
+        options: WatchOptions,
+        *,
+        now: Callable[[], Instant],
+        report: Callable[[PollResult], None],
     ) -> None:
         self._node = node
         self._options = options
@@ -63,48 +67,48 @@ class Watch:
         self.removed = 0
 
     def age(self) -> float | None:
-        """Seconds since the node last answered, None before it did."""
+        """Seconds since the node last responded; None if it never has."""
         return None if self._answered is None else max(0.0, self._now() - self._answered)
 
     async def run(self, until: Instant | None = None) -> None:
-        """Look until `until`, None: until cancelled. Raises Refused and NotFound of the very first look, for an
-        operator mends these; later troubles are told, and the watch goes on."""
+        """Poll until `until` (None: until cancelled). Refused and NotFound are raised on the first poll, because the
+        operator must fix them; later errors are only reported."""
         first = True
         while True:
             began = self._now()
-            await self.look(first=first)
+            await self.poll(first=first)
             first = False
             if until is not None and self._now() >= until:
                 return
             await asyncio.sleep(max(0.0, began + self._options.interval - self._now()))
 
-    async def look(self, *, first: bool = False) -> None:
-        """One look. Raises as `run`."""
+    async def poll(self, *, first: bool = False) -> None:
+        """Poll once. Raises like `run`."""
         try:
             found = await self._node.neighbours()
         except (Unavailable, Malformed, Refused, NotFound) as error:
             self.up = False
             if first and isinstance(error, Refused | NotFound):
                 raise
-            self._report(Seen(rows=self.rows, turned=(), removed=(), trouble=str(error)))
+            self._report(PollResult(rows=self.rows, turned=(), removed=(), trouble=str(error)))
             return
         self.up, self._answered, before = True, self._now(), self.rows
-        longest = Seconds(GAP * self._options.interval)
-        self.rows = tracks.observed(before, found, self._answered, longest=longest, grace=self._options.grace)
+        max_gap = Seconds(MAX_GAP_INTERVALS * self._options.interval)
+        self.rows = tracks.observed(before, found, self._answered, max_gap=max_gap, grace=self._options.grace)
         turned = tracks.turned(before, self.rows)
         removed, trouble = await self._remove() if self._options.remove_dead else ((), "")
-        self._report(Seen(rows=self.rows, turned=turned, removed=removed, trouble=trouble))
+        self._report(PollResult(rows=self.rows, turned=turned, removed=removed, trouble=trouble))
 
     async def _remove(self) -> tuple[tuple[str, ...], str]:
-        """Remove who is dead, from the node and from the file; says who, and what went wrong."""
-        doomed = tracks.removable(self.rows, grace=self._options.grace, keep=self._options.keep)
+        """Remove dead neighbours from the node and the file. Returns their URIs and any error message."""
+        dead = tracks.removable(self.rows, grace=self._options.grace, keep=self._options.keep)
         file, pending = self._options.file, None
-        uris = tuple(row.neighbour.uri for row in doomed)
+        uris = tuple(row.neighbour.uri for row in dead)
         if not uris:
             return (), ""
         try:
             if file is not None:
-                pending = store.prepare(file, lambda text: edited(str(file), text, Edit(remove=uris)))
+                pending = store.prepare(file, lambda text: apply_edit(str(file), text, Edit(remove=uris)))
             await self._node.remove(uris)
         except NodegateError as error:
             return (), f"{', '.join(uris)} cannot be removed: {error}"
@@ -119,7 +123,7 @@ class Watch:
 
 
 def utc_now() -> str:
-    """The time of day for documents, ISO 8601 in UTC."""
+    """The current time as ISO 8601 in UTC."""
     return datetime.now(UTC).isoformat(timespec="milliseconds")
 
 

@@ -1,5 +1,5 @@
-"""`nodegate provision`: a document that names hosts becomes hardened node hosts, by an Ansible role.
+"""`nodegate provision`: turns the hosts of a fleet file into hardened node hosts with an Ansible role.
 
-`document` says what an operator may write, `variables` turns it into what the role reads, `run` starts
-ansible-playbook and reads its events. The role itself lies in `role/`, for operators to read and reuse.
+`document` defines the file's schema, `variables` converts it to role variables, and `run` starts ansible-playbook
+and reads its events. The role is in `role/`, where operators can read and reuse it.
 """

@@ -1,6 +1,6 @@
-"""The document of `nodegate provision`: which hosts, and what each of them is to be. Pure.
+"""Schema of the fleet file for `nodegate provision`: the hosts and what runs on each. Pure.
 
-Paths in it are relative to the document. Ports are TCP unless said otherwise.
+Paths are relative to the file. Ports are TCP unless stated otherwise.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from nodegate.tools.host.rules import WANTED
 
 Port = Annotated[int, Field(ge=1, le=65535)]
 _OWN = re.compile(r"nodegate\s*(\[[a-z, ]+\])?")
-"""Names the nodegate that runs here, with extras if there are any: no package index has another one."""
+"""Matches `nodegate` with optional extras. That means the running nodegate, since no package index has one."""
 
 Part = Literal["node", "gateway", "keepalived", "consul"]
 PARTS: tuple[Part, ...] = ("node", "gateway", "keepalived", "consul")
 
 
 def _is(what: str, read: Callable[[str], object]) -> AfterValidator:
-    """A text that `read` takes: it gives None or raises ValueError for others. An address is written as `read` has it."""
+    """Validate a string with `read`, which returns None or raises ValueError if invalid. Addresses are normalised."""
 
     def check(text: str) -> str:
         try:
@@ -45,7 +45,7 @@ def _matching(pattern: str, what: str) -> AfterValidator:
 
 
 _PATH = r"(?!(.*/)?\.\.(/|$))"
-"""No way up stands in what follows."""
+"""Lookahead that forbids `..` components."""
 _LINE = _matching(r"[^\x00-\x1f\x7f]*", "one line of text")
 _SIZE = r"[0-9]+[KMGT]"
 _HOST = r"[A-Za-z0-9]([A-Za-z0-9.:-]{0,252}[A-Za-z0-9])?"
@@ -62,7 +62,7 @@ Below = Annotated[
 Variable = Annotated[str, _matching(r"[A-Za-z_][A-Za-z0-9_]*", "a variable's name")]
 Package = Annotated[str, _matching(r"[a-z0-9][a-z0-9+.-]+", "a Debian package's name")]
 PEER_ID = "/p2p/"
-"""Stands in the addresses of HORNET's peers, and in no other."""
+"""Occurs only in HORNET peer addresses."""
 Neighbour = Annotated[
     str, _matching(r"(tcp|udp)://(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+):[0-9]{1,5}"
                    r"|/(ip4|ip6|dns|dns4|dns6)/[0-9A-Za-z.:-]+/tcp/[0-9]{1,5}/p2p/[0-9A-Za-z]+",
@@ -71,12 +71,12 @@ Neighbour = Annotated[
 
 
 class Ssh(Section):
-    """How the hosts are reached, and what SSH is afterwards: this port, keys only, no root.
+    """SSH access, and its hardened state: this port, keys only, no root login.
 
-    `user` administers by sudo; with `keys` (files with public keys) it is made if it is missing. A bare host that
-    knows only root is entered by `first_user` at `first_port`, the first time. `key` is the private key (None:
-    ssh's own choice, by agent and ~/.ssh/config). `host_keys`: "accept-new" trusts a host's key at the first
-    contact and never another; "strict" wants it in known_hosts already.
+    `user` is the administrator, with sudo; given `keys` (public key files), it is created if missing. The first
+    login to a bare host uses `first_user` on `first_port`. `key` is the private key (None: ssh's choice, from the
+    agent and ~/.ssh/config). `host_keys`: "accept-new" trusts a host key on first use and rejects later changes;
+    "strict" requires it in known_hosts.
     """
 
     user: User
@@ -90,7 +90,7 @@ class Ssh(Section):
 
 
 class Opening(Section):
-    """One more port that the firewall lets in; `sources` empty: from everywhere."""
+    """An additional open port; empty `sources` allows any source."""
 
     port: Port
     protocol: Literal["tcp", "udp"] = "tcp"
@@ -98,11 +98,11 @@ class Opening(Section):
 
 
 class Firewall(Section):
-    """nftables that drop what is not named here or by the other tables.
+    """An nftables firewall that drops everything not allowed here or by the other tables.
 
-    `ssh_from` empty: SSH from everywhere. `tor_exits` is a file with one address a line: new connections from
-    them are dropped, but for SSH. `rollback` are the seconds after which a host whose new rules cut it off takes
-    the old ones back: long enough for a login over a bad line, short enough to wait for.
+    Empty `ssh_from` allows SSH from anywhere. `tor_exits` is a file with one address per line, from which new
+    connections other than SSH are dropped. `rollback` is the number of seconds after which a host that its new rules
+    lock out restores the old ones: enough for a login over a slow link, and short enough to wait for.
     """
 
     ssh_from: tuple[Network, ...] = ()
@@ -112,8 +112,8 @@ class Firewall(Section):
 
 
 class System(Section):
-    """Housekeeping. `time_servers` empty: the distribution's own. `reboot` ("04:30"): when upgrades that need it
-    may restart the host; None: never by itself."""
+    """Housekeeping. Empty `time_servers` uses the distribution's. `reboot` ("04:30") is the time at which upgrades
+    may reboot the host; None: never."""
 
     upgrades: bool = True
     reboot: Annotated[str, _matching(r"([01][0-9]|2[0-3]):[0-5][0-9]", "a time such as 04:30")] | None = None  # fmt: skip
@@ -122,13 +122,12 @@ class System(Section):
 
 
 class Node(Section):
-    """The node: IRI from a jar, one of KINDS, or any command. It runs as the user `name`, with its data in /var/lib/NAME.
+    """The node: IRI from a jar, one of KINDS, or any command. It runs as the user `name`, with data in /var/lib/NAME.
 
-    `jar` is a file beside the document; `java` the program that runs it and `java_package` what installs that
-    (empty: nothing, it is there). `command` is the program, absolute, and its arguments; `program` a file
-    beside the document that is put where the command begins. `files` are put into the data directory: name there
-    → file here. `api_from` empty: the API listens on the loopback only; else those hosts (the gateways) may ask.
-    `grpc_port` is for the same hosts, where a node has gRPC. `peer_ports` are open for everybody. `memory` bounds the whole unit.
+    `jar` is a local file, run by `java`, which `java_package` installs (empty: already installed). `command` is an
+    absolute program path with arguments; `program` is a local file uploaded to that path. `files` maps names in the
+    data directory to local files. `api_from` lists the hosts (gateways) that may reach the API and `grpc_port`; if
+    it is empty, the API listens on loopback only. `peer_ports` are public. `memory` limits the whole unit.
     """
 
     name: User = "iri"
@@ -161,10 +160,9 @@ class Node(Section):
 
 
 class Gateway(Section):
-    """nodegate and its HAProxy, as two units. `config` is a nodegate.toml beside the document, `files` more for
-    /etc/nodegate (certificates, tokens): name there → file here. The hosts get the nodegate that runs here, unless
-    `package` is another one for pip (a wheel beside the document, a URL, a path on the host), or `program` says where
-    nodegate is already."""
+    """nodegate and its HAProxy, as two units. `config` is a local nodegate.toml, and `files` maps further names in
+    /etc/nodegate (certificates, tokens) to local files. Hosts get the running nodegate, unless `package` names
+    another for pip (a local wheel, a URL or a path on the host) or `program` names an installed one."""
 
     config: str
     files: dict[Below, str] = Field(default_factory=dict)
@@ -173,20 +171,19 @@ class Gateway(Section):
 
     @property
     def own_extras(self) -> str | None:
-        """The extras, such as `[dashboard]`, with which the hosts get the nodegate that runs here; None: they get
-        another one."""
+        """The extras, such as `[dashboard]`, to install with the running nodegate; None if hosts get another one."""
         found = None if self.program else _OWN.fullmatch(self.package or "nodegate")
         return None if found is None else found[1] or ""
 
     @property
     def wheel(self) -> str | None:
-        """The wheel beside the document, if `package` is one."""
+        """`package`, if it is a local wheel."""
         package = self.package or ""
         return package if package.endswith(".whl") and "://" not in package else None
 
 
 class Keepalived(Section):
-    """A shared address for the hosts that run `keepalived`: the first of the document has it first. `config` of
+    """A virtual IP for the hosts that run `keepalived`; the first one listed has the highest priority. `config` of
     [gateway] must set gateway.health."""
 
     addresses: tuple[str, ...]
@@ -198,8 +195,8 @@ class Keepalived(Section):
 
 
 class Consul(Section):
-    """Consul's agent. `gossip_key` and `ca` are files beside the document; `binary` one that is put at `program`,
-    without it the package `package` is installed (empty: nothing)."""
+    """The Consul agent. `gossip_key` and `ca` are local files. `binary` is uploaded to `program`; without it,
+    `package` is installed (empty: nothing)."""
 
     join: tuple[str, ...]
     gossip_key: str
@@ -212,7 +209,7 @@ class Consul(Section):
 
 
 class Host(Section):
-    """One host; `runs` None: every part that the document has. What stands here wins over [ssh] and [node]."""
+    """One host; `runs` None means all configured parts. Values here override [ssh] and [node]."""
 
     name: Annotated[str, _matching(r"[A-Za-z0-9][A-Za-z0-9.-]{0,62}", "a host's name")]
     address: Address
@@ -236,7 +233,6 @@ class Fleet(Section):
     consul: Consul | None = None
 
     def parts(self, host: Host) -> tuple[Part, ...]:
-        """What runs on the host."""
         there = tuple(part for part in PARTS if getattr(self, part) is not None)
         return there if host.runs is None else tuple(part for part in PARTS if part in host.runs)
 
@@ -248,15 +244,15 @@ SOURCES: Mapping[str, str] = {
     "rebased": "https://github.com/iotaledger/iota/releases, and https://docs.iota.org/operator/full-node/configuration",
     "geth": "https://geth.ethereum.org/downloads",
 }
-"""Where the files of each kind come from."""
+"""Download locations by kind."""
 
 
 def draft(
     *, address: str, first_user: str, user: str, key: str, kind: str, neighbours: Sequence[str] = ()
 ) -> Mapping[str, str]:
-    """fleet.toml and nodegate.toml, by name, from what nodegate cannot know. `key` is the private SSH key, whose public part
-    lies beside it as KEY.pub; `first_user` can log in now."""
-    text = json.dumps  # a text of JSON is one of TOML
+    """Generate fleet.toml and nodegate.toml, keyed by file name. `key` is the private SSH key, with KEY.pub beside
+    it; `first_user` is a user who can log in now."""
+    text = json.dumps  # a JSON string is valid TOML
     node = [f"kind = {text(kind)}"]
     if kind == "iri":
         node += [
@@ -296,6 +292,5 @@ kind = {text("iri" if known is None else known.gateway)}
 
 
 def needed_files(kind: str) -> tuple[str, ...]:
-    """The files that have to lie beside the document."""
     known = KINDS.get(kind)
     return ("iri.jar",) if known is None else (known.program, *known.files.values())

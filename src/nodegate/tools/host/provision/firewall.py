@@ -1,4 +1,4 @@
-"""What the firewall of one host lets in: lines for nftables, from what the host runs. Pure."""
+"""nftables accept rules for one host, derived from what it runs. Pure."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from nodegate.tools.host.provision.reading import own_address
 from nodegate.tools.host.rules import WANTED
 
 CONSUL_PORTS = (8301,)
-"""What an agent needs open: gossip, TCP and UDP. Servers are asked, they do not ask back."""
+"""An agent needs only gossip, over TCP and UDP; its connections to servers are outbound."""
 
 
 def ssh_rules(fleet: Fleet, host: Host) -> list[str]:
-    """Who may reach SSH; these stand before the block of Tor exits, so that an operator is never shut out by it."""
+    """SSH rules. They precede the Tor exit block, so that it never locks an operator out."""
     port = host.ssh_port or fleet.ssh.port
     return list(_lines(Opening(port=port, sources=fleet.firewall.ssh_from)))
 
 
 def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[str]:
-    """Everything else, in the order of the document, each line once."""
+    """All other accept rules, deduplicated, in the fleet file's order."""
     parts = fleet.parts(host)
     openings: list[Opening] = []
     lines: list[str] = []
@@ -49,15 +49,17 @@ def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[st
 
 
 def _public_ports(settings: Settings) -> Iterator[int]:
-    """Where clients come in: what listens on more than the loopback, the admin API never."""
-    for place in (*settings.gateway.places, *([settings.portal.listen] if settings.portal.listen else [])):
-        name, port = split_host_port(place)
+    """The client-facing ports that are not bound to loopback; never the admin API."""
+    for address in (
+        *settings.gateway.listen_addresses,
+        *([settings.portal.listen] if settings.portal.listen else []),
+    ):
+        name, port = split_host_port(address)
         if not is_loopback(name):
             yield port
 
 
 def _gateways(fleet: Fleet, host: Host) -> tuple[str, ...]:
-    """Addresses of the other gateways."""
     found = (
         own_address(other) for other in fleet.hosts if other is not host and "gateway" in fleet.parts(other)
     )
@@ -73,12 +75,11 @@ def _lines(opening: Opening) -> Iterator[str]:
 
 
 def _sources(networks: Iterable[str]) -> Iterator[str]:
-    """Matches for where a packet comes from, by family."""
     known = [ip_network(text) for text in networks]
     for version, word in ((4, "ip"), (6, "ip6")):
         chosen = {
             str(item).removesuffix(f"/{item.max_prefixlen}") for item in known if item.version == version
         }
         if chosen:
-            places = ", ".join(sorted(chosen))
-            yield f"{word} saddr {places if len(chosen) == 1 else f'{{ {places} }}'}"
+            addresses = ", ".join(sorted(chosen))
+            yield f"{word} saddr {addresses if len(chosen) == 1 else f'{{ {addresses} }}'}"

@@ -1,6 +1,6 @@
-"""What nodes of today's kinds need on a host, as their projects document it: files, ports, limits. Pure.
+"""Host requirements of each node kind, as documented upstream: files, ports and limits. Pure.
 
-IRI and plain commands are not here: the document says all of them.
+IRI and plain commands are not listed, because the fleet file specifies them fully.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Any
 class NodeKind:
     """One kind of node.
 
-    `name` is that of its unit, user and directories, `program` the file that the project releases. `files` are read
-    by the program: name in the data directory → file beside the document. `port` is the API's, `peers` the ports for
-    other nodes with their protocols, `gateway` the kind in nodegate.toml. `stop` are the seconds that a clean end may
-    take. `grpc` is the port of the API's newer form, None for kinds without one. `home` is where the project's own configuration files expect the data directory, empty: nowhere.
+    `name` names its unit, user and directories; `program` is the released executable. `files` maps names in the
+    data directory to local files. `port` and `grpc` (None: unsupported) are API ports, `peers` the peering ports with
+    their protocols, and `gateway` the kind in nodegate.toml. `stop` is the shutdown timeout in seconds. `home` is the
+    data directory that the upstream config files expect, if any.
     """
 
     name: str
@@ -32,7 +32,7 @@ class NodeKind:
     grpc: int | None = None
 
     def defaults(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """The table [node] with what it leaves out. A `command` names a program that is on the host already."""
+        """Fill in defaults for [node]. A `command` means that the program is already on the host."""
         return {
             "name": self.name, "port": self.port, "fd_limit": self.fd_limit, "files": dict(self.files),
             "peer_ports": [{"port": port, "protocol": protocol} for port, protocol in self.peers],
@@ -44,7 +44,7 @@ KINDS: Mapping[str, NodeKind] = {
     "hornet": NodeKind(
         name="hornet", program="hornet", port=14265, peers=((15600, "tcp"), (14626, "udp")), gateway="hornet",
         files={"config.json": "config.json"}, fd_limit=16_384,
-        stop=330,  # it gives its own parts five minutes
+        stop=330,  # it allows its components five minutes
     ),
     "rebased": NodeKind(
         name="iota-node", program="iota-node", port=9000, peers=((8084, "udp"),), gateway="rebased",
@@ -54,8 +54,8 @@ KINDS: Mapping[str, NodeKind] = {
     "geth": NodeKind(
         name="geth", program="geth", port=8545, peers=((30303, "tcp"), (30303, "udp")), gateway="evm",
         fd_limit=65_536,  # half of them are for its database
-        stop=300,  # it writes the newest state to the disk first
+        stop=300,  # it flushes the latest state to disk first
     ),
 }  # fmt: skip
-STOP = 60
-"""Seconds that other nodes have for a clean end."""
+STOP_TIMEOUT = 60
+"""Shutdown timeout in seconds for other nodes."""

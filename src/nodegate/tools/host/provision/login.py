@@ -1,4 +1,4 @@
-"""Where a host's SSH answers, before Ansible starts and once SSH has moved."""
+"""SSH access: finds a host's SSH port before Ansible starts, and records the new port afterwards."""
 
 from __future__ import annotations
 
@@ -11,35 +11,34 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from nodegate.tools.host.doctor.hosts import TURNED_AWAY
+from nodegate.tools.host.doctor.hosts import PENALTY_HINT
 from nodegate.tools.host.provision.document import Fleet, Host
 from nodegate.tools.host.provision.reading import FleetFile
 
 USUAL_KEY = re.compile(r"id_(rsa|ecdsa|ed25519)(_sk)?")
-"""Files in ~/.ssh that ssh tries by itself."""
+"""Key files in ~/.ssh that ssh tries by default."""
 
 
 def login_command(source: FleetFile, host: Host) -> str:
-    """The command, for a shell."""
     ssh = source.fleet.ssh
-    words = ["ssh", "-p", str(host.ssh_port or ssh.port)]
+    argv = ["ssh", "-p", str(host.ssh_port or ssh.port)]
     if ssh.key is not None:
         key = source.path(ssh.key)
         if key.parent != Path.home() / ".ssh" or USUAL_KEY.fullmatch(key.name) is None:
-            words += ["-i", str(key)]
-    return shlex.join([*words, f"{ssh.user}@{host.address}"])
+            argv += ["-i", str(key)]
+    return shlex.join([*argv, f"{ssh.user}@{host.address}"])
 
 
 def own_keys() -> list[str]:
-    """The private keys in ~/.ssh that have their public part beside them, today's kind first."""
+    """The private keys in ~/.ssh that have a .pub file, id_ed25519 first."""
     names = [path.stem for path in (Path.home() / ".ssh").glob("id_*.pub") if path.with_suffix("").exists()]
     return [f"~/.ssh/{name}" for name in sorted(names, key=lambda name: (name != "id_ed25519", name))]
 
 
 def remember_port(source: FleetFile, host: Host) -> None:
-    """Note the host's key for its new port, too: ssh would ask whether it is the right host, as if it were another one.
+    """Add the host's key to known_hosts under its new port, which ssh would otherwise treat as an unknown host.
 
-    Does nothing when the key is not in the file of known hosts, or the file cannot be written: ssh asks, then.
+    Does nothing if the key is not in the file or the file is not writable; ssh then prompts.
     """
     known = source.path(source.fleet.ssh.known_hosts or "~/.ssh/known_hosts")
     name = f"[{host.address}]:{host.ssh_port or source.fleet.ssh.port}"
@@ -58,53 +57,51 @@ def _known(file: Path, name: str) -> list[str]:
     return [line for line in found.stdout.splitlines() if line and not line.startswith(("#", "@"))]
 
 
-PATIENCE = 5.0
-"""Seconds for a greeting; an SSH daemon far away needs one."""
+BANNER_TIMEOUT = 5.0
+"""Seconds to wait for the SSH banner; a distant daemon needs about one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WayIn:
-    """How Ansible gets into a host."""
-
+class SshLogin:
     user: str
     port: int
 
 
-async def find_ways(fleet: Fleet, hosts: Sequence[Host]) -> list[WayIn | str]:
-    """Of each host its way in, or why there is none. The hardened port is preferred. Never raises."""
+async def find_logins(fleet: Fleet, hosts: Sequence[Host]) -> list[SshLogin | str]:
+    """Return each host's login, or an error message. The hardened port is preferred. Never raises."""
     return await asyncio.gather(*(_find(fleet, host) for host in hosts))
 
 
-async def _find(fleet: Fleet, host: Host) -> WayIn | str:
+async def _find(fleet: Fleet, host: Host) -> SshLogin | str:
     ssh = fleet.ssh
     final, first = host.ssh_port or ssh.port, host.first_port or ssh.first_port
-    ways = (WayIn(user=ssh.user, port=final), WayIn(user=ssh.first_user or ssh.user, port=first))
-    knocks = [asyncio.create_task(_fault(host.address, way.port)) for way in ways]
-    faults = []
-    for way, knock in zip(ways, knocks, strict=True):
-        if (fault := await knock) is None:
-            for other in knocks:  # a hardened host drops what comes for its old port: nobody waits for that
+    logins = (SshLogin(user=ssh.user, port=final), SshLogin(user=ssh.first_user or ssh.user, port=first))
+    probes = [asyncio.create_task(_probe_ssh(host.address, login.port)) for login in logins]
+    problems = []
+    for login, probe in zip(logins, probes, strict=True):
+        if (problem := await probe) is None:
+            for other in probes:  # a hardened host drops packets to its old port, so do not wait for that
                 other.cancel()
-            return way
-        faults.append(f"{host.address} port {way.port}: {fault}")
-    return "; ".join(faults)
+            return login
+        problems.append(f"{host.address} port {login.port}: {problem}")
+    return "; ".join(problems)
 
 
-async def _fault(address: str, port: int) -> str | None:
-    """Why SSH does not answer there; None if it does."""
+async def _probe_ssh(address: str, port: int) -> str | None:
+    """Return an error message, or None if SSH responds."""
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(BANNER_TIMEOUT):
             reader, writer = await asyncio.open_connection(address, port)
             with closing(writer):
-                greeting = await reader.readline()
+                banner = await reader.readline()
     except TimeoutError:
-        return f"no answer in {PATIENCE:g} s"
+        return f"no response in {BANNER_TIMEOUT:g} s"
     except ConnectionResetError:
-        return TURNED_AWAY
+        return PENALTY_HINT
     except OSError as error:
         return (error.strerror or str(error)).lower()
     except ValueError:
         return "what answers there is not SSH"
-    if not greeting:
-        return TURNED_AWAY
-    return None if greeting.startswith(b"SSH-") else "what answers there is not SSH"
+    if not banner:
+        return PENALTY_HINT
+    return None if banner.startswith(b"SSH-") else "what answers there is not SSH"

@@ -1,4 +1,4 @@
-"""The node of one host as the role's variables. Pure."""
+"""Role variables for a host's node. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from nodegate.tools.host.provision.document import Fleet, Host, Node
 from nodegate.tools.host.provision.inputs import Inputs
-from nodegate.tools.host.provision.kinds import KINDS, STOP
+from nodegate.tools.host.provision.kinds import KINDS, STOP_TIMEOUT
 from nodegate.tools.host.provision.reading import FleetFile
 from nodegate.tools.render import Rendered
 
@@ -18,7 +18,7 @@ PACKAGES = ("openssh-server", "nftables", "sudo", "logrotate")
 
 
 class Build:
-    """Collects what the parts of one host need."""
+    """Accumulates the role variables of one host."""
 
     def __init__(self, source: FleetFile, inputs: Inputs, host: Host) -> None:
         self.source, self.inputs, self.host = source, inputs, host
@@ -33,7 +33,7 @@ class Build:
         return self.source.fleet
 
     def add(self, kind: str, **values: Any) -> None:
-        """One more of `kind`: users, directories, uploads, part_files, part_units."""
+        """Append an entry to `kind`: users, directories, uploads, part_files or part_units."""
         self.variables[f"nodehost_{kind}"].append(values)
 
     def directory(self, path: str, *, owner: str = "root", mode: str = "0755") -> None:
@@ -64,12 +64,12 @@ class Build:
 
 
 def parents(path: str) -> list[str]:
-    """The directories on the way to a relative path, the outermost first."""
+    """The parent directories of a relative path, outermost first."""
     return [str(parent) for parent in reversed(PurePosixPath(path).parents)][1:]
 
 
 JAVA_NEEDS = {"JDK_JAVA_OPTIONS": "--add-opens=java.base/java.lang=ALL-UNNAMED"}
-"""What IRI needs from Java 17 on. Older ones, which would refuse the option, do not read this variable."""
+"""Required by IRI on Java 17 and later. Older versions would reject the option, but ignore this variable."""
 
 
 def add_node(build: Build) -> None:
@@ -87,15 +87,15 @@ def add_node(build: Build) -> None:
     if node.program is not None:
         build.program(node.program, program_path(node), mode="0755")
         restart_on.append(program_path(node))
-    for there, here in node.files.items():
-        path = f"{data}/{there}"
-        for parent in parents(there):
+    for remote, local in node.files.items():
+        path = f"{data}/{remote}"
+        for parent in parents(remote):
             build.directory(f"{data}/{parent}", owner=name, mode="0700")
-        if node.kind == "rebased" and there.endswith(".yaml"):
-            text = rebased_config(build.inputs.uploads[here].text, node, build.host)
+        if node.kind == "rebased" and remote.endswith(".yaml"):
+            text = rebased_config(build.inputs.uploads[local].text, node, build.host)
             build.file(path, text, owner=name, mode="0600")
         else:
-            build.upload(here, path, owner=name, mode="0600")
+            build.upload(local, path, owner=name, mode="0600")
         restart_on.append(path)
     if home := _home(node):
         build.directory(home)  # where the unit sees the node's data
@@ -109,7 +109,7 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
     neighbours = node.neighbours if host.neighbours is None else host.neighbours
     start = start_line(node, neighbours or ())
     if node.kind == "hornet":
-        # It has them in that line, and those that are added on the host in a file of its own.
+        # HORNET gets them on its command line, and stores peers added on the host in its own file.
         neighbours = None
     kind = KINDS.get(node.kind)
     environment = {**(JAVA_NEEDS if node.kind == "iri" else {}), **node.environment}
@@ -117,7 +117,7 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
         "name": node.name,
         "kind": node.kind,
         "start": start,
-        "stop": STOP if kind is None else kind.stop,
+        "stop": STOP_TIMEOUT if kind is None else kind.stop,
         "home": _home(node),
         "data": data_path(node),
         "unit": f"{node.name}.service",
@@ -139,8 +139,7 @@ _NAME = re.compile(r"/dns/(\$HOSTNAME|\$\{HOSTNAME\})(?=/)")
 
 
 def rebased_config(text: str, node: Node, host: Host) -> str:
-    """The text with this host's address where other nodes are told it, and the API where [node] wants it, also by gRPC unless
-    the text says something of that itself."""
+    """Fill in the advertised address and [node]'s API address. Enables gRPC unless the file configures it."""
     try:
         family = f"ip{ip_address(host.address).version}"
     except ValueError:
@@ -150,23 +149,23 @@ def rebased_config(text: str, node: Node, host: Host) -> str:
     text = _API.sub(line, text) if _API.search(text) else f"{text.rstrip()}\n{line}\n"
     if node.grpc_port is None or _GRPC.search(text):
         return text
-    place = f"{api_host(node)}:{node.grpc_port}"
-    return f'{text.rstrip()}\nenable-grpc-api: true\ngrpc-api-config:\n  address: "{place}"\n'
+    address = f"{api_host(node)}:{node.grpc_port}"
+    return f'{text.rstrip()}\nenable-grpc-api: true\ngrpc-api-config:\n  address: "{address}"\n'
 
 
 _PLAIN = re.compile(r"[A-Za-z0-9_@+=:,./-]+|\$[A-Za-z_][A-Za-z0-9_]*|\"?\$\{[A-Za-z_][A-Za-z0-9_]*\}\"?")
 
 
 def start_line(node: Node, neighbours: Sequence[str] = ()) -> str:
-    """What stands behind `ExecStart=`. An argument `$NAME` or `${NAME}` is filled in from the environment."""
-    words = _arguments(node, neighbours)
+    """The value of `ExecStart=`. An argument `$NAME` or `${NAME}` is expanded from the environment."""
+    argv = _arguments(node, neighbours)
     if node.kind != "iri":
-        words = [*(node.command or (program_path(node),)), *words]
-    return " ".join(quoted(word) for word in (*words, *node.options))
+        argv = [*(node.command or (program_path(node),)), *argv]
+    return " ".join(quoted(word) for word in (*argv, *node.options))
 
 
 def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
-    """What the program of the node's kind needs; of IRI the program, too."""
+    """The arguments for the node's kind; for IRI, the program too."""
     host = api_host(node)
     match node.kind:
         case "iri":
@@ -180,7 +179,7 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
         case "rebased":
             return ["--config-path", f"{KINDS['rebased'].home}/config/fullnode.yaml"]
         case "geth":
-            # It refuses requests for names that it does not know; the firewall says which gateways ask.
+            # geth rejects unknown Host headers; the firewall restricts the gateways instead.
             names = "*" if node.api_from else "localhost"
             http = ["--http", "--http.addr", host, "--http.port", str(node.port), "--http.vhosts", names]
             return ["--datadir", data_path(node), *http]
@@ -188,18 +187,17 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
 
 
 def api_host(node: Node) -> str:
-    return "0.0.0.0" if node.api_from else "127.0.0.1"  # noqa: S104  # the firewall says who may ask
+    return "0.0.0.0" if node.api_from else "127.0.0.1"  # noqa: S104  # the firewall restricts access
 
 
 def program_path(node: Node) -> str:
-    """Where the program of the document lies on the host, root's."""
+    """The root-owned path of the uploaded program."""
     if node.command:
         return node.command[0]
     return f"/opt/{node.name}/{KINDS[node.kind].program}"
 
 
 def jar_path(node: Node) -> str:
-    """Where the jar lies on the host, root's."""
     return f"/opt/{node.name}/{node.name}.jar"
 
 
@@ -208,7 +206,7 @@ def data_path(node: Node) -> str:
 
 
 def quoted(word: str) -> str:
-    """One argument for systemd: `%` is no specifier, and only a whole `$NAME` is a variable."""
+    """Quote an argument for systemd: `%` is escaped, and only a whole `$NAME` is expanded."""
     if _PLAIN.fullmatch(word):
         return f'"{word}"' if word.startswith("${") else word
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")

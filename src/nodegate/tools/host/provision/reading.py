@@ -1,4 +1,4 @@
-"""Reads the document and checks what one table says against another, before any host is touched."""
+"""Loads the fleet file and cross-validates its tables before any host is touched."""
 
 from __future__ import annotations
 
@@ -16,33 +16,32 @@ from nodegate.tools.host.provision.document import PEER_ID, Fleet, Host, Node
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetFile:
-    """A document that is in itself right: its values, its lines, and the folder that its paths are relative to."""
+    """A validated fleet file: its values, its line numbers, and the base directory of its paths."""
 
     document: Document
     fleet: Fleet
     folder: Path
 
     def path(self, name: str) -> Path:
-        """The file that the document calls `name`; `~` is the operator's home."""
+        """Resolve a path from the file; `~` is the operator's home."""
         return self.folder / os.path.expanduser(name)
 
     def fault(self, key: KeyPath, message: str) -> BadDocument:
-        """One fault at `key`, to be raised."""
         return BadDocument([self.document.fault(key, message)])
 
 
 def read_fleet(path: Path) -> FleetFile:
-    """The document at `path`. Raises BadDocument with every fault and its line."""
+    """Load the fleet file. Raises BadDocument with every error and its line."""
     document = load(path)
     fleet = validate(Fleet, document)
-    if faults := [document.fault(key, words) for key, words in _contradictions(fleet)]:
+    if faults := [document.fault(key, message) for key, message in _contradictions(fleet)]:
         raise BadDocument(faults)
     return FleetFile(document=document, fleet=fleet, folder=Path(os.path.expanduser(path)).absolute().parent)
 
 
 def _contradictions(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
-    yield from _host_faults(fleet)
-    yield from _node_faults(fleet)
+    yield from _host_errors(fleet)
+    yield from _node_errors(fleet)
     ssh = fleet.ssh
     if ssh.user == "root":
         yield ("ssh", "user"), "not root, which may not log in afterwards: name a user with sudo"
@@ -55,7 +54,7 @@ def _contradictions(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
         if user == ssh.user:
             yield ("ssh", "user"), f"{user} is the user that {service} runs as: name another one"
     if ssh.port == 22:
-        yield ("ssh", "port"), "22 is what scanners knock at; name another one"
+        yield ("ssh", "port"), "scanners target port 22; choose another"
     gateway = fleet.gateway
     if gateway is None or gateway.package is None:
         return
@@ -68,7 +67,7 @@ def _contradictions(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
         )
 
 
-def _host_faults(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
+def _host_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
     for field in ("name", "address"):
         values = [getattr(host, field) for host in fleet.hosts]
         for number, value in enumerate(values):
@@ -84,11 +83,11 @@ def _host_faults(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
         if "keepalived" in parts and "gateway" not in parts:
             yield ("hosts", number, "runs"), "keepalived watches the gateway of its host: add gateway"
         if {"keepalived", "consul"} & set(parts) and own_address(host) is None:
-            words = "is missing: address is a name, and keepalived and Consul need an IP address"
-            yield ("hosts", number, "own"), words
+            message = "is missing: address is a name, and keepalived and Consul need an IP address"
+            yield ("hosts", number, "own"), message
 
 
-def _node_faults(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
+def _node_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
     node = fleet.node
     if node is None:
         return
@@ -103,23 +102,23 @@ def _node_faults(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
         yield ("node", "command"), "should begin with the program's absolute path"
     if node.kind != "iri" and node.jar is not None:
         yield ("node", "jar"), 'a jar needs kind = "iri"'
-    yield from _neighbour_faults(fleet, node)
+    yield from _neighbour_errors(fleet, node)
     if "NEIGHBORS" in node.environment:
-        words = "neighbours have a key of their own: node.neighbours"
-        yield ("node", "environment", "NEIGHBORS"), words
+        message = "neighbours have a key of their own: node.neighbours"
+        yield ("node", "environment", "NEIGHBORS"), message
 
 
-def _neighbour_faults(fleet: Fleet, node: Node) -> Iterator[tuple[KeyPath, str]]:
+def _neighbour_errors(fleet: Fleet, node: Node) -> Iterator[tuple[KeyPath, str]]:
     tables: list[tuple[KeyPath, Node | Host]] = [(("node",), node)]
     tables += [(("hosts", number), host) for number, host in enumerate(fleet.hosts)]
     for key, table in tables:
         for number, neighbour in enumerate(table.neighbours or ()):
-            if words := _unfit(node.kind, neighbour):
-                yield (*key, "neighbours", number), words
+            if message := _unfit(node.kind, neighbour):
+                yield (*key, "neighbours", number), message
 
 
 def _unfit(kind: str, neighbour: str) -> str | None:
-    """Why nodes of the kind have no use for the neighbour; None if they have."""
+    """The reason why the neighbour is invalid for this kind, or None."""
     if kind in {"rebased", "geth"}:
         return f"nodes of kind {kind} find their peers by themselves"
     if (PEER_ID in neighbour) != (kind == "hornet") and kind != "command":

@@ -1,4 +1,4 @@
-"""Runs the role with ansible-playbook, as a process of its own, and follows its events."""
+"""Runs the role in an ansible-playbook subprocess and follows its events."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ import yaml
 
 from nodegate.common.errors import NotFound, Unavailable, install_command
 from nodegate.tools.host.provision.document import Host
-from nodegate.tools.host.provision.events import NOT_LET_IN, HostOutcome, HostReport, Progress
+from nodegate.tools.host.provision.events import KEY_REJECTED, HostOutcome, HostReport, Progress
 from nodegate.tools.host.provision.inputs import read_inputs
-from nodegate.tools.host.provision.login import WayIn, find_ways, login_command, remember_port
+from nodegate.tools.host.provision.login import SshLogin, find_logins, login_command, remember_port
 from nodegate.tools.host.provision.reading import FleetFile
 from nodegate.tools.host.provision.variables import host_variables
 
 ROLE = Path(__file__).parent / "role"
 FORKS = 10
-"""Hosts at a time; each is one process here."""
+"""Concurrent hosts; each costs one local process."""
 WATCH = Callable[[HostReport], None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How to run. `limit` are names of hosts, empty: all; `sudo_password` None: sudo asks for none."""
+    """Run options. `limit` lists host names (empty: all); `sudo_password` is None for passwordless sudo."""
 
     check: bool = False
     diff: bool = False
@@ -43,11 +43,10 @@ class Options:
 
 
 def provision(source: FleetFile, options: Options, watch: WATCH = lambda _: None) -> list[HostReport]:
-    """Make the hosts what the document says, and report on each, in the document's order.
+    """Provision the hosts and return their reports in the fleet file's order.
 
-    `watch` is called whenever a host got further. Raises BadDocument for files that the document names, NotFound
-    for a limit that names no host, Unavailable without Ansible or when it does not run at all. What goes wrong on
-    a host is in its report.
+    `watch` is called on every progress event. Raises BadDocument for invalid input files, NotFound if `limit` names
+    an unknown host, and Unavailable if Ansible is missing or fails to run. Host failures appear in the reports.
     """
     program, hosts = playbook_program(), chosen(source, options.limit)
     progress = Progress(tuple(host.name for host in hosts))
@@ -55,14 +54,14 @@ def provision(source: FleetFile, options: Options, watch: WATCH = lambda _: None
         inputs = read_inputs(source, Path(folder))
         variables = {host.name: host_variables(source, inputs, host) for host in hosts}
         reached = {}
-        for host, way in zip(hosts, asyncio.run(find_ways(source.fleet, hosts)), strict=True):
+        for host, login in zip(hosts, asyncio.run(find_logins(source.fleet, hosts)), strict=True):
             report = progress.hosts[host.name]
             report.login = login_command(source, host)
-            if isinstance(way, str):
-                report.outcome, report.message = HostOutcome.UNREACHABLE, f"SSH does not answer: {way}"
+            if isinstance(login, str):
+                report.outcome, report.message = HostOutcome.UNREACHABLE, f"SSH does not answer: {login}"
             else:
-                report.moving = way.port != (host.ssh_port or source.fleet.ssh.port)
-                reached[host.name] = {**variables[host.name], **_connection(host, way)}
+                report.moving = login.port != (host.ssh_port or source.fleet.ssh.port)
+                reached[host.name] = {**variables[host.name], **_connection(host, login)}
             watch(report)
         if reached:
             _play(program, source, reached, options, progress, watch)
@@ -77,13 +76,13 @@ def provision(source: FleetFile, options: Options, watch: WATCH = lambda _: None
 def _by_first_user(
     source: FleetFile, hosts: Mapping[str, Mapping[str, Any]], progress: Progress
 ) -> dict[str, dict[str, Any]]:
-    """Hosts that are hardened already but do not know the administrator, as when the document names another one: they
-    are tried by ssh.first_user, with a new report."""
+    """Select the hosts to retry as ssh.first_user, and reset their reports. These are already hardened but reject the
+    administrator, for example after `ssh.user` was changed."""
     user = source.fleet.ssh.first_user
     found = {}
     for name, variables in hosts.items():
         report = progress.hosts[name]
-        if report.message == NOT_LET_IN and user not in {None, variables["ansible_user"]}:
+        if report.message == KEY_REJECTED and user not in {None, variables["ansible_user"]}:
             progress.hosts[name] = HostReport(name, login=report.login)
             found[name] = {**variables, "ansible_user": user, "ansible_become": user != "root"}
     return found
@@ -101,18 +100,18 @@ def playbook_program() -> str:
 
 
 def chosen(source: FleetFile, limit: Sequence[str]) -> tuple[Host, ...]:
-    """The hosts that are meant. Raises NotFound for a name that the document does not have."""
+    """Select hosts by `limit`. Raises NotFound for an unknown name."""
     known = {host.name: host for host in source.fleet.hosts}
     if unknown := [name for name in limit if name not in known]:
         raise NotFound(f"{source.document.file} has no host {', '.join(unknown)}; it has {', '.join(known)}")
     return tuple(host for name, host in known.items() if not limit or name in limit)
 
 
-def _connection(host: Host, way: WayIn) -> dict[str, Any]:
+def _connection(host: Host, login: SshLogin) -> dict[str, Any]:
     return {
-        "ansible_host": host.address, "ansible_port": way.port, "ansible_user": way.user,
-        "ansible_become": way.user != "root", "ansible_python_interpreter": "/usr/bin/python3",
-        # One name for the host's key, whatever the port: a moved port is no new host.
+        "ansible_host": host.address, "ansible_port": login.port, "ansible_user": login.user,
+        "ansible_become": login.user != "root", "ansible_python_interpreter": "/usr/bin/python3",
+        # Use one host key alias for all ports, so that a moved port is not a new host.
         "ansible_ssh_extra_args": f"-o HostKeyAlias={host.address}",
     }  # fmt: skip
 
@@ -121,27 +120,27 @@ def _play(
     program: str, source: FleetFile, hosts: Mapping[str, Mapping[str, Any]], options: Options, progress: Progress,
     watch: WATCH,
 ) -> None:  # fmt: skip
-    with _workspace() as place:
-        listing, config = place / "inventory.yml", place / "ansible.cfg"
+    with _workspace() as workdir:
+        listing, config = workdir / "inventory.yml", workdir / "ansible.cfg"
         listing.write_text(_yaml({"all": {"hosts": hosts}}))
-        config.write_text(_configuration(source, place))
+        config.write_text(_configuration(source, workdir))
         command = [program, "-i", str(listing), str(ROLE / "site.yml")]
         command += ["--check"] if options.check else []
         command += ["--diff"] if options.diff else []
         if options.sudo_password is not None:
-            secret = place / "sudo"
+            secret = workdir / "sudo"
             secret.write_text(options.sudo_password + "\n")
             command += ["--become-password-file", str(secret)]
         environ = {key: value for key, value in os.environ.items() if not key.startswith("ANSIBLE_")}
         environ |= {"ANSIBLE_CONFIG": str(config), "LC_ALL": "C.UTF-8", "PYTHONUNBUFFERED": "1"}
-        with (place / "errors").open("w") as errors:
+        with (workdir / "errors").open("w") as errors:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, text=True, env=environ
             )  # fmt: skip
             _follow(process, progress, watch)
         if not progress.ended:
-            words = (place / "errors").read_text().strip()[-2000:] or "no reason given"
-            raise Unavailable(f"ansible-playbook ended with {process.returncode}: {words}")
+            message = (workdir / "errors").read_text().strip()[-2000:] or "no reason given"
+            raise Unavailable(f"ansible-playbook ended with {process.returncode}: {message}")
 
 
 def _follow(process: subprocess.Popen[str], progress: Progress, watch: WATCH) -> None:
@@ -149,31 +148,31 @@ def _follow(process: subprocess.Popen[str], progress: Progress, watch: WATCH) ->
     with process:
         try:
             for line in process.stdout:
-                report = progress.take(line)
+                report = progress.process_line(line)
                 for each in [report] if report else progress.hosts.values():
                     watch(each)
         except BaseException:
-            # Never leave Ansible behind; a host in the middle of the guarded change goes back by its own timer.
+            # Never leave Ansible running. A host in mid-change rolls back by its own timer.
             process.terminate()
             raise
 
 
 @contextmanager
 def _workspace() -> Iterator[Path]:
-    """A folder for nobody else: the inventory may hold secrets. SSH's shared connections are closed at the end."""
+    """A private directory, because the inventory may hold secrets. Closes SSH control connections on exit."""
     with tempfile.TemporaryDirectory(prefix="ng-provision-") as name:
-        place = Path(name)
-        (place / "c").mkdir()
+        workdir = Path(name)
+        (workdir / "c").mkdir()
         try:
-            yield place
+            yield workdir
         finally:
-            for master in (place / "c").iterdir():
+            for master in (workdir / "c").iterdir():
                 subprocess.run(
                     ["ssh", "-o", f"ControlPath={master}", "-O", "exit", "x"], capture_output=True, check=False, timeout=20
                 )  # fmt: skip
 
 
-def _configuration(source: FleetFile, place: Path) -> str:
+def _configuration(source: FleetFile, workdir: Path) -> str:
     ssh = source.fleet.ssh
     options = {
         "ControlMaster": "auto", "ControlPersist": "60s", "BatchMode": "yes",
@@ -190,8 +189,8 @@ def _configuration(source: FleetFile, place: Path) -> str:
 stdout_callback = nodehost_events
 callback_plugins = {ROLE / "callback_plugins"}
 roles_path = {ROLE / "roles"}
-home = {place / "home"}
-local_tmp = {place / "tmp"}
+home = {workdir / "home"}
+local_tmp = {workdir / "tmp"}
 forks = {FORKS}
 timeout = 30
 deprecation_warnings = False
@@ -203,13 +202,13 @@ enable_plugins = ansible.builtin.yaml
 [ssh_connection]
 pipelining = True
 ssh_args = {arguments}
-control_path_dir = {place / "c"}
+control_path_dir = {workdir / "c"}
 control_path = %(directory)s/%%C
 """
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes what looks like a template as `!unsafe`: what an operator wrote is never one."""
+    """Tags template-like strings as `!unsafe`, so that Ansible never expands operator input."""
 
     def ignore_aliases(self, data: Any) -> bool:
         return True

@@ -1,4 +1,4 @@
-"""The document as variables of the role, for one host. Pure: what was read is passed in."""
+"""Converts the fleet file and its loaded inputs to the role variables of one host. Pure."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from nodegate.tools.render.systemd import Host as Machine
 WHEEL = "/var/lib/nodehost/"
 GATEWAY = "/opt/nodegate"
 COMMAND = "/usr/local/bin/nodegate"
-"""In the PATH of everybody on the host."""
+"""The wrapper in every user's PATH."""
 HAPROXY_SYSTEMS = ("debian 13",)
-"""Systems whose package of HAProxy is installed, as ID and VERSION_ID of os-release. Debian 12's is too old."""
+"""Systems (os-release ID and VERSION_ID) whose HAProxy package is installed. Debian 12's is too old."""
 PRIORITY = 150
-"""Of the first host of the document for the shared address; each next one has ten less."""
+"""VRRP priority of the first host; each later host gets ten less."""
 
 
 def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, Any]:
@@ -61,19 +61,19 @@ def _add_gateway(build: Build) -> None:
     config = "/etc/nodegate/nodegate.toml"
     build.upload(gateway.config, config, owner="nodegate", mode="0600")
     restart_on = [config]
-    for there, here in gateway.files.items():
-        for parent in parents(there):
+    for remote, local in gateway.files.items():
+        for parent in parents(remote):
             build.directory(f"/etc/nodegate/{parent}")
-        build.upload(here, f"/etc/nodegate/{there}", owner="nodegate", mode="0600")
+        build.upload(local, f"/etc/nodegate/{remote}", owner="nodegate", mode="0600")
     if gateway.program is None:
         requirement = gateway.package or ""
         name = OWN if gateway.own_extras is not None else gateway.wheel
         if name is not None:
             wheel = build.inputs.uploads[name]
-            # By its content: another wheel of the same version is another one to install.
-            place = f"{WHEEL}{wheel.sha256[:16]}"
-            requirement = f"{place}/{wheel.path.name}"
-            build.directory(place)
+            # Keyed by content, so that a different wheel of the same version is installed too.
+            directory = f"{WHEEL}{wheel.sha256[:16]}"
+            requirement = f"{directory}/{wheel.path.name}"
+            build.directory(directory)
             build.upload(name, requirement)
             restart_on.append(requirement)
             requirement += gateway.own_extras or ""
@@ -100,8 +100,8 @@ def _add_keepalived(build: Build) -> None:
     assert table is not None
     assert settings is not None
     if settings.gateway.health is None:
-        words = "gateway.health is not set there, and keepalived asks it"
-        raise build.source.fault(("gateway", "config"), words)
+        message = "gateway.health is not set there, and keepalived asks it"
+        raise build.source.fault(("gateway", "config"), message)
     group = [host for host in build.fleet.hosts if "keepalived" in build.fleet.parts(host)]
     vrrp = Vrrp(
         addresses=table.addresses, interface=table.interface, own=_own(build.host), health=settings.gateway.health,
@@ -186,7 +186,7 @@ _PARTS = {"node": add_node, "gateway": _add_gateway, "keepalived": _add_keepaliv
 
 
 def _render(build: Build, table: str, render: Any) -> tuple[Rendered, ...]:
-    """What the renderer gives; what it refuses becomes a fault of the document's table."""
+    """Run a renderer, and report its errors against the fleet file's `table`."""
     try:
         files: tuple[Rendered, ...] = render()
     except BadDocument as error:

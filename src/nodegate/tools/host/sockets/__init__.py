@@ -1,1 +1,1 @@
-"""The connections of a node's API as the kernel has them, and the descriptors of its process."""
+"""`nodegate sockets`: the kernel's view of a node's API connections, and its process's file descriptors."""

@@ -1,4 +1,4 @@
-"""The gauge: connections of a node's API, descriptors of its process, whether that is too much, and the same for Prometheus."""
+"""Socket gauge: a node's API connections and file descriptors, their thresholds, and Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from nodegate.tools.host.doctor.gather.network import socket_owners
 from nodegate.tools.host.doctor.gather.process import descriptors_of
 from nodegate.tools.host.exporter import registry_of
 from nodegate.tools.host.rules import WANTED
-from nodegate.tools.host.sockets.inetdiag import Counted, InetDiag
+from nodegate.tools.host.sockets.inetdiag import InetDiag, SocketCounts
 
 OWED_AFTER = 10.0
-"""Seconds: an answer of a healthy node takes less, and the policy of IRI allows most commands 10 to 20."""
+"""Seconds. A healthy node responds sooner, and IRI's policy allows most commands 10 to 20."""
 
 
 class Level(IntEnum):
-    """Exit codes of Nagios, by its words."""
+    """Nagios exit codes."""
 
     OK = 0
     WARNING = 1
@@ -34,13 +34,13 @@ class Level(IntEnum):
 
 
 Bounds = tuple[float, float]
-"""The values at which a warning and the critical state begin."""
+"""The warning and critical thresholds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thresholds:
-    """When it is too much. Warnings begin where the audit of a host fails; critical is four times that, and 19 of 20
-    descriptors. `backlog` and `files` are shares of their limits."""
+    """Alert thresholds. Warnings start where `nodegate doctor` fails; critical is four times that, or 95 % of the
+    descriptors. `backlog` and `files` are fractions of their limits."""
 
     close_wait: Bounds = (WANTED.close_wait, WANTED.close_wait * 4)
     owed: Bounds = (WANTED.owed, WANTED.owed * 4)
@@ -50,8 +50,7 @@ class Thresholds:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
-    """The process that listens. `files` are open descriptors of at most `files_limit`; None where `why` says what
-    hides them."""
+    """The listening process, with `files` of `files_limit` descriptors open. If those are None, `why` explains it."""
 
     pid: int | None = None
     name: str | None = None
@@ -62,10 +61,8 @@ class Process:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """One look at one port."""
-
     port: int
-    sockets: Counted
+    sockets: SocketCounts
     process: Process
     level: Level
     reasons: tuple[str, ...]
@@ -75,8 +72,7 @@ class Reading:
 
 
 class Gauge(Collector):
-    """Looks at the sockets of some ports, as often as it is asked; the process is looked up again only when it is
-    another one. Raises as InetDiag when it is made, NotFound for a `pid` that is not there."""
+    """Samples ports' sockets on demand, caching their process. Raises like InetDiag, or NotFound for an unknown `pid`."""
 
     def __init__(
         self, ports: Sequence[int], *, pid: int | None = None, owed_after: float = OWED_AFTER,
@@ -90,36 +86,32 @@ class Gauge(Collector):
         self._diag = InetDiag(None if pid is None else _namespace(pid))
 
     def close(self) -> None:
-        """Give the netlink socket back."""
         self._diag.close()
 
     def read(self) -> tuple[Reading, ...]:
-        """One reading for each port. Raises Unavailable when the kernel does not answer."""
+        """One reading for each port. Raises Unavailable when the kernel does not respond."""
         readings = []
         for port in self._ports:
-            counted = self._diag.count(port, self._owed_after)
-            process = self._process(port, counted)
-            level, reasons = judge(counted, process, self._thresholds, self._owed_after)
-            readings.append(
-                Reading(port=port, sockets=counted, process=process, level=level, reasons=reasons)
-            )
+            counts = self._diag.count(port, self._owed_after)
+            process = self._process(port, counts)
+            level, reasons = evaluate_sockets(counts, process, self._thresholds, self._owed_after)
+            readings.append(Reading(port=port, sockets=counts, process=process, level=level, reasons=reasons))
         return tuple(readings)
 
     def collect(self) -> Iterable[Metric]:
-        """A reading as metrics, for Prometheus."""
         return families(self.read())
 
-    def _process(self, port: int, counted: Counted) -> Process:
-        pid = self._pid or self._owner(port, counted.inodes)
+    def _process(self, port: int, counts: SocketCounts) -> Process:
+        pid = self._pid or self._owner(port, counts.inodes)
         if pid is not None:
             return process_of(pid)
-        if not counted.inodes:
+        if not counts.inodes:
             return Process(why="nothing listens on the port")
-        users = ", ".join(map(str, counted.uids))
+        users = ", ".join(map(str, counts.uids))
         return Process(why=f"its process belongs to user {users}: run it as that user or root, or name --pid")
 
     def _owner(self, port: int, inodes: Sequence[int]) -> int | None:
-        """Who has the listening socket; as long as it is the same socket, the answer is known."""
+        """The pid that owns the listening socket, cached while the socket stays the same."""
         if not inodes:
             return None
         inode, owner = self._known.get(port, (None, 0))
@@ -133,18 +125,18 @@ class Gauge(Collector):
 
 
 def _namespace(pid: int) -> Path | None:
-    """That of the process where it is another one than ours: a container's sockets are not seen from outside."""
+    """The process's network namespace if it differs from ours: a container's sockets are invisible outside it."""
     theirs = Path(f"/proc/{pid}/ns/net")
     try:
         return None if theirs.samefile("/proc/self/ns/net") else theirs
     except PermissionError:
-        return None  # of another user; ours is the best guess, and needs no rights
+        return None  # another user's process; our namespace is the best guess and needs no privileges
     except FileNotFoundError:
         raise NotFound(f"there is no process {pid}") from None
 
 
 def process_of(pid: int) -> Process:
-    """The descriptors of a process against its limit, which is that of the running process and not of its unit."""
+    """Read a process's descriptor count and its effective limit, which may differ from its unit's."""
     try:
         name, found = read(f"/proc/{pid}/comm").strip(), descriptors_of(f"/proc/{pid}")
     except OSError as error:
@@ -154,20 +146,20 @@ def process_of(pid: int) -> Process:
     return Process(pid=pid, name=name, files=found["open"], files_limit=found["limit"], why=why)
 
 
-def judge(
-    counted: Counted, process: Process, thresholds: Thresholds, owed_after: float
+def evaluate_sockets(
+    counts: SocketCounts, process: Process, thresholds: Thresholds, owed_after: float
 ) -> tuple[Level, tuple[str, ...]]:
-    """The level, and in words why it is not OK. Pure."""
-    if not counted.listening and not counted.established and not counted.close_wait:
+    """Return the level and the reasons why it is not OK. Pure."""
+    if not counts.listening and not counts.established and not counts.close_wait:
         return Level.CRITICAL, ("nothing listens on the port, and it has no connections",)
     values: tuple[tuple[float, Bounds, str], ...] = (
         (
-            counted.close_wait, thresholds.close_wait,
-            f"{counted.close_wait:,} connections in CLOSE_WAIT: clients gave up, and the node has not noticed",
+            counts.close_wait, thresholds.close_wait,
+            f"{counts.close_wait:,} connections in CLOSE_WAIT: clients gave up, and the node has not noticed",
         ),
         (
-            counted.owed, thresholds.owed,
-            f"{counted.owed:,} connections wait for an answer for {owed_after:g} s or longer: "
+            counts.owed, thresholds.owed,
+            f"{counts.owed:,} connections wait for a response for {owed_after:g} s or longer: "
             "`nodegate capture` says for which",
         ),
         (
@@ -175,16 +167,16 @@ def judge(
             f"{process.files} of {process.files_limit} descriptors are open: raise LimitNOFILE, or find what leaks",
         ),
         (
-            _share(counted.backlog, counted.backlog_limit), thresholds.backlog,
-            f"{counted.backlog} of {counted.backlog_limit} connections wait to be accepted",
+            _share(counts.backlog, counts.backlog_limit), thresholds.backlog,
+            f"{counts.backlog} of {counts.backlog_limit} connections wait to be accepted",
         ),
     )  # fmt: skip
-    found = [(_level(value, bounds), words) for value, bounds, words in values]
-    return max(level for level, _ in found), tuple(words for level, words in found if level is not Level.OK)
+    found = [(_level(value, bounds), text) for value, bounds, text in values]
+    return max(level for level, _ in found), tuple(text for level, text in found if level is not Level.OK)
 
 
 def _level(value: float, bounds: Bounds) -> Level:
-    """The level's number is that of the bounds that are reached."""
+    """The level equals the number of thresholds reached."""
     return Level(sum(value >= bound for bound in bounds))
 
 
@@ -196,25 +188,25 @@ METRICS: Mapping[str, str] = {
     "nodegate_host_sockets": "TCP connections of a node's API, by state.",
     "nodegate_host_backlog": "Connections that wait to be accepted.",
     "nodegate_host_open_files": "Open descriptors of the node's process.",
-    "nodegate_host_open_files_limit": "How many descriptors it may have.",
+    "nodegate_host_open_files_limit": "Descriptor limit of the node's process.",
     "nodegate_host_listening": "Whether something listens on the port.",
 }
 STATES = ("established", "close_wait", "fin_wait", "owed", "unread")
 
 
 def families(readings: Iterable[Reading]) -> Iterable[Metric]:
-    """The metrics of some readings; what is not known is left out."""
+    """Convert readings to metrics, omitting unknown values."""
     sockets, *others = (
         GaugeMetricFamily(
-            name, words, labels=("port", "state") if name == "nodegate_host_sockets" else ("port",)
+            name, text, labels=("port", "state") if name == "nodegate_host_sockets" else ("port",)
         )
-        for name, words in METRICS.items()
+        for name, text in METRICS.items()
     )
     for reading in readings:
-        port, counted, process = str(reading.port), reading.sockets, reading.process
+        port, counts, process = str(reading.port), reading.sockets, reading.process
         for state in STATES:
-            sockets.add_metric((port, state), getattr(counted, state))
-        values = (counted.backlog, process.files, process.files_limit, int(counted.listening > 0))
+            sockets.add_metric((port, state), getattr(counts, state))
+        values = (counts.backlog, process.files, process.files_limit, int(counts.listening > 0))
         for family, value in zip(others, values, strict=True):
             if value is not None:
                 family.add_metric((port,), value)
@@ -222,7 +214,7 @@ def families(readings: Iterable[Reading]) -> Iterable[Metric]:
 
 
 def write_textfile(gauge: Gauge, path: Path) -> None:
-    """Replace the file in one step: node_exporter never reads half of it. Raises Unavailable when it cannot."""
+    """Write the metrics atomically, so that node_exporter never reads a partial file. Raises Unavailable."""
     try:
         write_to_textfile(str(path), registry_of(gauge))
         path.chmod(0o644)  # node_exporter has a user of its own

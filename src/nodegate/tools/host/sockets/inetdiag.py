@@ -24,7 +24,7 @@ NLMSG_ERROR, NLMSG_DONE = 2, 3
 NLM_F_DUMP_INTR = 0x10
 INET_DIAG_INFO = 2
 CLONE_NEWNET = 0x40000000
-BUFFER = 1 << 20
+BUFFER_BYTES = 1 << 20
 ATTEMPTS = 3
 
 _HEADER = struct.Struct("=IHHII")
@@ -44,24 +44,24 @@ FAMILIES = (socket.AF_INET, socket.AF_INET6)
 
 
 class Socket(NamedTuple):
-    """One socket. `waiting` are bytes that nobody has read; of a listening one connections to be accepted, at most `room`.
-    `owed` are the milliseconds for which its client has waited for an answer, -1 where it does not."""
+    """One socket. `waiting` is the unread bytes or, for a listener, the accept queue length (limit: `backlog_limit`).
+    `owed` is the milliseconds that its client has waited for a response, or -1 if it is not waiting."""
 
     state: int
     waiting: int
-    room: int
+    backlog_limit: int
     uid: int
     inode: int
     owed: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Counted:
-    """The sockets of one local port.
+class SocketCounts:
+    """Socket counts for one local port.
 
-    `owed` are established connections whose client said something and got nothing since, for the seconds asked about
-    or longer; `unread` are connections with bytes that the node has not read at all. `backlog` of `backlog_limit`
-    connections wait to be accepted. `inodes` are the listening sockets, `uids` who owns them.
+    `owed` counts established connections whose client has waited at least the given time for a response, and
+    `unread` those with bytes that the node has not read. `backlog` and `backlog_limit` describe the accept queue.
+    `inodes` and `uids` identify the listening sockets and their owners.
     """
 
     established: int
@@ -77,28 +77,27 @@ class Counted:
 
 
 class InetDiag:
-    """Asks the kernel about the sockets of one network namespace."""
+    """Queries the kernel for the sockets of one network namespace."""
 
     def __init__(self, namespace: Path | None = None) -> None:
         """Raises Refused and NotFound when the namespace cannot be entered (None: this process's own)."""
         self._socket = _netlink() if namespace is None else _netlink_in(namespace)
 
     def close(self) -> None:
-        """Give the socket back."""
         self._socket.close()
 
-    def count(self, port: int, owed_after: float) -> Counted:
-        """Count the sockets with the local port. Raises Unavailable when the kernel does not answer.
+    def count(self, port: int, owed_after: float) -> SocketCounts:
+        """Count the sockets with the local port. Raises Unavailable when the kernel does not respond.
 
-        The table of connections is walked once for each family, which takes longest; that of listening sockets costs
-        nothing, and says which walk can be left out.
+        Walking a family's connection table is the slow part. Listeners are cheap to list, and show which family
+        can be skipped.
         """
         by_family = {family: self._dump(family, port, LISTENING) for family in FAMILIES}
         listening = [each for found in by_family.values() for each in found]
         families = [family for family, found in by_family.items() if found or not listening]
         connected = [each for family in families for each in self._dump(family, port, CONNECTED)]
         established = [each for each in connected if each.state == ESTABLISHED]
-        return Counted(
+        return SocketCounts(
             established=len(established),
             close_wait=sum(each.state == CLOSE_WAIT for each in connected),
             fin_wait=sum(each.state == FIN_WAIT2 for each in connected),
@@ -106,62 +105,64 @@ class InetDiag:
             unread=sum(each.waiting > 0 for each in established),
             listening=len(listening),
             backlog=sum(each.waiting for each in listening),
-            backlog_limit=sum(each.room for each in listening),
+            backlog_limit=sum(each.backlog_limit for each in listening),
             inodes=tuple(each.inode for each in listening),
             uids=tuple(sorted({each.uid for each in listening})),
         )
 
     def _dump(self, family: int, port: int, states: int) -> list[Socket]:
-        """One family's sockets in these states. Asked once more when the tables changed below the kernel's hands."""
-        # The kernel sifts by the source port of the request, for dumps too.
+        """Dump one family's sockets in `states`, retrying if the tables changed during the dump."""
+        # The kernel filters by the request's source port, even for dumps.
         sockid = struct.pack(">HH", port, 0) + bytes(44)
         body = _REQUEST.pack(family, socket.IPPROTO_TCP, 1 << (INET_DIAG_INFO - 1), states) + sockid
         for _ in range(ATTEMPTS):
             self._socket.send(
                 _HEADER.pack(16 + len(body), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST_DUMP, 1, 0) + body
             )
-            found, torn = self._answer(family)
-            if not torn:
+            found, interrupted = self._read_dump(family)
+            if not interrupted:
                 break
         return found
 
-    def _answer(self, family: int) -> tuple[list[Socket], bool]:
-        """All sockets of the kernel's answer, and whether the tables changed meanwhile."""
+    def _read_dump(self, family: int) -> tuple[list[Socket], bool]:
+        """Read a dump: its sockets, and whether it was interrupted by a change."""
         found: list[Socket] = []
-        torn = False
+        interrupted = False
         while True:
             try:
-                data = self._socket.recv(BUFFER)
+                data = self._socket.recv(BUFFER_BYTES)
             except OSError as error:
                 raise Unavailable(f"the kernel's inet_diag does not answer: {error.strerror}") from error
-            place, end = 0, len(data)
+            offset, end = 0, len(data)
             data += bytes(_MESSAGE.size)  # the last message is a short one
-            while place < end:
-                length, kind, flags, state, waiting, room, uid, inode = _MESSAGE.unpack_from(data, place)
-                torn = torn or bool(flags & NLM_F_DUMP_INTR)
+            while offset < end:
+                length, kind, flags, state, waiting, backlog_limit, uid, inode = _MESSAGE.unpack_from(
+                    data, offset
+                )
+                interrupted = interrupted or bool(flags & NLM_F_DUMP_INTR)
                 if kind == NLMSG_DONE:
-                    return found, torn
+                    return found, interrupted
                 if kind == NLMSG_ERROR:
-                    code = -struct.unpack_from("=i", data, place + 16)[0]
+                    code = -struct.unpack_from("=i", data, offset + 16)[0]
                     if code == errno.ENOENT and family == socket.AF_INET6:
                         return [], False  # a kernel without IPv6
-                    words = f"{os.strerror(code)} (is the module tcp_diag there?)"
-                    raise Unavailable(f"the kernel's inet_diag refuses: {words}")
-                owed = _owed(data, place, length, waiting) if state == ESTABLISHED else -1
-                found.append(Socket(state, waiting, room, uid, inode, owed))
-                place += length + 3 & ~3
+                    message = f"{os.strerror(code)} (is the module tcp_diag there?)"
+                    raise Unavailable(f"the kernel's inet_diag refuses: {message}")
+                owed = _owed(data, offset, length, waiting) if state == ESTABLISHED else -1
+                found.append(Socket(state, waiting, backlog_limit, uid, inode, owed))
+                offset += length + 3 & ~3
 
 
-def _owed(data: bytes, place: int, length: int, waiting: int) -> int:
-    """What `Socket.owed` is by the tcp_info of the message at `place`; -1 also where that is missing or too short."""
-    end, place = place + length, place + _MESSAGE.size
+def _owed(data: bytes, offset: int, length: int, waiting: int) -> int:
+    """Compute `Socket.owed` from the tcp_info of the message at `offset`; -1 if that is missing or too short."""
+    end, offset = offset + length, offset + _MESSAGE.size
     attribute = _ATTRIBUTE.unpack_from
-    while place < end:
-        size, kind = attribute(data, place)
+    while offset < end:
+        size, kind = attribute(data, offset)
         if kind == INET_DIAG_INFO and size >= 4 + _TIMES.size:
-            sent, heard, received, segments = _TIMES.unpack_from(data, place + 4)
-            return heard if received and (heard < sent or waiting or not segments) else -1
-        place += size + 3 & ~3 or 4
+            sent, last_received, received, segments = _TIMES.unpack_from(data, offset + 4)
+            return last_received if received and (last_received < sent or waiting or not segments) else -1
+        offset += size + 3 & ~3 or 4
     return -1
 
 
@@ -175,7 +176,7 @@ def _netlink() -> socket.socket:
 
 
 def _netlink_in(namespace: Path) -> socket.socket:
-    """A netlink socket belongs to the namespace in which it was made, so that a short thread is enough."""
+    """A netlink socket stays in the namespace where it was created, so a short-lived thread suffices."""
 
     def make() -> socket.socket:
         with namespace.open("rb") as handle:
@@ -190,5 +191,5 @@ def _netlink_in(namespace: Path) -> socket.socket:
     except FileNotFoundError as error:
         raise NotFound(f"there is no network namespace {namespace}") from error
     except OSError as error:
-        words = f"cannot look into the network namespace {namespace} ({error.strerror}): run it as root"
-        raise Refused(words) from error
+        message = f"cannot look into the network namespace {namespace} ({error.strerror}): run it as root"
+        raise Refused(message) from error

@@ -1,5 +1,5 @@
-// A plain table. NiceGUI's own compiles the templates of its slots anew at every update, which puts new elements
-// in the place of the old ones: whoever walks by keyboard would lose their place every two seconds.
+// A plain table. NiceGUI's own recompiles its slot templates at every update and so replaces the elements:
+// keyboard users would lose their focus every two seconds.
 export default {
   template: `
     <table :aria-label="label">
@@ -48,7 +48,7 @@ export default {
     this.held = this.$el.contains(document.activeElement) ? document.activeElement : null;
   },
   updated() {
-    // A row that comes to stand elsewhere is taken out and put in again, which takes the focus off it.
+    // A row that moves is removed and reinserted, which drops its focus.
     if (this.held?.isConnected && document.activeElement !== this.held) this.held.focus({ preventScroll: true });
   },
   methods: {

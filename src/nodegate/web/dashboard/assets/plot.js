@@ -1,5 +1,4 @@
-// Lines. The library that draws them is a megabyte of script: it is fetched once the page stands, so that nobody
-// waits for it who only wants to read a figure or press a button.
+// A line chart. The library is a megabyte of script, so it is loaded lazily and does not delay the rest of the page.
 export default {
   template: "<div></div>",
   props: { options: Object },

@@ -1,44 +1,46 @@
-"""Alerts: what fires, since when and what to do, and what is silent."""
+"""Alerts: firing alerts with their age and remedy, and silences."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from nodegate.core.access_line import instant
+from nodegate.core.access_line import parse_instant
 from nodegate.core.views.events import AlertRow
 from nodegate.core.views.formats import span
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.dialogs import ask_silence
-from nodegate.web.dashboard.elements import card, fault_line, note, subject_page
+from nodegate.web.dashboard.elements import card, error_line, note, subject_page
 from nodegate.web.dashboard.frame import Frame
-from nodegate.web.dashboard.grid import Act, Column, Grid
+from nodegate.web.dashboard.grid import Column, Grid, RowAction
 from nodegate.web.dashboard.hub import LiveData
 
-NO_CHANNEL = "Nobody is told of alerts: there is no channel for them. A table [alerts.channels.NAME] in nodegate.toml makes one."
+NO_CHANNEL = (
+    "Alerts are not sent: there is no channel for them. Add a table [alerts.channels.NAME] to nodegate.toml."
+)
 
 
 async def build(frame: Frame) -> None:
-    fault = fault_line()
+    error = error_line()
     with card("Firing"):
         firing = Grid(
             frame, "Alerts", "alert", _firing(frame), key=lambda row: f"{row.rule}|{row.subject}", sort=("severity", True),
             search_text=lambda row: f"{row.severity} {_about(row)} {row.text} {row.rule}",
-            act=lambda row: None if row.silenced_until else Act("Silence", f"Silence {row.rule} of {_about(row)}", partial(ask_silence, frame, row)),
-            empty="No alert fires.",
+            act=lambda row: None if row.silenced_until else RowAction("Silence", f"Silence {row.rule} of {_about(row)}", partial(ask_silence, frame, row)),
+            empty="No alert is firing.",
         )  # fmt: skip
         others = note()
     with card("Silences"):
         silences = Grid(
             frame, "Silences", "silence", SILENCES, key=lambda row: f"{row.id} {row.gateway}".strip(), sort=("until", False),
-            act=lambda row: None if row.gateway else Act("End", f"End the silence of {row.rule} of {row.subject}", partial(frame.run, actions.unsilence, row.id)),
+            act=lambda row: None if row.gateway else RowAction("End", f"End the silence of {row.rule} of {row.subject}", partial(frame.run, actions.unsilence, row.id)),
             empty="Nothing is silenced.",
         )  # fmt: skip
     channels = note()
 
     def show(data: LiveData) -> None:
         document = data.alerts
-        fault.set_text("" if document is not None else "The alerts cannot be read now.")
+        error.set_text("" if document is not None else "The alerts cannot be read now.")
         if document is None:
             return
         channels.set_text("" if document.channels else NO_CHANNEL)
@@ -60,12 +62,14 @@ def _firing(frame: Frame) -> tuple[Column, ...]:
     zone = frame.zone
 
     def age(row: AlertRow) -> str:
-        return f"since {zone.date(row.since)}, for {span(frame.context.clock.now() - instant(row.since))}"
+        return (
+            f"since {zone.date(row.since)}, for {span(frame.context.clock.now() - parse_instant(row.since))}"
+        )
 
     return (
         Column(
             "severity", "Severity", "status", key=lambda row: (Severity(row.severity).rank, row.since),
-            under=lambda row: f"silent until {zone.date(row.silenced_until)}" if row.silenced_until else "",
+            under=lambda row: f"silenced until {zone.date(row.silenced_until)}" if row.silenced_until else "",
         ),
         Column("about", "About", key=_about, text=_about, href=lambda row: subject_page(row.subject, row.rule), under=age),
         Column("text", "What is wrong", "reasons"),

@@ -1,4 +1,4 @@
-"""Clients: who uses how much, and who is banned."""
+"""Clients: usage and bans."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from nodegate.haproxy.runtime.tables import Tables
 from nodegate.web.api.clients import Open, Recent, clients_document
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.dialogs import ask_ban
-from nodegate.web.dashboard.elements import button, card, fault_line, note, search_page
+from nodegate.web.dashboard.elements import button, card, error_line, note, search_page
 from nodegate.web.dashboard.formats import Zone
 from nodegate.web.dashboard.frame import Frame
-from nodegate.web.dashboard.grid import Act, Column, Grid
+from nodegate.web.dashboard.grid import Column, Grid, RowAction
 from nodegate.web.dashboard.hub import LiveData
 
-TOP = 500
-"""Clients that a page can sort and filter; HAProxy may remember 100,000."""
+MAX_CLIENTS = 500
+"""Clients that a page can sort and filter; HAProxy may track 100,000."""
 BY = {
     "refusals": "Refusals in a minute",
     "cost": "Cost in a minute",
@@ -71,26 +71,28 @@ BANS = (
 async def build(frame: Frame) -> None:
     shown: tuple[Tables, Open | None, Recent, str] | None = None
 
-    def ban(row: ClientRow) -> Act | None:
+    def ban(row: ClientRow) -> RowAction | None:
         if row.key or row.banned_until:
             return None
-        return Act(
+        return RowAction(
             "Ban 10 min", f"Ban 10 min: {row.client}", partial(frame.run, actions.ban, row.client, 600)
         )
 
-    def unban(row: BanRow) -> Act:
-        return Act("Lift", f"Lift the ban of {row.client}", partial(frame.run, actions.unban, row.client))
+    def unban(row: BanRow) -> RowAction:
+        return RowAction(
+            "Lift", f"Lift the ban of {row.client}", partial(frame.run, actions.unban, row.client)
+        )
 
     async def again() -> None:
         frame.update(await frame.hub.latest())
 
-    error = fault_line()
+    error = error_line()
     with card("Top clients"):
         clients = Grid(
             frame, "Clients", "client", columns(frame.zone), key=lambda row: f"{row.kind}|{row.client}",
             sort=("refused", True), act=ban,
             search_text=lambda row: f"{row.client} {row.kind} {_rule(row)} {_use(row).reason or ''}",
-            empty="HAProxy remembers no client: none has asked for some minutes, all are trusted, or no pool has a policy.",
+            empty="HAProxy tracks no client: there were no recent requests, all are trusted, or no pool has a policy.",
         )  # fmt: skip
         chosen = clients.choice("by", BY, "Top clients by", again)
         seen = note()
@@ -107,13 +109,17 @@ async def build(frame: Frame) -> None:
         if data.tables is None:  # the last data stays
             return
         known = data.tables, data.open, data.recent, chosen()
-        if known == shown:  # HAProxy may remember 100,000 clients: sorting them takes a while
+        if known == shown:  # HAProxy may track 100,000 clients: sorting them takes a while
             return
         shown = known
-        document = clients_document(data.tables, data.open, data.recent, top=TOP, by=chosen())
+        document = clients_document(data.tables, data.open, data.recent, top=MAX_CLIENTS, by=chosen())
         clients.show(document.clients)
         bans.show(document.bans)
-        more = f"The top {TOP} of {document.seen:,} clients are shown. " if document.seen > TOP else ""
+        more = (
+            f"The top {MAX_CLIENTS} of {document.seen:,} clients are shown. "
+            if document.seen > MAX_CLIENTS
+            else ""
+        )
         open_ = document.open or OpenCounts()
         seen.set_text(more + (f"Open now: {open_.text}." if open_.total else ""))
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from nodegate.core.views.cluster import GatewayRow
-from nodegate.web.dashboard.elements import card, fault_line, tag
+from nodegate.web.dashboard.elements import card, error_line, tag
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
 
 
 def _notes(row: GatewayRow) -> str:
-    others = (f"another policy of {kind} is in force there" for kind in row.differs)
+    others = (f"a different policy of {kind} is active there" for kind in row.differs)
     return "; ".join(filter(None, (row.why, row.fault, *others)))
 
 
@@ -47,7 +47,7 @@ async def build(frame: Frame) -> None:
         with card("Other gateways"):
             tag("p", ALONE)
         return
-    faults = fault_line()
+    faults = error_line()
     with card("Gateways"):
         grid = Grid(frame, "Gateways", "gateway", COLUMNS, key="name", sort=("name", False))
 

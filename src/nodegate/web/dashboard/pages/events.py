@@ -8,7 +8,7 @@ from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
 
-EVENTS = 1000
+MAX_EVENTS = 1000
 COLUMNS = (
     Column("at", "When", "time", key="at"),
     Column("severity", "Severity", "status", key=lambda event: event.severity.rank),
@@ -25,17 +25,17 @@ async def build(frame: Frame) -> None:
             search_text=lambda event: f"{event.severity} {event.kind} {event.subject} {event.text}",
             empty="Nothing has happened yet.",
         )  # fmt: skip
-    note("The newest 1,000 of that time. The command nodegate events reads all.")
+    note("The newest 1,000 in that period. The command nodegate events lists all.")
 
     def show(data: LiveData | None = None) -> None:
         if chosen() == (None, None):
-            grid.show(reversed(frame.context.history.events()))  # of one moment, too, the newest is the first
+            grid.show(reversed(frame.context.history.events()))  # newest first, also for equal timestamps
 
     async def read() -> None:
         since, until = chosen()
         try:
             if (since, until) != (None, None):
-                grid.show(reversed(await frame.context.alerting.recent(EVENTS, since=since, until=until)))
+                grid.show(reversed(await frame.context.alerting.recent(MAX_EVENTS, since=since, until=until)))
         except NodegateError as error:
             frame.message.show(str(error), bad=True)
         show()

@@ -14,8 +14,8 @@ from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
 from nodegate.monitoring.history import HEIGHT, LATENCY, Point
 from nodegate.web.dashboard import actions
-from nodegate.web.dashboard.charts import CHART_EVERY, chart
-from nodegate.web.dashboard.dialogs import ask_change, ask_sure
+from nodegate.web.dashboard.charts import UPDATES_PER_REDRAW, chart
+from nodegate.web.dashboard.dialogs import ask_change, ask_confirmation
 from nodegate.web.dashboard.elements import button, card, facts, show_status, status_label, tag
 from nodegate.web.dashboard.formats import Zone, height_age, number, state
 from nodegate.web.dashboard.frame import Frame
@@ -33,7 +33,7 @@ SERVERS = (
     Column("place", "Address", text=lambda row: f"{row['address']}:{row['port']}"),
     Column("state", "State"),
     Column("weight", "Weight", "number"),
-    Column("sessions", "Under way", "number"),
+    Column("sessions", "In flight", "number"),
     Column("requests", "Requests", "count"),
     Column("errors", "Errors", "count"),
 )
@@ -50,14 +50,14 @@ async def build(frame: Frame) -> None:
     if detail is None:
         tag("p", "There is no such node. It may have been removed, or its name is misspelt.")
         return
-    node_id = detail.id  # the address may have its alias
+    node_id = detail.id  # the URL may contain its alias
     with card("Now"):
         with ui.element("div").classes("row-of"):
             status = status_label()
             reasons = ui.label("").classes("why")
             if frame.may_write:
-                drain = button("Drain", lambda: _intend(frame, node_id, Intent.DRAIN))
-                serve = button("Serve", lambda: _intend(frame, node_id, Intent.SERVE))
+                drain = button("Drain", lambda: _set_intent(frame, node_id, Intent.DRAIN))
+                serve = button("Serve", lambda: _set_intent(frame, node_id, Intent.SERVE))
                 change = button("Change", lambda: _change(frame, node_id), main=True)
         put = facts(_facts(detail, frame.zone, frame.context.clock.now()))
 
@@ -96,22 +96,22 @@ async def build(frame: Frame) -> None:
             if fresh is not None:
                 record.set_text(_record(fresh))
 
-        frame.on_update(show_record, every=CHART_EVERY)
+        frame.on_update(show_record, every=UPDATES_PER_REDRAW)
 
 
-async def _intend(frame: Frame, node_id: str, intent: Intent) -> None:
-    """Take the node out or in at once; asked twice where no other node of its pool would serve."""
+async def _set_intent(frame: Frame, node_id: str, intent: Intent) -> None:
+    """Drain or enable the node; ask for confirmation if no other node of its pool would serve."""
     data = await frame.hub.refresh()
     row = data.rows.get(node_id)
     if row is None:
         return
     pool = next((pool for pool in data.status.pools if pool.name == row["pool"]), None)
     last = intent is Intent.DRAIN and row["serving"] and pool is not None and pool.serving == 1
-    if last and not await ask_sure(
+    if last and not await ask_confirmation(
         frame,
         f"Drain {node_id}?",
         f"No other node of the pool {row['pool']} serves now: its clients would get errors.",
-        "Drain it all the same",
+        "Drain it anyway",
     ):
         return
     await frame.run(actions.change_node, node_id, {"intent": intent.value})
@@ -127,13 +127,13 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
     observed, age = detail.observed, height_age(dict(detail), now)
     probe = "none yet"
     if observed is not None:
-        outcome = observed.failure or "answered"
+        outcome = observed.failure or "responded"
         probe = f"{outcome} in {observed.duration_ms:,.1f} ms at {zone.clock(observed.at)}"
     return {
         "URL": detail.url,
         **({} if detail.alias is None else {"Clients see": detail.alias}),
         "Kind and pool": f"{detail.kind}, {detail.pool}",
-        "Wanted": detail.intent.value,
+        "Intent": detail.intent.value,
         "Since": zone.date(detail.since),
         "Height": number(detail.height) + (f", {age}" if age else ""),
         "Lag": number(detail.lag),
@@ -208,7 +208,7 @@ async def _methods(frame: Frame, node_id: str) -> None:
             note.set_text(frame.zone.text(text))
 
         await read()
-        button("Read again", read)
+        button("Refresh", read)
 
 
 RECORD = "id url kind pool weight maxconn intent tls_verify tier provider options headers key source version"

@@ -1,4 +1,4 @@
-"""All nodes with status and traffic, and their intents and weights to change."""
+"""Nodes: status and traffic of all nodes, with controls for intent and weight."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from nodegate.web.dashboard.dialogs import ask_change
 from nodegate.web.dashboard.elements import ROOT, card, link, node_page
 from nodegate.web.dashboard.formats import height_age, spark, state, window
 from nodegate.web.dashboard.frame import Frame
-from nodegate.web.dashboard.grid import Act, Column, Grid
+from nodegate.web.dashboard.grid import Column, Grid, RowAction
 from nodegate.web.dashboard.tables import providers_card
 
 ORDER = {"down": 0, "degraded": 1, "unknown": 2, "up": 3}
 """The most urgent status first."""
 STATUSES = {"all": "All", **{name: name.capitalize() for name in ORDER}, Intent.DRAIN.value: "Draining"}
-SPARKS = 60
+SPARKLINE_POINTS = 60
 
 
 def _columns(frame: Frame) -> tuple[Column, ...]:
@@ -30,7 +30,7 @@ def _columns(frame: Frame) -> tuple[Column, ...]:
         # In whole half minutes, the history's own step, so that the line is not sent again at each update.
         until = Instant(clock.now() // 30 * 30)
         since = window(frame.context.snapshot().started_at, until)
-        points = history.node_series(row["id"], name, since=since, points=SPARKS)
+        points = history.node_series(row["id"], name, since=since, points=SPARKLINE_POINTS)
         return spark(points, since, until), f"{name} of {row['id']} in the last hour"
 
     return (
@@ -61,7 +61,7 @@ async def build(frame: Frame) -> None:
         grid = Grid(
             frame, "Nodes", "node", _columns(frame), key="id", sort=("state", False),
             search_text=lambda row: f"{row['id']} {row['alias']} {row['url']} {row['kind']} {row['pool']} {row['status']} {' '.join(row['reasons'])}",
-            act=lambda row: Act("Change", f"Change {row['id']}", partial(ask_change, frame, row)),
+            act=lambda row: RowAction("Change", f"Change {row['id']}", partial(ask_change, frame, row)),
             empty="No node is declared yet; `nodegate nodes add` declares one.",
         )  # fmt: skip
         chosen = grid.choice("status", STATUSES, "Status")
@@ -75,6 +75,6 @@ async def build(frame: Frame) -> None:
 
 
 def _is_chosen(choice: str, row: Mapping[str, Any]) -> bool:
-    """Whether the node is of the chosen status; those that leave drain, too."""
+    """Return True if the node matches the status filter; nodes being removed count as draining."""
     drains = row["intent"] is not Intent.SERVE
     return choice in ("all", row["status"]) or (choice == Intent.DRAIN.value and drains)

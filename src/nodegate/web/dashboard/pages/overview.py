@@ -1,4 +1,4 @@
-"""Overview: pools and events, then requests, errors, refusals and latency. Without a node, the way to the first one."""
+"""Overview: pools, events, requests, errors, refusals and latency; for an empty gateway, how to add a node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from nodegate.monitoring.alerting.remedies import REMEDIES
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.charts import POINTS, chart, sparkline
-from nodegate.web.dashboard.dialogs import ask_sure
+from nodegate.web.dashboard.dialogs import ask_confirmation
 from nodegate.web.dashboard.elements import (
     ROOT,
     button,
@@ -36,14 +36,14 @@ from nodegate.web.dashboard.hub import LiveData
 
 STATUSES = ("up", "degraded", "down", "unknown")
 DRAINING = "draining"
-EVENTS = 8
-MOST_RULES = 7
-"""Rules with a line of their own in the chart: those that refused most."""
+MAX_EVENTS = 8
+MAX_RULES = 7
+"""Only the rules with the most refusals get a line in the chart."""
 
 
 async def build(frame: Frame) -> None:
     _problems(frame)
-    beginning = _beginning(frame)
+    empty_state = _empty_state(frame)
     with ui.element("div") as filled:
         with ui.element("div").classes("cards"):
             _pools(frame)
@@ -58,21 +58,20 @@ async def build(frame: Frame) -> None:
 
     def show(data: LiveData) -> None:
         is_empty = data.snapshot.inventory is not None and not data.rows
-        beginning.set_visibility(is_empty)
+        empty_state.set_visibility(is_empty)
         filled.set_visibility(not is_empty)
 
     frame.on_update(show)
 
 
 def problem_page(fault: Fault) -> str:
-    """Where one sees more of a fault, and can end it; "" where no page tells more."""
+    """The page with details and controls for a problem; "" if there is none."""
     page = subject_page(fault.subject, fault.signal)
     status = fault.signal.removeprefix("node-")
     return f"{page}&status={status}" if fault.subject.startswith("pool/") and status in STATUSES else page
 
 
 def _problems(frame: Frame) -> None:
-    """One line for each problem, with what to do and the way to where that can be done."""
     with ui.element("div").props('role="alert"'):
         box = ui.element("ul").classes("faults problems").props('aria-label="Problems"')
     frame.on_list(box, lambda data: data.faults, partial(_problem, frame))
@@ -88,18 +87,17 @@ def _problem(frame: Frame, fault: Fault) -> None:
         tag("span", REMEDIES[fault.signal].advice).classes("advice")
     if fault.signal == "nodes-lost" and frame.may_write:
         button("Restore them", lambda: _settle(frame, restore=True))
-        button("Let them go", lambda: _settle(frame, restore=False))
+        button("Remove them", lambda: _settle(frame, restore=False))
 
 
 async def _settle(frame: Frame, *, restore: bool) -> None:
-    if restore or await ask_sure(
-        frame, "Let these nodes go?", "They are drained and forgotten on all gateways.", "Let them go"
+    if restore or await ask_confirmation(
+        frame, "Remove these nodes?", "They are drained and deleted on all gateways.", "Remove them"
     ):
         await frame.run(actions.settle_loss, restore=restore)
 
 
-def _beginning(frame: Frame) -> Element:
-    """What an empty gateway needs."""
+def _empty_state(frame: Frame) -> Element:
     with card("No node yet") as box:
         tag("p", "This gateway has no node to send requests to.")
         if frame.may_write:
@@ -108,8 +106,8 @@ def _beginning(frame: Frame) -> Element:
             with ui.element("p"):
                 tag("span", "Or by command: ")
                 tag("code", "nodegate nodes add http://192.0.2.1:14265")
-        places = ", ".join(frame.context.settings.gateway.listen)
-        note(f"Clients then send their requests to {places}.")
+        addresses = ", ".join(frame.context.settings.gateway.listen)
+        note(f"Clients then send their requests to {addresses}.")
     return box
 
 
@@ -122,16 +120,16 @@ def _figures(frame: Frame) -> None:
         ("p99 latency", f"{past.LATENCY}/p99", ms),
     )
     figures = {}
-    for title, name, written in wanted:
+    for title, name, formatter in wanted:
         with card(title, "quarter"):
-            figures[name] = ui.label("-").classes("figure"), written
+            figures[name] = ui.label("-").classes("figure"), formatter
             if name in {past.ERRORS, past.REFUSALS}:
                 link("Which, and why", f"{ROOT}/search")
             sparkline(frame, name, title)
 
     def show(data: LiveData) -> None:
-        for name, (figure, written) in figures.items():
-            figure.set_text(written(history.latest(name)))
+        for name, (figure, formatter) in figures.items():
+            figure.set_text(formatter(history.latest(name)))
 
     frame.on_update(show)
 
@@ -164,8 +162,8 @@ def _rules(history: past.History, since: Instant) -> dict[str, str]:
     for name in history.names():
         if name.startswith(f"{past.REFUSALS}/"):
             sums[name] = sum(point.value for point in history.series(name, since=since, points=60))
-    most = sorted((name for name, total in sums.items() if total > 0), key=lambda name: -sums[name])
-    rules = {name.removeprefix(f"{past.REFUSALS}/"): name for name in most[:MOST_RULES]}
+    top_rules = sorted((name for name, total in sums.items() if total > 0), key=lambda name: -sums[name])
+    rules = {name.removeprefix(f"{past.REFUSALS}/"): name for name in top_rules[:MAX_RULES]}
     return {"all": past.REFUSALS, **rules}
 
 
@@ -194,7 +192,6 @@ def _pools(frame: Frame) -> None:
 
 
 def pool_text(pool: PoolRow) -> str:
-    """How many of a pool's nodes serve, and its height."""
     parts = [f"{number(pool.serving)} of {pool.nodes:,} nodes serve"]
     if pool.height is not None:
         parts.append(f"height {pool.height:,}")
@@ -230,11 +227,10 @@ class _Pool:
 
 
 def _events(frame: Frame) -> None:
-    """The newest events, newest first."""
     box = ui.element("ul").classes("news").props('tabindex="0" aria-label="Events, newest first"')
     none, history = ui.label("Nothing has happened yet.").classes("soft"), frame.context.history
     frame.on_update(lambda data: none.set_visibility(not history.events()))
-    frame.on_list(box, lambda data: history.events()[: -EVENTS - 1 : -1], partial(_event, frame.zone))
+    frame.on_list(box, lambda data: history.events()[: -MAX_EVENTS - 1 : -1], partial(_event, frame.zone))
 
 
 def _event(zone: Zone, event: Event) -> None:

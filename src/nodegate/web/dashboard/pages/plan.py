@@ -1,4 +1,4 @@
-"""Plan: what the latest pass changed, what safety holds back, and why."""
+"""Plan: the changes of the latest reconciliation, and those that safety checks withhold, with reasons."""
 
 from __future__ import annotations
 
@@ -19,12 +19,10 @@ REFUSED = (Column("text", "Message from HAProxy", "reasons", text=str),)
 
 
 async def build(frame: Frame) -> None:
-    note(
-        "Once a second, and at once after a change, nodegate compares what HAProxy does with what it should do."
-    )
+    note("Once a second, and after each change, nodegate reconciles HAProxy with the desired state.")
     with card("Withheld by safety"):
         withheld = Grid(frame, "Withheld changes", "change", WITHHELD, empty="Nothing is withheld.")
-    with card("Changes of the latest pass"):
+    with card("Changes of the latest reconciliation"):
         nothing = "HAProxy is up to date; there is nothing to change."
         changes = Grid(frame, "Changes", "change", CHANGES, empty=nothing)
     with card("Refused by HAProxy"):

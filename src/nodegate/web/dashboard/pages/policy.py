@@ -10,31 +10,31 @@ from urllib.parse import urlencode
 from nicegui import ui
 
 from nodegate.common.errors import NodegateError
-from nodegate.core.policy.difference import client_words, is_open
-from nodegate.core.policy.inforce import of_kind
+from nodegate.core.policy.active import of_kind
+from nodegate.core.policy.difference import format_client_limits, is_open
 from nodegate.core.policy.limits import remedy, with_values
 from nodegate.core.policy.reasons import RULES
 from nodegate.core.policy.values import UNLISTED, Policy, Price, Rate
 from nodegate.core.views.formats import plural
 from nodegate.core.views.policy import PolicyPreview
 from nodegate.haproxy.runtime.tables import MethodCount, RuleCount
-from nodegate.web.api.policy import ordinary_request, preview, try_out
+from nodegate.web.api.policy import dry_run_request, ordinary_request, preview
 from nodegate.web.dashboard import actions
-from nodegate.web.dashboard.dialogs import ask_sure
+from nodegate.web.dashboard.dialogs import ask_confirmation
 from nodegate.web.dashboard.elements import (
     ROOT,
     button,
     card,
     enable,
+    error_line,
     facts,
-    fault_line,
     link,
     note,
     status_label,
     tag,
 )
 from nodegate.web.dashboard.frame import Frame
-from nodegate.web.dashboard.grid import Act, Column, Grid
+from nodegate.web.dashboard.grid import Column, Grid, RowAction
 from nodegate.web.dashboard.hub import LiveData
 
 OTHERS = "all others"
@@ -46,17 +46,16 @@ METHODS = (
     Column("cost", "Cost", "number", key=lambda row: row["cost"].base, text=lambda row: _cost(row["cost"])),
     Column("rate", "Per client", text=lambda row: _rate(row["rate"]), extra=True),
     Column("timeout", "Timeout", "number", key="timeout", text=lambda row: f"{row['timeout']:g} s", extra=True),
-    Column("asked", "Let through", "count", key="asked"),
+    Column("asked", "Allowed", "count", key="asked"),
     Column("cached", "From the cache", "count", key="cached", extra=True),
     Column("failures", "5xx", "count", key="failures"),
 )  # fmt: skip
 
 
 async def build(frame: Frame) -> None:
-    """The page of one kind of node, which the address names."""
     policies = frame.context.policies
     kinds = list(policies.kinds())
-    faults = fault_line()
+    faults = error_line()
 
     def show_faults(data: LiveData) -> None:
         faults.set_text(" · ".join(filter(None, (*policies.faults, data.tables_error))))
@@ -65,8 +64,8 @@ async def build(frame: Frame) -> None:
     if not kinds:
         tag("p", "No pool has a policy: every request is passed on. See `nodegate policy`.")
         return
-    asked = ui.context.client.request.query_params
-    kind = asked.get("kind", "")
+    query = ui.context.client.request.query_params
+    kind = query.get("kind", "")
     kind = kind if kind in kinds else kinds[0]
     if len(kinds) > 1:
         _choice(kinds, kind)
@@ -76,7 +75,7 @@ async def build(frame: Frame) -> None:
         source = "shipped with nodegate" if operator is None else operator.file
         return _facts(policies.loaded(kind).policy, policies.version(kind), source)
 
-    with card("In force"):
+    with card("Active policy"):
         put = facts(known())
         own = of_kind(policies.in_use(), kind).own
         if own:
@@ -85,8 +84,8 @@ async def build(frame: Frame) -> None:
     form = PolicyChange(frame, kind) if frame.may_write and not own else None
     _tables(frame, kind, form)
     _trial(frame, kind)
-    # What would let the request through whose refusal the address tells of.
-    rule, client, method = asked.get("rule"), asked.get("client", ""), asked.get("method")
+    # If the URL describes a refusal, propose the change that would allow that request.
+    rule, client, method = query.get("rule"), query.get("client", ""), query.get("method")
     if form is not None and rule is not None:
         values = remedy(policies.loaded(kind).policy, rule, method=method, client=client)
         if values is not None:
@@ -94,7 +93,6 @@ async def build(frame: Frame) -> None:
 
 
 def _choice(kinds: Iterable[str], chosen: str) -> None:
-    """Links to the policies of all kinds."""
     with ui.element("nav").classes("tools").props('aria-label="Kinds of node"'):
         for kind in kinds:
             choice = link(kind, f"{ROOT}/policy?{urlencode({'kind': kind})}").classes("small")
@@ -103,15 +101,14 @@ def _choice(kinds: Iterable[str], chosen: str) -> None:
 
 
 def _tables(frame: Frame, kind: str, change: PolicyChange | None) -> None:
-    """Methods and refusals, with what is counted of them."""
     policies = frame.context.policies
 
-    def act(row: Mapping[str, Any]) -> Act | None:
+    def act(row: Mapping[str, Any]) -> RowAction | None:
         is_kept = row["name"] == OTHERS or (row["open"] == "closed" and row["class_"] == "admin")
         if change is None or is_kept:
             return None
         word = "Close" if row["open"] == "open" else "Open"
-        return Act(word, f"{word} {row['name']}", partial(propose, change, word, row["name"]))
+        return RowAction(word, f"{word} {row['name']}", partial(propose, change, word, row["name"]))
 
     async def propose(form: PolicyChange, word: str, method: str) -> None:
         opened = remedy(policies.loaded(kind).policy, "method-denied", method=method, client="")
@@ -123,7 +120,7 @@ def _tables(frame: Frame, kind: str, change: PolicyChange | None) -> None:
         return reasons.get(row.rule) or usual
 
     reasons: dict[str | None, str | None] = {}
-    """What clients were told lately, by rule."""
+    """The most recent message to clients, by rule."""
     rules = (
         Column("rule", "Rule", "code", key="rule"),
         Column("count", "Refused", "count", key="refused", text="refused"),
@@ -156,9 +153,9 @@ def _facts(policy: Policy, version: str, source: str) -> dict[str, str]:
     return {
         "Version": version,
         "Source": source,
-        "Unlisted methods": "let through" if is_open(policy, UNLISTED) else "refused",
+        "Unlisted methods": "allowed" if is_open(policy, UNLISTED) else "refused",
         "Largest body": f"{policy.body.max_bytes:,} bytes",
-        "One client": client_words(policy),
+        "One client": format_client_limits(policy),
     }
 
 
@@ -173,7 +170,7 @@ def _cost(cost: Price) -> str:
 
 
 def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, Any]]:
-    """The methods with what is counted of them; those that the policy does not list are one row."""
+    """The methods with their counters; unlisted ones share one row."""
     methods = {**policy.methods, OTHERS: policy.unlisted}
     rows = {
         name: {
@@ -197,16 +194,20 @@ def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, An
 
 def _trial(frame: Frame, kind: str) -> None:
     with card("Try a request"):
-        note("The policy in force judges the request. No node gets it, and nothing is counted.")
+        note("The active policy validates the request. It is not sent to a node, and nothing is counted.")
         with ui.element("form").classes("try").on("submit.prevent", lambda: judge()):  # noqa: PLW0108 -- defined below
-            usual = ordinary_request(kind)
+            defaults = ordinary_request(kind)
             client = ui.input("Client's address", value="192.0.2.7").props("outlined dense")
-            http = ui.select(HTTP_METHODS, value=usual["method"], label="HTTP method").props("outlined dense")
-            path = ui.input("Path", value=usual["path"]).props("outlined dense")
-            body = ui.textarea("Body", value=usual["body"]).props("outlined dense autogrow").classes("wide")
-            headers = ui.textarea("Headers, one per line", value=usual["headers"]).classes("wide")
+            http = ui.select(HTTP_METHODS, value=defaults["method"], label="HTTP method").props(
+                "outlined dense"
+            )
+            path = ui.input("Path", value=defaults["path"]).props("outlined dense")
+            body = (
+                ui.textarea("Body", value=defaults["body"]).props("outlined dense autogrow").classes("wide")
+            )
+            headers = ui.textarea("Headers, one per line", value=defaults["headers"]).classes("wide")
             headers.props("outlined dense autogrow")
-            tag("button", "Judge").classes("main").props('type="submit"').style("justify-self: start")
+            tag("button", "Validate").classes("main").props('type="submit"').style("justify-self: start")
         result = ui.element("div").props('role="status" aria-live="polite"')
 
         def judge() -> None:
@@ -217,20 +218,20 @@ def _trial(frame: Frame, kind: str) -> None:
                     found = of_kind(context.policies.in_use(), kind)
                     pools = context.snapshot().judgement.pools
                     heads = [pools[pool].height for pool in found.pools if pool in pools]
-                    document = try_out(
+                    document = dry_run_request(
                         found.loaded.policy, head=max(filter(None, heads), default=None), method=str(http.value), path=str(path.value or "/"), body=str(body.value or ""),
                         headers=str(headers.value or ""), client=str(client.value or ""),
                     )  # fmt: skip
                 except NodegateError as error:
                     ui.label(str(error)).classes("faults")
                     return
-                _verdict(document)
+                _show_decision(document)
 
 
-def _verdict(document: dict[str, Any]) -> None:
+def _show_decision(document: dict[str, Any]) -> None:
     word = str(document["verdict"])
     with ui.element("div").classes("row-of").style("margin: .8rem 0"):
-        status_label({"allow": "let through", "refuse": "refused"}[word], word)
+        status_label({"allow": "allowed", "refuse": "refused"}[word], word)
         if word == "refuse":
             ui.label(f"{document['reason']} (rule {document['rule']}, status {document['status']})")
     client = document["client"]
@@ -246,40 +247,36 @@ def _verdict(document: dict[str, Any]) -> None:
     )
 
 
-MOST = 40
-"""Differences that are named."""
+MAX_DIFFERENCES = 40
+"""Maximum number of differences listed."""
 
 
 class PolicyChange:
-    """The form for the policy of one kind."""
-
     def __init__(self, frame: Frame, kind: str) -> None:
         self._frame, self._kind = frame, kind
         self._previewed = ""
         with card("Change it") as box:
             box.props('id="change"')
-            note("Write only what is to differ from the shipped policy. Nothing changes before you apply it.")
-            self._text = ui.textarea("Your document", value=self._in_force(), on_change=self._typed)
+            note("Write only what differs from the shipped policy. Nothing changes before you apply it.")
+            self._text = ui.textarea("Your document", value=self._active_text(), on_change=self._typed)
             self._text.props("outlined dense autogrow spellcheck=false").classes("document")
             self._result = ui.element("div").props('role="status" aria-live="polite"')
             with ui.element("div").classes("row-of").style("margin-top: .8rem"):
                 self._preview = button("Preview", self.preview)
                 self._apply = button("Apply", self._applied, main=True)
-                button("Back to what is in force", self.reset)
+                button("Discard changes", self.reset)
         enable(self._apply, False)
 
     async def propose(self, values: Mapping[str, Any]) -> None:
-        """Put values into the document, and show what they would change."""
         try:
             self._text.set_value(with_values(str(self._text.value), values))
         except ValueError as error:
-            self._say(f"The document has an error: {error}")
+            self._show_error(f"The document has an error: {error}")
             return
         await self.preview()
 
     def reset(self) -> None:
-        """Show the document in force."""
-        self._text.set_value(self._in_force())
+        self._text.set_value(self._active_text())
 
     async def preview(self) -> PolicyPreview | None:
         """Show what the document would change; None where it has errors."""
@@ -287,7 +284,7 @@ class PolicyChange:
         try:
             found = await preview(self._frame.context, self._kind, text)
         except NodegateError as error:
-            self._say(str(error))
+            self._show_error(str(error))
             return None
         self._previewed = text
         self._result.clear()
@@ -301,34 +298,34 @@ class PolicyChange:
         found = await self.preview()
         if found is None:
             return
-        if found.exposures and not await ask_sure(
+        if found.exposures and not await ask_confirmation(
             self._frame,
             "Let clients control the nodes?",
-            " ".join(f"{each}." for each in found.exposures[:MOST]),
-            "Open it all the same",
+            " ".join(f"{each}." for each in found.exposures[:MAX_DIFFERENCES]),
+            "Open it anyway",
         ):
             return
-        if found.locks_out and not await ask_sure(
+        if found.locks_out and not await ask_confirmation(
             self._frame,
             "Lock clients out?",
             f"With this policy most clients would get errors: {found.now_refused:,} of the newest "
-            f"{plural(found.requests, 'request')} would be refused that are let through now.",
-            "Apply it all the same",
+            f"{plural(found.requests, 'request')} are allowed now but would be refused.",
+            "Apply it anyway",
         ):
             return
         await self._frame.run(actions.apply_policy, self._kind, text)
 
-    def _in_force(self) -> str:
+    def _active_text(self) -> str:
         document = self._frame.context.policies.operator(self._kind)
         return f'kind = "{self._kind}"\n' if document is None else document.text
 
     def _typed(self) -> None:
-        """What was found of another text does not hold."""
+        """Discard the preview when the text changes."""
         if self._previewed != str(self._text.value or ""):
             self._result.clear()
             enable(self._apply, False)
 
-    def _say(self, text: str) -> None:
+    def _show_error(self, text: str) -> None:
         self._result.clear()
         with self._result:
             ui.label(text).classes("faults")
@@ -337,13 +334,13 @@ class PolicyChange:
 
 def _show_preview(found: PolicyPreview) -> None:
     if not found.differences:
-        tag("p", "This is what is in force: nothing would change.")
+        tag("p", "This is the active policy: nothing would change.")
         return
     with ui.element("ul"):
-        for each in found.differences[:MOST]:
+        for each in found.differences[:MAX_DIFFERENCES]:
             tag("li", f"{each.place}: {each.text}")
-        if len(found.differences) > MOST:
-            tag("li", f"and {len(found.differences) - MOST:,} more")
+        if len(found.differences) > MAX_DIFFERENCES:
+            tag("li", f"and {len(found.differences) - MAX_DIFFERENCES:,} more")
     for finding in found.warnings:
         text = f"{finding.key}: {finding.message}"
         tag("p", f"Warning: {text}").classes("faults" if text in found.exposures else "soft")
@@ -352,13 +349,13 @@ def _show_preview(found: PolicyPreview) -> None:
         return
     tag(
         "p",
-        f"Of the newest {plural(found.requests, 'request')}, {found.now_allowed:,} would be let through that were refused, "
-        f"and {found.now_refused:,} refused that were let through.",
+        f"Of the newest {plural(found.requests, 'request')}, {found.now_allowed:,} refused ones would be allowed, "
+        f"and {found.now_refused:,} allowed ones refused.",
     ).classes("faults" if found.locks_out else "effect")
     if found.clients:
         with ui.element("ul"):
             for client in found.clients:
-                parts = [f"{client.now_allowed:,} more let through"] if client.now_allowed else []
+                parts = [f"{client.now_allowed:,} more allowed"] if client.now_allowed else []
                 parts += [f"{client.now_refused:,} more refused"] if client.now_refused else []
                 tag(
                     "li",

@@ -8,9 +8,9 @@ from nodegate.core.access import Right
 from nodegate.core.views.formats import span
 from nodegate.core.views.registrations import MailsView, RegistrationRow, without_owners
 from nodegate.web.dashboard.dialogs import ask_reject
-from nodegate.web.dashboard.elements import card, fault_line, tag
+from nodegate.web.dashboard.elements import card, error_line, tag
 from nodegate.web.dashboard.frame import Frame
-from nodegate.web.dashboard.grid import Act, Column, Grid
+from nodegate.web.dashboard.grid import Column, Grid, RowAction
 from nodegate.web.dashboard.hub import WAITING, LiveData
 
 COLUMNS = (
@@ -21,7 +21,7 @@ COLUMNS = (
     Column("created", "Made", "time", text="created_at", key="created_at"),
 )
 """Columns of both tables."""
-ENDS = (
+OUTCOME_COLUMNS = (
     Column("state", "State", "status", key="state"),
     Column("proven", "Proven", text=lambda row: span(row.proven_seconds) if row.proven_seconds else "", extra=True),
     Column("reason", "Why it ended", "reasons"),
@@ -39,22 +39,22 @@ async def build(frame: Frame) -> None:
         return
     sees_owners = frame.role.may(Right.OWNERS)
 
-    def act(row: RegistrationRow) -> Act | None:
+    def act(row: RegistrationRow) -> RowAction | None:
         if row.ended_at is not None:
             return None
         word, about = ("Decide", "Decide about") if row.state == WAITING else ("End", "End")
-        return Act(word, f"{about} the registration of {row.url}", partial(ask_reject, frame, row))
+        return RowAction(word, f"{about} the registration of {row.url}", partial(ask_reject, frame, row))
 
     columns = tuple(column for column in COLUMNS if sees_owners or column.name != "email")
-    fault = fault_line()
+    error = error_line()
     with card("Waiting for you"):
         waiting = Grid(
             frame, "Waiting registrations", "registration", columns, key="id", sort=("created", False), act=act,
-            empty="Nobody waits.",
+            empty="None pending.",
         )  # fmt: skip
     with card("All others"):
         others = Grid(
-            frame, "Registrations", "registration", (*columns, *ENDS), key="id", sort=("created", True),
+            frame, "Registrations", "registration", (*columns, *OUTCOME_COLUMNS), key="id", sort=("created", True),
             act=act, search_text=lambda row: f"{row.url} {row.email} {row.state} {row.address}",
             empty="None.",
         )  # fmt: skip
@@ -62,11 +62,11 @@ async def build(frame: Frame) -> None:
     def show(data: LiveData) -> None:
         document = data.registrations
         if document is None:
-            fault.set_text(data.registrations_error)
+            error.set_text(data.registrations_error)
             return
         if not sees_owners:
             document = without_owners(document)
-        fault.set_text(_mails(document.mails))
+        error.set_text(_mails(document.mails))
         waiting.show(row for row in document.registrations if row.state == WAITING)
         others.show(row for row in document.registrations if row.state != WAITING)
 

@@ -1,4 +1,4 @@
-"""Search: what the gateway knows of a request, a client, a node or a method. Without a question, the latest errors."""
+"""Search for a request, client, node or method. An empty query shows the latest errors."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nodegate.common.errors import NodegateError
 from nodegate.core.policy.difference import is_open
 from nodegate.core.views.nodes import node_detail
 from nodegate.core.views.policy import ClientRow
-from nodegate.core.views.requests import counted
+from nodegate.core.views.requests import normalise_client
 from nodegate.core.views.why import Explanation
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.web.api.clients import MAX_TOP, Open, Recent, clients_document
@@ -33,49 +33,49 @@ from nodegate.web.dashboard.elements import (
 from nodegate.web.dashboard.formats import state
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.hub import LiveData
-from nodegate.web.dashboard.tables import errors_card, let_through
+from nodegate.web.dashboard.tables import allow_link, errors_card
 
-MOST = 20
-"""Nodes that are named."""
+MAX_NODES = 20
+"""Maximum number of nodes listed."""
 
 
 async def build(frame: Frame) -> None:
-    asked = ui.context.client.request.query_params.get("q", "").strip()
+    query = ui.context.client.request.query_params.get("q", "").strip()
     data = await frame.hub.latest()
     known = False
-    if asked:
-        nodes, methods = _nodes(frame, data, asked), _methods(frame, asked)
-        clients = _clients(frame, data, asked)
+    if query:
+        nodes, methods = _nodes(frame, data, query), _methods(frame, query)
+        clients = _clients(frame, data, query)
         known = bool(nodes) or methods or clients
-        if not known and await _request(frame, asked, alone=nodes is None):
+        if not known and await _request(frame, query, alone=nodes is None):
             return
     errors_card(
         frame,
-        f"Latest errors of {asked}" if known else "Latest errors",
+        f"Latest errors of {query}" if known else "Latest errors",
         "Nothing was refused, and nothing failed, as far back as the access log goes.",
-        asked if known else None,
+        query if known else None,
     )
 
 
-async def _request(frame: Frame, asked: str, *, alone: bool) -> bool:
-    """The explanation of one request; False where there is none, and why if nothing else was found either."""
+async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
+    """Show one request's explanation. Returns False if there is none, and with `alone` shows why."""
     try:
-        found = await show_request(frame.context, asked)
+        found = await show_request(frame.context, query)
     except NodegateError as error:
         if alone:
             with card("Nothing found"):
-                tag("p", f"No node, no method and no client is called {asked!r}.")
+                tag("p", f"No node, no method and no client is called {query!r}.")
                 note(f"{error}.")
         return False
     line = found.line
     rule, client = found.rule, str((line.get("key") and f"key:{line['key']}") or line["client"])
-    with card("What became of this request"):
+    with card("Outcome of this request"):
         with ui.element("div").classes("row-of"):
             verdict = str(line["verdict"])
             status_label(verdict)
             ui.label(found.reason or found.outcome)
             ui.element("span").classes("grow")
-            let_through(frame, str(line.get("kind")), rule, str(line.get("method") or ""), client)
+            allow_link(frame, str(line.get("kind")), rule, str(line.get("method") or ""), client)
         facts({name: frame.zone.text(text) for name, text in _explained(found).items() if text})
         with ui.element("p"):
             link(f"All errors of {client}", search_page(client))
@@ -92,7 +92,7 @@ async def _request(frame: Frame, asked: str, *, alone: bool) -> bool:
 def _explained(found: Explanation) -> dict[str, str]:
     spent = ", ".join(f"{stretch.name} {stretch.ms} ms" for stretch in found.times)
     return {
-        "Asked": found.asked,
+        "Requested": found.asked,
         "Outcome": found.outcome,
         "Rule": found.limit or found.rule or "",
         "What to do": "; ".join(found.advice),
@@ -103,17 +103,17 @@ def _explained(found: Explanation) -> dict[str, str]:
     }
 
 
-def _nodes(frame: Frame, data: LiveData, asked: str) -> bool | None:
-    """The node of that name or address: True; else those that have the text in theirs: False; None where there are none."""
-    exact = node_detail(data.snapshot, asked)
-    text = asked.casefold()
+def _nodes(frame: Frame, data: LiveData, query: str) -> bool | None:
+    """Show matching nodes. Returns True for an exact name or address, False for partial matches, None for none."""
+    exact = node_detail(data.snapshot, query)
+    text = query.casefold()
     found = [data.rows[exact.id]] if exact is not None else [
         row for row in data.rows.values() if text in f"{row['id']} {row['url']} {row['alias']}".casefold()
     ]  # fmt: skip
     if not found:
         return None
     with card("Nodes"), ui.element("ul").classes("found"):
-        for row in found[:MOST]:
+        for row in found[:MAX_NODES]:
             with ui.element("li").classes("row-of"):
                 word = state(row["status"], row["intent"], row["serving"])
                 link(row["id"], node_page(row["id"]))
@@ -121,34 +121,32 @@ def _nodes(frame: Frame, data: LiveData, asked: str) -> bool | None:
                 ui.label("; ".join(row["reasons"])).classes("soft")
                 if frame.may_write and exact is not None:
                     button("Change", partial(ask_change, frame, row), label=f"Change {row['id']}")
-        if len(found) > MOST:
-            tag("li", f"and {len(found) - MOST:,} more").classes("soft")
+        if len(found) > MAX_NODES:
+            tag("li", f"and {len(found) - MAX_NODES:,} more").classes("soft")
     return exact is not None
 
 
-def _methods(frame: Frame, asked: str) -> bool:
-    """What the policies say of the method."""
+def _methods(frame: Frame, query: str) -> bool:
     policies = frame.context.policies
     known = {kind: policies.loaded(kind).policy for kind in policies.kinds()}
-    found = {kind: policy for kind, policy in known.items() if asked in policy.methods}
+    found = {kind: policy for kind, policy in known.items() if query in policy.methods}
     if not found:
         return False
-    with card(f"The method {asked}"), ui.element("ul").classes("found"):
+    with card(f"The method {query}"), ui.element("ul").classes("found"):
         for kind, policy in found.items():
             with ui.element("li").classes("row-of"):
-                word = "open" if is_open(policy, asked) else "closed"
+                word = "open" if is_open(policy, query) else "closed"
                 status_label(word)
-                link(f"in the policy of {kind}", f"{ROOT}/policy?kind={kind}&methods={asked}")
+                link(f"in the policy of {kind}", f"{ROOT}/policy?kind={kind}&methods={query}")
                 if word == "closed":
-                    let_through(frame, kind, "method-denied", asked, "")
+                    allow_link(frame, kind, "method-denied", query, "")
     return True
 
 
-def _clients(frame: Frame, data: LiveData, asked: str) -> bool:
-    """What the client does, why it is refused, and whether it is banned."""
+def _clients(frame: Frame, data: LiveData, query: str) -> bool:
     if data.tables is None:
         return False
-    account = counted(asked)
+    account = normalise_client(query)
     document = clients_document(*_only(account, data), top=MAX_TOP, by="requests")
     rows = document.clients
     ban = next((ban for ban in document.bans if ban.client == account), None)
@@ -170,7 +168,7 @@ def _clients(frame: Frame, data: LiveData, asked: str) -> bool:
 
 
 def _only(account: str, data: LiveData) -> tuple[Tables, Open | None, Recent]:
-    """What is known of one client. HAProxy may remember 100,000: no document has all of them."""
+    """Filter the data to one client. HAProxy may track 100,000, more than any document lists."""
     assert data.tables is not None
     its = tuple(client for client in data.tables.clients if client.client == account)
     open_ = (
@@ -182,20 +180,20 @@ def _only(account: str, data: LiveData) -> tuple[Tables, Open | None, Recent]:
 
 def _client(frame: Frame, row: ClientRow) -> None:
     use = row.recent
-    told = ""
+    message = ""
     if use is not None and use.rule is not None:
-        told = f"{use.reason or 'refused'} (rule {use.rule})"
+        message = f"{use.reason or 'refused'} (rule {use.rule})"
     facts(
         {
-            "Asks for": row.kind,
+            "Kind": row.kind,
             "Requests in 10 s": f"{row.rate_10s:,}",
             "Refused in the last minute": f"{row.refused:,}" + (f" of {use.requests:,}" if use else ""),
-            **({"It is told": told} if told else {}),
-            "Work for nodes in the last minute": f"{use.node_ms:,} ms" if use else "none",
+            **({"Refusal message": message} if message else {}),
+            "Node time in the last minute": f"{use.node_ms:,} ms" if use else "none",
         }
     )
     if use is not None and use.rule is not None:
         with ui.element("p").classes("row-of"):
-            let_through(frame, row.kind, use.rule, use.asked, row.client)
+            allow_link(frame, row.kind, use.rule, use.asked, row.client)
             if use.request:
-                link("Why, by its latest request", search_page(use.request))
+                link("Explain its latest request", search_page(use.request))

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from nodegate.common.model import Traffic
-from nodegate.common.model.lanes import LaneShape
+from nodegate.common.model.lanes import LaneConfig
 from nodegate.common.settings import PoolSettings
 from nodegate.haproxy.config.backend.affinity import affinity_lines, has_affinity
 from nodegate.nodes.kinds import adapters
@@ -22,7 +22,7 @@ def test_the_setting_decides_over_the_kind_and_another_balance_over_both() -> No
 
 
 def test_proof_of_work_goes_to_the_node_that_is_free() -> None:
-    shape = LaneShape(concurrency=1, queue_timeout=20.0)
+    shape = LaneConfig(concurrency=1, queue_timeout=20.0)
     assert ("balance", "hash", "var(txn.home)") in affinity_lines("sess.who", "main", "read", shape)
-    stateless = LaneShape(concurrency=1, queue_timeout=20.0, stateless=True)
+    stateless = LaneConfig(concurrency=1, queue_timeout=20.0, stateless=True)
     assert affinity_lines("sess.who", "main", "read", stateless) == (("balance", "leastconn"),)

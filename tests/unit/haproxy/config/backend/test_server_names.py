@@ -14,7 +14,7 @@ from nodegate.common.model import Traffic
 from nodegate.common.settings import Settings, default_id
 from nodegate.haproxy.config.backend import server_names
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.paths import Paths
 
@@ -26,7 +26,7 @@ def text_of(*pools: str, traffic: Traffic = BODY, **sections: Mapping[str, Any])
     """Without aliases, unless `gateway` says otherwise."""
     document = {"gateway": sections.get("gateway", {"node_alias": False})}
     settings = Settings.model_validate(document | {"pools": {name: sections.get(name, {}) for name in pools}})
-    return to_text(build(Gateway(settings, pools, dict.fromkeys(pools, traffic), PATHS)))
+    return to_text(build(GatewaySpec(settings, pools, dict.fromkeys(pools, traffic), PATHS)))
 
 
 def test_a_gateway_with_one_pool_looks_ids_up_by_name_alone() -> None:
@@ -117,7 +117,7 @@ def test_no_two_servers_share_an_id_and_who_runs_keeps_its_own(old: set[str], ne
     ids = server_names.server_ids(old | new, taken)
     assert running.items() <= ids.items()
     assert len(set(ids.values())) == len(ids)
-    assert all(0 < number <= server_names.HIGHEST for number in ids.values())
+    assert all(0 < number <= server_names.MAX_SERVER_ID for number in ids.values())
 
 
 def test_an_id_that_is_another_s_gives_way_to_the_next_free_one() -> None:
@@ -128,5 +128,7 @@ def test_an_id_that_is_another_s_gives_way_to_the_next_free_one() -> None:
 
 
 def test_after_the_highest_id_comes_the_first() -> None:
-    assert server_names.server_ids(["node-2655611"]) == {"node-2655611": server_names.HIGHEST}
-    assert server_names.server_ids(["node-2655611"], {server_names.HIGHEST: "another"}) == {"node-2655611": 1}
+    assert server_names.server_ids(["node-2655611"]) == {"node-2655611": server_names.MAX_SERVER_ID}
+    assert server_names.server_ids(["node-2655611"], {server_names.MAX_SERVER_ID: "another"}) == {
+        "node-2655611": 1
+    }

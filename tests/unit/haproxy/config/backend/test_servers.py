@@ -10,17 +10,17 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed, Unsafe
 from nodegate.common.model import Server, ServerState
 from nodegate.haproxy.config.backend.servers import (
-    Authorities,
+    CaBundle,
     Transport,
     address_of,
-    read_traits,
+    format_traits,
+    parse_traits,
     server_line,
     server_options,
-    traits,
 )
 
-PRIVATE = Transport(authorities=Authorities(file="/own.pem", private=True))
-PUBLIC = Transport(authorities=Authorities(file="/etc/ca.pem", private=False))
+PRIVATE = Transport(ca_bundle=CaBundle(file="/own.pem", private=True))
+PUBLIC = Transport(ca_bundle=CaBundle(file="/etc/ca.pem", private=False))
 
 
 def a_server(**more: Any) -> Server:
@@ -68,7 +68,7 @@ def test_an_address_is_enough_for_a_private_authority_but_not_for_a_public_one()
     assert "required" in server_options(a_server(tls=True), PRIVATE)
     with pytest.raises(Unsafe, match="has an IP address"):
         server_options(a_server(tls=True), PUBLIC)
-    with pytest.raises(Unsafe, match="no authorities"):
+    with pytest.raises(Unsafe, match="no CA bundle"):
         server_options(a_server(tls=True, sni="n.example"), Transport())
 
 
@@ -91,11 +91,11 @@ def test_a_server_name_cannot_leave_its_expression(sni: str) -> None:
 def test_traits_come_back_from_haproxy(tls: bool, verify: bool, sni: str | None) -> None:
     server = a_server(tls=tls, verify=verify, sni=sni)
     known = (True, verify, sni) if tls else (False, True, None)
-    assert read_traits(traits(server)) == (*known, None)
-    assert read_traits(traits(replace(server, host="n.example:1"))) == (*known, server.name)
+    assert parse_traits(format_traits(server)) == (*known, None)
+    assert parse_traits(format_traits(replace(server, host="n.example:1"))) == (*known, server.name)
 
 
 @pytest.mark.parametrize("word", ["", "cookie1", "verify/", "verify//", "plain/a/b/c", "plainer"])
 def test_a_cookie_that_is_not_ours_is_malformed(word: str) -> None:
     with pytest.raises(Malformed):
-        read_traits(word)
+        parse_traits(word)

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from nodegate.haproxy.config.firewall.history import NOTHING
+from nodegate.haproxy.config.firewall.history import NOT_FOUND
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from nodegate.haproxy.config.firewall.history import NOTHING
     ],
 )
 def test_a_body_that_says_so_is_recognised(body: str) -> None:
-    assert re.search(NOTHING, body)
+    assert re.search(NOT_FOUND, body)
 
 
 @pytest.mark.parametrize(
@@ -36,4 +36,4 @@ def test_a_body_that_says_so_is_recognised(body: str) -> None:
     ],
 )
 def test_one_that_has_something_passes(body: str) -> None:
-    assert not re.search(NOTHING, body)
+    assert not re.search(NOT_FOUND, body)

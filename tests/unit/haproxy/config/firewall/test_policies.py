@@ -9,12 +9,12 @@ import pytest
 
 from nodegate.haproxy.config.firewall.policies import (
     LIMITS,
-    LONGEST_POOL,
-    Guarded,
-    is_own,
+    MAX_POOL_CHARS,
+    GuardedPools,
+    is_pool_policy,
     limit,
-    own_name,
-    why_reload,
+    pool_policy_name,
+    reload_reason,
 )
 from support.guarded import guarded, policy
 
@@ -31,8 +31,8 @@ def test_the_lanes_of_a_pool_are_those_of_its_policy_unless_its_nodes_are_too_ma
 def test_answers_are_given_again_in_lanes_that_have_some_and_anywhere_in_a_crowded_pool() -> None:
     found = guarded(replace(IRI, cached=frozenset({"read"})), "main", "large", crowded=frozenset({"large"}))
     places = (("main", "read"), ("main", "write"), ("large", "write"), ("unknown", "read"))
-    assert [found.gives_again(*place) for place in places] == [True, False, True, False]
-    assert not guarded(replace(IRI, cached=frozenset()), "large", crowded=frozenset({"large"})).gives_again(
+    assert [found.is_cached(*place) for place in places] == [True, False, True, False]
+    assert not guarded(replace(IRI, cached=frozenset()), "large", crowded=frozenset({"large"})).is_cached(
         "large", "read"
     )
 
@@ -42,12 +42,12 @@ def test_the_bound_on_connections_is_that_of_the_most_generous_policy() -> None:
         return {**IRI.maps, LIMITS: {**IRI.maps[LIMITS], "connections": str(number)}}
 
     both = {"a": replace(IRI, name="a", maps=bound(9)), "b": replace(IRI, name="b", maps=bound(10))}
-    assert Guarded(names={"x": "a", "y": "b"}, policies=both).maps()[LIMITS]["connections"] == "10"
+    assert GuardedPools(names={"x": "a", "y": "b"}, policies=both).maps()[LIMITS]["connections"] == "10"
 
 
 def test_only_policies_of_some_pool_have_maps() -> None:
-    assert Guarded(policies={"iri": IRI}).maps() == {}
-    found = Guarded(names={"main": "evm"}, policies={"iri": IRI, "evm": EVM}).maps()
+    assert GuardedPools(policies={"iri": IRI}).maps() == {}
+    found = GuardedPools(names={"main": "evm"}, policies={"iri": IRI, "evm": EVM}).maps()
     assert "networks-evm" in found
     assert "networks-iri" not in found
 
@@ -56,33 +56,33 @@ def test_only_policies_of_some_pool_have_maps() -> None:
     ("change", "why"),
     [
         ({"lanes": {**IRI.lanes, "x": IRI.lanes["write"]}}, "the lanes of iri change: x"),
-        ({"lanes": {**IRI.lanes, "write": replace(IRI.lanes["write"], queue_timeout=77.0)}}, "the time to wait for a place"),
+        ({"lanes": {**IRI.lanes, "write": replace(IRI.lanes["write"], queue_timeout=77.0)}}, "the queue timeout of a lane"),
         ({"lanes": {**IRI.lanes, "write": replace(IRI.lanes["write"], once=not IRI.lanes["write"].once)}}, "idempotent"),
-        ({"buffer": 1}, "the largest head of a request changes for iri"),
+        ({"buffer": 1}, "the maximum header size changes for iri"),
         ({"subscriptions": True}, "iri gets its first subscriptions"),
         ({"cached": frozenset({"x"})}, "cached method"),
         ({"proxied": True}, "trusted proxy"),
-        ({"refused_units": 77}, "the shape of the gateway changes"),
+        ({"refused_units": 77}, "the static config changes"),
     ],
 )  # fmt: skip
 def test_a_reload_says_what_no_running_haproxy_can_take_on(change: dict[str, Any], why: str) -> None:
-    found = why_reload(guarded(IRI), guarded(replace(IRI, **change)))
+    found = reload_reason(guarded(IRI), guarded(replace(IRI, **change)))
     assert why in found
     assert ";" not in found
 
 
 def test_a_first_policy_is_a_reason_for_a_reload() -> None:
-    assert why_reload(Guarded(), guarded(IRI)) == "iri had no policy so far"
+    assert reload_reason(GuardedPools(), guarded(IRI)) == "iri had no policy before"
 
 
 def test_a_policy_of_a_pool_s_own_has_a_name_that_is_short_and_no_other_pool_s() -> None:
-    assert own_name("iri", "main") == "iri:main"
-    assert own_name("iri", "p" * LONGEST_POOL) == f"iri:{'p' * LONGEST_POOL}"
-    long = [own_name("iri", "p" * LONGEST_POOL + end) for end in "ab"]
-    assert {len(name) for name in long} == {len("iri:") + LONGEST_POOL}
+    assert pool_policy_name("iri", "main") == "iri:main"
+    assert pool_policy_name("iri", "p" * MAX_POOL_CHARS) == f"iri:{'p' * MAX_POOL_CHARS}"
+    long = [pool_policy_name("iri", "p" * MAX_POOL_CHARS + end) for end in "ab"]
+    assert {len(name) for name in long} == {len("iri:") + MAX_POOL_CHARS}
     assert len(set(long)) == 2
-    assert is_own(long[0])
-    assert not is_own("iri")
+    assert is_pool_policy(long[0])
+    assert not is_pool_policy("iri")
 
 
 def test_a_limit_is_read_less_what_is_spent_of_it() -> None:

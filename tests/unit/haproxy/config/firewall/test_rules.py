@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from nodegate.common.model.lanes import LaneShape
+from nodegate.common.model.lanes import LaneConfig
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall import cache, counters, history, refusals, rules, tokens
-from nodegate.haproxy.config.firewall.policies import WHOLE_REQUEST, Guarded
-from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, GuardedPools
+from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
 from support.guarded import gateway, guarded, policy
 
 IRI, EVM = policy("iri"), policy("evm")
 ONE = gateway(guarded(IRI))
-TWO = gateway(Guarded(names={"a": "iri", "b": "evm"}, policies={"iri": IRI, "evm": EVM}))
-SHARED = Sharing(me="a", listen="127.0.0.1:1", others=(OtherGateway(name="b", place="127.0.0.1:2"),))
+TWO = gateway(GuardedPools(names={"a": "iri", "b": "evm"}, policies={"iri": IRI, "evm": EVM}))
+SHARED = Sharing(me="a", listen="127.0.0.1:1", others=(PeerGateway(name="b", address="127.0.0.1:2"),))
 
 
 def text(lines: Iterable[Words]) -> str:
@@ -25,7 +25,7 @@ def text(lines: Iterable[Words]) -> str:
 
 
 def test_a_gateway_without_policies_has_none_of_their_rules() -> None:
-    without = to_text(build(gateway(Guarded(policies={"iri": IRI}))))
+    without = to_text(build(gateway(GuardedPools(policies={"iri": IRI}))))
     for word in (
         "guard-",
         ",lua.",
@@ -64,32 +64,32 @@ def test_requests_cost_their_account_where_they_are_answered_first() -> None:
     assert "sc-add-gpc" not in text(rules.lane_lines(IRI, "upgrade"))
     assert "set-timeout" in text(rules.lane_lines(IRI, "upgrade"))
     assert text(rules.lane_lines(IRI, "history")) == text(rules.lane_lines(None, "read")) == ""
-    assert rules.repeatable("history") == ()
-    assert len(rules.repeatable("read")) == 1
+    assert rules.retry_conditions("history") == ()
+    assert len(rules.retry_conditions("read")) == 1
 
 
 def test_old_reads_are_asked_for_again_in_lanes_that_have_some() -> None:
-    historic = LaneShape(concurrency=None, queue_timeout=None, historic=("read",))
+    historic = LaneConfig(concurrency=None, queue_timeout=None, historic=("read",))
     found = guarded(
         replace(IRI, lanes={"read": historic, "write": replace(historic, historic=()), "history": historic})
     )
-    assert history.is_there(found)
-    assert not history.is_there(guarded(replace(IRI, lanes={"read": historic})))
+    assert history.is_enabled(found)
+    assert not history.is_enabled(guarded(replace(IRI, lanes={"read": historic})))
     lines = text(history.retry_lines(gateway(found), "main", "read"))
-    assert f"lua.nodegate_history /state/haproxy/history.sock main {WHOLE_REQUEST}" in lines
+    assert f"lua.nodegate_history /state/haproxy/history.sock main {MAX_BUFFERED_BYTES}" in lines
     for lane in ("write", "unknown"):
         assert history.retry_lines(gateway(found), "main", lane) == ()
 
 
 def test_a_request_with_a_token_has_a_lane_that_asks_its_issuer_alone() -> None:
-    issuer = LaneShape(concurrency=None, queue_timeout=None)
-    assert tokens.are_there(guarded(replace(IRI, lanes={"issuer": issuer})))
-    assert not tokens.are_there(ONE.guarded)
+    issuer = LaneConfig(concurrency=None, queue_timeout=None)
+    assert tokens.is_enabled(guarded(replace(IRI, lanes={"issuer": issuer})))
+    assert not tokens.is_enabled(ONE.guarded)
     assert tokens.server_lines("read") == ()
     assert "use-server %[var(txn.issuer)]" in text(tokens.server_lines("issuer"))
 
 
-def all_rules(found: Guarded) -> str:
+def all_rules(found: GuardedPools) -> str:
     return text(request_rules(gateway(found), speaks_grpc=False))
 
 
@@ -112,7 +112,7 @@ def test_a_clients_key_reaches_the_gateways_own_service_and_no_node() -> None:
 
 
 def test_rates_are_added_up_over_gateways_that_share_limits() -> None:
-    alone, shared = text(rules.rate_lines(Sharing())), text(rules.rate_lines(SHARED))
+    alone, shared = text(rules.rate_limit_lines(Sharing())), text(rules.rate_limit_lines(SHARED))
     assert "table_gpc0_rate(st_rates)" not in alone
     assert shared.count("table_gpc0_rate(st_rates)") == shared.count("table_gpc1_rate(st_rates)") == 2
 
@@ -129,10 +129,10 @@ def test_answers_are_looked_for_where_some_are_kept() -> None:
 
 def test_a_lane_keeps_answers_only_if_it_has_some_and_remembers_nodes_whose_clients_stay() -> None:
     found = gateway(guarded(replace(EVM, cached=frozenset({"read"}))))
-    assert cache.keep_lines(found, "main", "write", affine=False) == ()
-    assert cache.keep_lines(found, "unknown", "read", affine=False) == ()
+    assert cache.cache_store_lines(found, "main", "write", sticky=False) == ()
+    assert cache.cache_store_lines(found, "unknown", "read", sticky=False) == ()
     for affine in (True, False):
-        assert ("srv_id" in text(cache.keep_lines(found, "main", "read", affine=affine))) is affine
+        assert ("srv_id" in text(cache.cache_store_lines(found, "main", "read", sticky=affine))) is affine
 
 
 def test_who_is_refused_for_a_while_is_told_when_to_come_back() -> None:

@@ -9,16 +9,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.haproxy.config.firewall.sharing import (
-    MARK,
-    OtherGateway,
+    SUFFIX_SEPARATOR,
+    PeerGateway,
     Sharing,
-    mark,
-    name_line,
+    key_suffix,
+    localpeer_line,
     own_key,
     sections,
     spent_elsewhere,
+    strip_suffix,
     table_words,
-    unmarked,
 )
 from nodegate.haproxy.config.language.syntax import Config, split_servers, to_text
 
@@ -27,7 +27,7 @@ ALONE = Sharing()
 TWO = Sharing(
     me="b",
     listen="10.0.0.2:7",
-    others=(OtherGateway(name="c", place="10.0.0.3:7"), OtherGateway(name="a", place="10.0.0.1:7")),
+    others=(PeerGateway(name="c", address="10.0.0.3:7"), PeerGateway(name="a", address="10.0.0.1:7")),
 )
 
 
@@ -40,7 +40,7 @@ def test_a_lone_gateway_tells_its_successor_alone_and_has_plain_keys() -> None:
         "successor",
         (("bind", "/s/peers.sock", "mode", "600"), ("server", "gateway")),
     )
-    assert name_line(ALONE) == ("localpeer", "gateway")
+    assert localpeer_line(ALONE) == ("localpeer", "gateway")
     assert [table_words(ALONE, shared=shared) for shared in (True, False)] == [("peers", "successor")] * 2
     assert own_key("var(txn.account)", ALONE) == "var(txn.account)"
     assert list(spent_elsewhere("x", "y", ALONE)) == []
@@ -57,17 +57,17 @@ def test_the_section_does_not_depend_on_the_order_in_which_gateways_were_heard_o
         ("server", "a", "10.0.0.1:7"),
         ("server", "c", "10.0.0.3:7"),
     )
-    assert name_line(TWO) == ("localpeer", "b")
+    assert localpeer_line(TWO) == ("localpeer", "b")
 
 
 def test_a_gateway_is_never_its_own_remote_peer() -> None:
-    alone = Sharing(me="a", listen="10.0.0.1:7", others=(OtherGateway(name="a", place="10.0.0.9:7"),))
+    alone = Sharing(me="a", listen="10.0.0.1:7", others=(PeerGateway(name="a", address="10.0.0.9:7"),))
     _, section = sections(alone, SOCKET)
     assert section.lines == (("bind", "10.0.0.1:7"), ("server", "a"))
 
 
 def test_with_certificates_both_sides_must_show_one() -> None:
-    secured = Sharing(me="a", listen="10.0.0.1:7", certificate="c.pem", authority="ca.pem")
+    secured = Sharing(me="a", listen="10.0.0.1:7", certificate="c.pem", ca_file="ca.pem")
     _, section = sections(secured, SOCKET)
     required = ("ssl", "crt", "c.pem", "ca-file", "ca.pem", "verify", "required")
     assert section.lines[:2] == (("bind", "10.0.0.1:7", *required), ("default-server", *required))
@@ -83,26 +83,28 @@ def test_peers_stay_in_the_file_when_servers_are_taken_out_of_it() -> None:
 def test_what_others_spent_is_added_for_each_of_them() -> None:
     lines = list(spent_elsewhere("var(txn.account)", "table_gpc_rate(0,t)", TWO, "{", "x", "}"))
     assert [line[2] for line in lines] == [
-        f"var(txn.account),concat({mark(name)}),table_gpc_rate(0,t),add(txn.spent)" for name in ("c", "a")
+        f"var(txn.account),concat({key_suffix(name)}),table_gpc_rate(0,t),add(txn.spent)"
+        for name in ("c", "a")
     ]
     assert all(line[3:] == ("if", "{", "x", "}") for line in lines)
 
 
 def test_with_bans_only_keys_are_plain_and_nothing_is_added() -> None:
     bans = Sharing(me="b", listen="10.0.0.2:7", others=TWO.others, limits=False)
-    assert (bans.marks, bans.own_mark) == ((), "")
+    assert (bans.peer_suffixes, bans.own_suffix) == ((), "")
     assert table_words(bans, shared=True) == ("peers", "gateways")
     assert table_words(bans, shared=False) == ("peers", "successor")
 
 
 @given(
-    name=NAMES, account=st.text(st.characters(min_codepoint=33, max_codepoint=126, exclude_characters=MARK))
+    name=NAMES,
+    account=st.text(st.characters(min_codepoint=33, max_codepoint=126, exclude_characters=SUFFIX_SEPARATOR)),
 )
 @settings(max_examples=100)
 def test_a_mark_can_be_taken_off_again(name: str, account: str) -> None:
-    assert unmarked(account + mark(name)) == account
+    assert strip_suffix(account + key_suffix(name)) == account
 
 
 @pytest.mark.parametrize("other", ["gw-2", "gw-1.", "GW-1"])
 def test_names_that_are_alike_have_different_marks(other: str) -> None:
-    assert mark("gw-1") != mark(other)
+    assert key_suffix("gw-1") != key_suffix(other)

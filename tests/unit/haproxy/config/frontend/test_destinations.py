@@ -5,19 +5,21 @@ from __future__ import annotations
 from pathlib import Path
 
 from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.paths import Paths
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 
 
 def test_lanes_of_the_only_pool_are_looked_for_by_name_those_that_take_the_most_first() -> None:
-    guarded = Guarded(names={"main": "evm"}, policies={"evm": enforce(load_policy("evm").policy)})
+    guarded = GuardedPools(names={"main": "evm"}, policies={"evm": compile_policy(load_policy("evm").policy)})
     traffic = {"main": adapters()["evm"].traffic}
-    config = build(Gateway(Settings(), ("main",), traffic, Paths(directory=Path("/state/haproxy")), guarded))
+    config = build(
+        GatewaySpec(Settings(), ("main",), traffic, Paths(directory=Path("/state/haproxy")), guarded)
+    )
     places = [line[1] for line in config.frontends[0].lines if line[0] == "use_backend"]
     named = [place for place in places if str(place).startswith("pool_main") and "%" not in str(place)]
     lanes = ("eth_sendRawTransactionSync", "write", "eth_getLogs", "heavy")

@@ -6,8 +6,8 @@ import pytest
 
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.frontend import acme
-from nodegate.haproxy.config.frontend.registration import BACKEND, backends, frontend_lines, meant
-from nodegate.haproxy.protocol.reports import read_servers
+from nodegate.haproxy.config.frontend.registration import BACKEND, backends, frontend_lines, matches
+from nodegate.haproxy.protocol.reports import parse_servers
 
 
 def portal(**table: object) -> Settings:
@@ -28,7 +28,7 @@ def test_the_path_and_all_below_it_lead_to_the_page_and_nothing_that_only_begins
     listen: str, place: str
 ) -> None:
     settings = portal(listen=listen, path="/join")
-    assert " ".join(meant(settings)) == "{ path /join } or { path_beg /join/ }"
+    assert " ".join(matches(settings)) == "{ path /join } or { path_beg /join/ }"
     [backend] = backends(settings)
     assert place in backend.lines[-1]
     # No line of `server`: those of a backend are nodes, which come and go.
@@ -56,4 +56,4 @@ def test_what_nodegate_answers_by_itself_is_no_node_for_the_planner(backend: str
         "# pxname,svname,type,scur,slim,stot,econ,eresp,wredis,bck,cookie,\n"
         f"{backend},page1,2,0,100,7,0,0,0,0,,\npool_main,n1,2,0,100,7,0,0,0,0,plain,\n"
     )
-    assert list(read_servers(states, stat)[0]) == [("pool_main", "n1")]
+    assert list(parse_servers(states, stat)[0]) == [("pool_main", "n1")]

@@ -6,16 +6,16 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Unsafe
 from nodegate.haproxy.config.language.syntax import (
-    KEEP,
+    CACHE_STORE,
     MAX_WORDS,
     Backend,
     Config,
     Frontend,
+    hash_config,
     insert_servers,
     line_text,
     literal,
     quote,
-    skeleton_digest,
     split_servers,
     to_text,
     words,
@@ -76,7 +76,7 @@ def test_any_text_is_refused_or_exactly_one_word(texts: list[str]) -> None:
 
 
 def test_only_the_guards_own_samples_are_expanded() -> None:
-    assert line_text(words("set", KEEP)) == '    set "${NODEGATE_KEEP-lua.nodegate_keep}"'
+    assert line_text(words("set", CACHE_STORE)) == '    set "${NODEGATE_KEEP-lua.nodegate_keep}"'
     assert line_text(words("set", "${NODEGATE_KEEP}")) == "    set '${NODEGATE_KEEP}'"
 
 
@@ -151,13 +151,13 @@ def test_the_digest_changes_with_any_directive() -> None:
         process=CONFIG.process, defaults=(words("mode", "tcp"),),
         frontends=CONFIG.frontends, backends=CONFIG.backends,
     )  # fmt: skip
-    assert skeleton_digest(CONFIG) == skeleton_digest(CONFIG)
-    assert skeleton_digest(other) != skeleton_digest(CONFIG)
+    assert hash_config(CONFIG) == hash_config(CONFIG)
+    assert hash_config(other) != hash_config(CONFIG)
 
 
 def test_a_text_that_looks_like_a_variable_is_not_that_variable_and_stays_text() -> None:
-    typed = str(KEEP)
-    assert KEEP == KEEP  # noqa: PLR0124
-    assert not KEEP != KEEP  # noqa: PLR0124, SIM202
-    assert typed != KEEP
+    typed = str(CACHE_STORE)
+    assert CACHE_STORE == CACHE_STORE  # noqa: PLR0124
+    assert not CACHE_STORE != CACHE_STORE  # noqa: PLR0124, SIM202
+    assert typed != CACHE_STORE
     assert haproxy_words(line_text(words("a", typed))) == ["a", typed]

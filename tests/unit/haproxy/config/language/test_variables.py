@@ -9,13 +9,13 @@ from pathlib import Path
 
 from nodegate.common.documents import parse
 from nodegate.common.model import Traffic
-from nodegate.common.routes import PlacedRoute, Redirect, Treatment, Variant
+from nodegate.common.routes import PlacedRoute, Redirect, RouteActions, Variant
 from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.firewall.sharing import OtherGateway, Sharing
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import Paths
@@ -27,8 +27,8 @@ PATHS = Paths(directory=Path("/state/haproxy"))
 NAME = re.compile(r"\b(?:txn|sess)\.(?!conn_retries\b)[a-z_0-9]+")  # that one is HAProxy's own
 
 ROUTES = (
-    PlacedRoute(host="a.example:81", path="/", variants=(Variant(pool="web", treatment=Treatment(strip="/x", allow=("10.0.0.0/8",), auth="staff")),)),
-    PlacedRoute(host="", path="/r", variants=(Variant(pool="web", treatment=Treatment(redirect=Redirect(code=301, url="https://$host/$path"))),)),
+    PlacedRoute(host="a.example:81", path="/", variants=(Variant(pool="web", treatment=RouteActions(strip="/x", allow=("10.0.0.0/8",), auth="staff")),)),
+    PlacedRoute(host="", path="/r", variants=(Variant(pool="web", treatment=RouteActions(redirect=Redirect(code=301, url="https://$host/$path"))),)),
     PlacedRoute(host="", path="/s", variants=(Variant(pool="web", share=0.5), Variant(pool="web2", share=0.5))),
 )  # fmt: skip
 
@@ -37,41 +37,48 @@ def configurations() -> Iterator[str]:
     """Gateways that have all parts between them."""
     kinds = adapters()
     behind = parse('kind = "evm"\n[client]\ntrusted_proxies = ["10.0.0.0/8"]\n', file="x")
-    policies = {"iri": enforce(load_policy("iri").policy), "evm": enforce(load_policy("evm", behind).policy)}
+    policies = {
+        "iri": compile_policy(load_policy("iri").policy),
+        "evm": compile_policy(load_policy("evm", behind).policy),
+    }
     managed = parse('kind = "hornet"\n[methods.peers]\ndeny = false\n', file="x")
-    policies["hornet"] = enforce(load_policy("hornet", managed).policy)
+    policies["hornet"] = compile_policy(load_policy("hornet", managed).policy)
     one = Settings.model_validate({"gateway": {"log_bodies": 100, "health": "127.0.0.1:1"}})
     traffic = {"main": kinds["iri"].traffic}
     yield to_text(
-        build(Gateway(one, ("main",), traffic, PATHS, Guarded(names={"main": "iri"}, policies=policies)))
+        build(
+            GatewaySpec(
+                one, ("main",), traffic, PATHS, GuardedPools(names={"main": "iri"}, policies=policies)
+            )
+        )
     )
-    yield to_text(build(Gateway(one, ("main",), traffic, PATHS)))
-    several = Sharing(me="a", listen="127.0.0.1:1", others=(OtherGateway(name="b", place="127.0.0.1:2"),))
+    yield to_text(build(GatewaySpec(one, ("main",), traffic, PATHS)))
+    several = Sharing(me="a", listen="127.0.0.1:1", others=(PeerGateway(name="b", address="127.0.0.1:2"),))
     yield to_text(
         build(
-            Gateway(
+            GatewaySpec(
                 one,
                 ("main",),
                 traffic,
                 PATHS,
-                Guarded(names={"main": "iri"}, policies=policies, sharing=several),
+                GuardedPools(names={"main": "iri"}, policies=policies, sharing=several),
             )
         )
     )
-    rest = Guarded(names={"main": "hornet"}, policies=policies)
-    yield to_text(build(Gateway(one, ("main",), {"main": kinds["hornet"].traffic}, PATHS, rest)))
-    policies["rebased-grpc"] = enforce(load_policy("rebased-grpc").policy)
-    calls = Guarded(names={"main": "rebased-grpc"}, policies=policies)
+    rest = GuardedPools(names={"main": "hornet"}, policies=policies)
+    yield to_text(build(GatewaySpec(one, ("main",), {"main": kinds["hornet"].traffic}, PATHS, rest)))
+    policies["rebased-grpc"] = compile_policy(load_policy("rebased-grpc").policy)
+    calls = GuardedPools(names={"main": "rebased-grpc"}, policies=policies)
     yield to_text(
-        build(Gateway(Settings(), ("main",), {"main": kinds["rebased-grpc"].traffic}, PATHS, calls))
+        build(GatewaySpec(Settings(), ("main",), {"main": kinds["rebased-grpc"].traffic}, PATHS, calls))
     )
     many = Settings.model_validate(
         {"fabio": {"trusted_proxies": ["10.0.0.0/8"], "auth": {"staff": {"file": "/users"}}}}
     )
-    guarded = Guarded(names={"evm": "evm", "main": "iri"}, policies=policies)
+    guarded = GuardedPools(names={"evm": "evm", "main": "iri"}, policies=policies)
     traffic = {"main": kinds["iri"].traffic, "evm": kinds["evm"].traffic, "web": Traffic()}
     services = services_of(ROUTES, many, (("staff", (("anna", "$5$x$y"),)),))
-    yield to_text(build(Gateway(many, tuple(traffic), traffic, PATHS, guarded, services)))
+    yield to_text(build(GatewaySpec(many, tuple(traffic), traffic, PATHS, guarded, services)))
 
 
 def programs() -> Iterator[str]:

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.model import Answer, Seconds, Traffic
-from nodegate.common.model.runtime_maps import way
+from nodegate.common.model.runtime_maps import transport_name
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.providers.quotas import calls_of, has_enough, request_lines
+from nodegate.haproxy.config.providers.quotas import calls_of, is_throttled, request_lines
 from nodegate.haproxy.config.providers.rewriting import BACKEND, backends
 
 
@@ -34,9 +34,9 @@ def test_each_way_to_a_node_checks_its_certificate_as_the_settings_say(
     paths = Paths(directory=Path("/state"), ca_bundle=Path("/etc/ca.pem"))
     made = {
         each.name: each.lines[-1]
-        for each in backends(Gateway(settings, (), {"main": Traffic(http2=http2)}, paths))
+        for each in backends(GatewaySpec(settings, (), {"main": Traffic(http2=http2)}, paths))
     }
-    line = " ".join(made[BACKEND + way(tls=tls, verify=verify, pool=pool, http2=http2)])
+    line = " ".join(made[BACKEND + transport_name(tls=tls, verify=verify, pool=pool, http2=http2)])
     assert (words or "0.0.0.0:0") in line
     assert ("ssl" in line) is tls
     assert ("h2" in line) is http2
@@ -56,13 +56,13 @@ def test_each_way_to_a_node_checks_its_certificate_as_the_settings_say(
 def test_a_provider_has_enough_when_it_says_so_and_not_of_one_call_alone(
     status: int, body: bytes, enough: bool
 ) -> None:
-    assert has_enough(Answer(status=status, body=body, duration=Seconds(0.1))) is enough
+    assert is_throttled(Answer(status=status, body=body, duration=Seconds(0.1))) is enough
 
 
 def test_what_a_provider_grants_is_compared_as_numbers() -> None:
     compared = [
         word
-        for line in request_lines("terms", programs=True)
+        for line in request_lines("terms", has_lua=True)
         for word in " ".join(line).split()
         if "txn.terms" in word and "field(" in word
     ]

@@ -6,10 +6,10 @@ from pathlib import Path
 
 from nodegate.common.model import Traffic
 from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import enforce
+from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Config, to_text
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.grpc import relay_lines
@@ -20,9 +20,13 @@ PATHS = Paths(directory=Path("/state/haproxy"))
 
 
 def built(*kinds: str, guarded: bool = True) -> Config:
-    policies = {kind: enforce(load_policy(kind).policy) for kind in kinds}
-    names = Guarded(names={kind: kind for kind in kinds}, policies=policies) if guarded else Guarded()
-    return build(Gateway(Settings(), kinds, {kind: adapters()[kind].traffic for kind in kinds}, PATHS, names))
+    policies = {kind: compile_policy(load_policy(kind).policy) for kind in kinds}
+    names = (
+        GuardedPools(names={kind: kind for kind in kinds}, policies=policies) if guarded else GuardedPools()
+    )
+    return build(
+        GatewaySpec(Settings(), kinds, {kind: adapters()[kind].traffic for kind in kinds}, PATHS, names)
+    )
 
 
 def test_other_gateways_know_nothing_of_grpc() -> None:
@@ -67,7 +71,7 @@ def test_a_pool_without_a_policy_has_streams_and_browsers_too() -> None:
 def test_the_service_is_told_which_calls_stay_open_if_any_do() -> None:
     def handed(*lasting: str) -> list[str]:
         traffic = Traffic(grpc=True, lasting=frozenset(lasting))
-        lines = relay_lines(Gateway(Settings(), ("a",), {"a": traffic}, PATHS))
+        lines = relay_lines(GatewaySpec(Settings(), ("a",), {"a": traffic}, PATHS))
         return [line[2] for line in lines if line[1] == "set-var(txn.grpc)"]
 
     assert handed() == ["str(call)"]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes import access
@@ -27,7 +27,7 @@ def test_only_these_users_are_in_it_and_nothing_in_a_name_is_code() -> None:
 def test_it_is_loaded_only_where_there_are_such_passwords(tmp_path: Path) -> None:
     def config(secret: str) -> str:
         services = services_of((), Settings(), (("staff", (("anna", secret),)),))
-        return to_text(build(Gateway(Settings(), (), {}, Paths(directory=tmp_path), services=services)))
+        return to_text(build(GatewaySpec(Settings(), (), {}, Paths(directory=tmp_path), services=services)))
 
     assert "secret-apr1-" not in config("$6$a$b")
     assert "user anna password" in config("$6$a$b")

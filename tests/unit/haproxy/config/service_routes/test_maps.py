@@ -9,17 +9,17 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.routes import PlacedRoute, Redirect, Treatment, Variant
+from nodegate.common.routes import PlacedRoute, Redirect, RouteActions, Variant
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.firewall.policies import Guarded
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.maps import route_entries
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes.maps import (
-    LOT_SIZE,
-    LOTS,
+    BUCKET_COUNT,
+    BUCKETS,
     SERVICE_GLOBS,
     SERVICES,
     access_entries,
@@ -32,14 +32,14 @@ from support.fabio_lookup import lookup
 
 def route(place: str, pool: str, **treatment: Any) -> PlacedRoute:
     slash = place.index("/")
-    how = Treatment(**treatment)
+    how = RouteActions(**treatment)
     return PlacedRoute(host=place[:slash], path=place[slash:], variants=(Variant(pool=pool, treatment=how),))
 
 
 def by_maps(routes: list[PlacedRoute], host: str, path: str, settings: Settings) -> str | None:
     """What HAProxy's lookups give: the longest prefix, then the first expression, then the path alone."""
     services = services_of(routes, settings)
-    maps = maps_of(services, Guarded())
+    maps = maps_of(services, GuardedPools())
     plain, globs = maps.get(SERVICES, {}), maps.get(SERVICE_GLOBS, {})
 
     def longest(place: str) -> str | None:
@@ -84,7 +84,7 @@ def test_the_maps_lead_where_the_reference_leads(
 
 def test_nothing_of_it_stands_in_the_configuration_without_services(tmp_path: Path) -> None:
     paths = Paths(directory=tmp_path)
-    without = to_text(build(Gateway(Settings(), (), {}, paths)))
+    without = to_text(build(GatewaySpec(Settings(), (), {}, paths)))
     assert "services" not in without
     assert "normalize-uri" not in without
     assert "experimental" not in without
@@ -93,7 +93,9 @@ def test_nothing_of_it_stands_in_the_configuration_without_services(tmp_path: Pa
 def test_options_that_no_route_uses_cost_nothing(tmp_path: Path) -> None:
     document, paths = Settings(), Paths(directory=tmp_path)
     plain = to_text(
-        build(Gateway(document, ("p",), {}, paths, services=services_of([route("a.com/", "p")], document)))
+        build(
+            GatewaySpec(document, ("p",), {}, paths, services=services_of([route("a.com/", "p")], document))
+        )
     )
     for word in ("treatments", "strips", "route_access", "lots", "service_globs", "redirect", "userlist"):
         assert word not in plain
@@ -103,7 +105,7 @@ def test_options_that_no_route_uses_cost_nothing(tmp_path: Path) -> None:
 def test_pools_of_services_have_their_own_routes_only_and_main_takes_the_rest() -> None:
     document = Settings.model_validate({"pools": {"fixed": {"paths": ["/f"]}}})
     services = services_of([route("a.com/", "web")], document)
-    gateway = Gateway(
+    gateway = GatewaySpec(
         document, ("web", "main", "plain"), {}, Paths(directory=Path("/state")), services=services
     )
     assert route_entries(gateway) == {
@@ -113,11 +115,11 @@ def test_pools_of_services_have_their_own_routes_only_and_main_takes_the_rest() 
 
 def test_lots_are_drawn_in_proportion() -> None:
     shared = PlacedRoute(
-        host="", path="/", variants=(Variant(pool="a", share=0.1), Variant(pool="b", share=0.9, treatment=Treatment(strip="/x")))
+        host="", path="/", variants=(Variant(pool="a", share=0.1), Variant(pool="b", share=0.9, treatment=RouteActions(strip="/x")))
     )  # fmt: skip
-    lots = list(maps_of(services_of([shared], Settings()), Guarded())[LOTS].values())
-    assert len(lots) == LOT_SIZE
-    assert lots.count("a/0") == LOT_SIZE // 10
+    lots = list(maps_of(services_of([shared], Settings()), GuardedPools())[BUCKETS].values())
+    assert len(lots) == BUCKET_COUNT
+    assert lots.count("a/0") == BUCKET_COUNT // 10
 
 
 def test_a_pattern_of_a_redirect_in_pieces() -> None:
@@ -129,10 +131,10 @@ def test_a_pattern_of_a_redirect_in_pieces() -> None:
 
 def test_an_address_is_found_in_the_smallest_network_that_any_list_knows() -> None:
     lists = {
-        "wide": Treatment(allow=("10.0.0.0/8",)),
-        "narrow": Treatment(deny=("10.1.0.0/16", "::1/128")),
-        "shut": Treatment(closed="why", allow=("1.1.1.1/32",)),
-        "none": Treatment(strip="/x"),
+        "wide": RouteActions(allow=("10.0.0.0/8",)),
+        "narrow": RouteActions(deny=("10.1.0.0/16", "::1/128")),
+        "shut": RouteActions(closed="why", allow=("1.1.1.1/32",)),
+        "none": RouteActions(strip="/x"),
     }
     networks, access = access_entries(lists)
     assert set(networks) == {"10.0.0.0/8", "10.1.0.0/16", "::1/128"}
@@ -141,10 +143,10 @@ def test_an_address_is_found_in_the_smallest_network_that_any_list_knows() -> No
 
 
 def test_a_treatment_is_named_by_what_it_does() -> None:
-    assert Treatment().id == ""
-    assert Treatment(strip="/a").id == Treatment(strip="/a").id != Treatment(prepend="/a").id
+    assert RouteActions().id == ""
+    assert RouteActions(strip="/a").id == RouteActions(strip="/a").id != RouteActions(prepend="/a").id
     one, two = (
-        Treatment(redirect=Redirect(code=301, url="/a")),
-        Treatment(redirect=Redirect(code=302, url="/a")),
+        RouteActions(redirect=Redirect(code=301, url="/a")),
+        RouteActions(redirect=Redirect(code=302, url="/a")),
     )
     assert one.id != two.id

@@ -7,27 +7,27 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.routes import PlacedRoute, Redirect, Treatment, Variant
+from nodegate.common.routes import PlacedRoute, Redirect, RouteActions, Variant
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.gateway import Gateway
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes.maps import services_of
 
-PLAIN = PlacedRoute(host="a.com", path="/", variants=(Variant(pool="web", treatment=Treatment()),))
+PLAIN = PlacedRoute(host="a.com", path="/", variants=(Variant(pool="web", treatment=RouteActions()),))
 SHARED = PlacedRoute(host="a.com", path="/", variants=(*PLAIN.variants, *PLAIN.variants))
 
 
 def treated(**treatment: Any) -> PlacedRoute:
-    how = Treatment(**treatment)
+    how = RouteActions(**treatment)
     return PlacedRoute(host="a.com", path="/", variants=(Variant(pool="web", treatment=how),))
 
 
 def text_of(*routes: PlacedRoute, **document: Any) -> str:
     settings = Settings.model_validate(document)
     paths = Paths(directory=Path("/state/haproxy"))
-    return to_text(build(Gateway(settings, ["web"], {}, paths, services=services_of(routes, settings))))
+    return to_text(build(GatewaySpec(settings, ["web"], {}, paths, services=services_of(routes, settings))))
 
 
 @pytest.mark.parametrize(

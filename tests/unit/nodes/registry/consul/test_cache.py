@@ -21,12 +21,12 @@ from nodegate.nodes.registry.consul.cache import (
     read_cache,
     write_cache,
 )
-from nodegate.nodes.registry.consul.records import Store
+from nodegate.nodes.registry.consul.records import StoreIdentity
 from support import until
 
 CHECK = Check(id="c", name="c", status="passing", service_id="a")
 MEMORY = CachedInventory(
-    store=Store(id="s", after="r", confirmed="x"), index=42, read_at=Instant(1e9),
+    store=StoreIdentity(id="s", after="r", confirmed="x"), index=42, read_at=Instant(1e9),
     entries={"nodegate/nodes/ü": Entry(key="nodegate/nodes/ü", value=b"\x00\xff", version=7)},
     instances=(Instance(service="s", id="a", node="n", address="::1", port=1, tags=("t",), meta={"k": "v"}, checks=(CHECK,)),),
     lost=frozenset({"nodegate/nodes/ü"}), lost_instances=frozenset({("n", "a")}), origin=("http://127.0.0.1:8500",),
@@ -51,7 +51,7 @@ def test_a_file_of_a_release_that_knew_no_losses_is_understood(tmp_path: Path) -
     file.write_text(json.dumps(document))
     found = read_cache(file)
     assert found is not None
-    assert (found.store, found.lost, found.entries) == (Store(id="s"), frozenset(), MEMORY.entries)
+    assert (found.store, found.lost, found.entries) == (StoreIdentity(id="s"), frozenset(), MEMORY.entries)
 
 
 def test_its_time_is_that_of_the_last_read_that_confirmed_it(tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ def test_no_file_is_no_memory(tmp_path: Path) -> None:
 
 
 def test_a_place_where_nothing_can_be_written_is_said(tmp_path: Path) -> None:
-    with pytest.raises(Unavailable, match="cannot be kept"):
+    with pytest.raises(Unavailable, match="cannot cache the inventory"):
         write_cache(tmp_path / "missing" / "inventory.json", MEMORY)
     assert os.listdir(tmp_path) == []
 
@@ -110,7 +110,7 @@ class Clock:
 
 
 async def kept(keeper: CacheWriter, *, same: bool) -> None:
-    keeper.keep(lambda: MEMORY, same=same)
+    keeper.update(lambda: MEMORY, unchanged=same)
     await keeper.finish()
 
 
@@ -125,7 +125,7 @@ async def test_changes_that_follow_each_other_are_written_once_and_the_last_one_
         return replace(MEMORY, index=index)
 
     for index in (1, 2, 3):
-        keeper.keep(partial(memory, index), same=False)
+        keeper.update(partial(memory, index), unchanged=False)
     assert not file.exists()  # whoever waits for a change does not wait for the disk
     await until(file.exists, what="the inventory is kept")
     await keeper.finish()

@@ -9,7 +9,7 @@ import pytest
 from nodegate.common.model import Intent, Node, Provider, Source
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
 from nodegate.nodes.catalog import Check, Instance
-from nodegate.nodes.registry.consul.convert import service_definitions, taken_over
+from nodegate.nodes.registry.consul.convert import import_services, service_definitions
 from support.fabio_rig import instance
 
 COMMANDS = """\
@@ -64,20 +64,24 @@ def test_a_node_added_by_command_does_not_take_the_name_of_a_service_at_its_addr
     ],
 )  # fmt: skip
 def test_what_a_route_would_be_in_the_file_is_said(tags: str, left: str) -> None:
-    taken = taken_over([instance("web", f"urlprefix-{tags}")], FabioSettings())
-    assert taken.left == (f"route {tags.split(maxsplit=1)[0]} to web: {left}",)
+    taken = import_services([instance("web", f"urlprefix-{tags}")], FabioSettings())
+    assert taken.warnings == (f"route {tags.split(maxsplit=1)[0]} to web: {left}",)
     assert [(node.id, node.source, node.version) for node in taken.nodes] == [("web-1", Source.REGISTRY, 0)]
 
 
 def test_a_route_of_several_services_cannot_be_in_the_file() -> None:
-    taken = taken_over([instance("web", "urlprefix-/x"), instance("shop", "urlprefix-/x")], FabioSettings())
-    assert [sentence.rpartition("(")[2] for sentence in taken.left] == ["several services share it)"] * 2
+    taken = import_services(
+        [instance("web", "urlprefix-/x"), instance("shop", "urlprefix-/x")], FabioSettings()
+    )
+    assert [sentence.rpartition("(")[2] for sentence in taken.warnings] == ["several services share it)"] * 2
 
 
 def test_what_another_nodegate_registered_comes_along_under_its_own_id_also_where_it_fails() -> None:
     meta = {"nodegate-record": "own", "nodegate-digest": "x", "nodegate-kind": "iri"}
     failing = Check(id="c", name="c", status="critical", service_id="web-1")
-    (node,) = taken_over([instance("web", meta=meta, checks=[failing])], FabioSettings(strict=True)).nodes
+    (node,) = import_services(
+        [instance("web", meta=meta, checks=[failing])], FabioSettings(strict=True)
+    ).nodes
     assert (node.id, node.failing, dict(node.options)) == ("own", "", {})
 
 
@@ -122,4 +126,4 @@ def test_a_node_comes_back_from_its_service_with_all_that_was_said_of_it() -> No
             service=service["name"], id=service["id"], node="consul-1", address=service["address"], port=service["port"],
             tags=tuple(service["tags"]), meta=service["meta"], weights_passing=service["weights"]["passing"],
         )  # fmt: skip
-        assert taken_over([there], FabioSettings()).nodes == (node,)
+        assert import_services([there], FabioSettings()).nodes == (node,)

@@ -15,12 +15,12 @@ from nodegate.common.model import Intent, Node, Source
 from nodegate.common.ports import Entry
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
-from nodegate.nodes.fabio.nodes import Found
+from nodegate.nodes.fabio.nodes import CatalogNodes
 from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.consul.nodes import (
-    MARKER,
-    NODES,
-    RECORD,
+    MARKER_KEY,
+    NODES_PREFIX,
+    RECORD_META_KEY,
     AssemblyCache,
     Records,
     StoredNode,
@@ -49,12 +49,12 @@ def records(*nodes: Node) -> Records:
     return Records(stored={node.id: StoredNode(node=node, agent="n") for node in nodes})
 
 
-def assembled(instances: list[Instance], *nodes: Node, **options: Any) -> Found:
+def assembled(instances: list[Instance], *nodes: Node, **options: Any) -> CatalogNodes:
     return assemble(records(*nodes), instances, FabioSettings(**options))
 
 
 def entry(value: bytes, node_id: str = "own", version: int = 7) -> Entry:
-    return Entry(key=NODES + node_id, value=value, version=version)
+    return Entry(key=NODES_PREFIX + node_id, value=value, version=version)
 
 
 def test_a_record_comes_back_with_its_agent_and_without_what_is_not_stored() -> None:
@@ -71,24 +71,24 @@ def _fields(node: Node) -> dict[str, Any]:
 def test_a_record_that_cannot_be_understood_is_a_fault_that_names_it(value: bytes) -> None:
     with pytest.raises(Malformed, match="own"):
         read_stored(entry(value))
-    found = read_records({NODES + "own": entry(value)}, Memo())
+    found = read_records({NODES_PREFIX + "own": entry(value)}, Memo())
     assert found.stored == {}
     assert len(found.faults) == 1
-    assert found.faults[0].endswith("; mend Consul's key nodegate/nodes/own, or delete it")
+    assert found.faults[0].endswith("; fix Consul's key nodegate/nodes/own, or delete it")
 
 
 @given(st.binary(max_size=60))
 @settings(max_examples=150)
 def test_no_bytes_of_a_record_do_any_harm(value: bytes) -> None:
     good = entry(write_stored(OWN, "n"))
-    found = read_records({NODES + "bad": entry(value, "bad"), good.key: good}, Memo())
+    found = read_records({NODES_PREFIX + "bad": entry(value, "bad"), good.key: good}, Memo())
     assert found.stored["own"].node == OWN
 
 
 def test_the_marker_is_no_node_and_an_unchanged_record_is_not_read_again() -> None:
     good = entry(write_stored(OWN, "n"))
     memo = Memo[str, StoredNode | str]()
-    first = read_records({MARKER: Entry(key=MARKER, value=b"{}", version=1), good.key: good}, memo)
+    first = read_records({MARKER_KEY: Entry(key=MARKER_KEY, value=b"{}", version=1), good.key: good}, memo)
     assert list(first.stored) == ["own"]
     again = read_records({good.key: good}, memo)
     assert again.stored["own"] is first.stored["own"]
@@ -175,7 +175,7 @@ def test_instances_of_one_name_on_two_consul_nodes_are_two_nodes() -> None:
         "a": "http://10.0.0.2:2",
         "a-n": "http://10.0.0.2:14265",
     }
-    assert found.places == {"a-n": ("n", "a"), "a": ("m", "a")}
+    assert found.instance_keys == {"a-n": ("n", "a"), "a": ("m", "a")}
 
 
 def test_a_critical_check_speaks_against_a_node_and_maintenance_drains_it() -> None:
@@ -220,12 +220,16 @@ def test_a_record_wins_over_a_service_of_the_same_id_and_it_is_said() -> None:
 
 def test_the_check_that_a_gateway_registered_tells_what_its_agent_sees_and_nothing_about_the_node() -> None:
     failing = replace(CRITICAL, id=check_id("nodegate-own"), output="connection refused")
-    picture = instance("nodegate-own", meta={RECORD: "own", "nodegate-kind": "iri"}, checks=(failing,))
+    picture = instance(
+        "nodegate-own", meta={RECORD_META_KEY: "own", "nodegate-kind": "iri"}, checks=(failing,)
+    )
     assert assembled([picture], OWN).nodes == (OWN,)
 
 
 def test_a_check_that_others_added_to_the_service_of_a_record_counts_also_without_an_output() -> None:
-    picture = instance("nodegate-own", meta={RECORD: "own", "nodegate-kind": "iri"}, checks=(CRITICAL,))
+    picture = instance(
+        "nodegate-own", meta={RECORD_META_KEY: "own", "nodegate-kind": "iri"}, checks=(CRITICAL,)
+    )
     (node,) = assembled([picture], OWN).nodes
     assert node.id == "own"
     assert "critical" in node.failing
@@ -238,18 +242,21 @@ def test_maintenance_of_its_service_drains_a_recorded_node_that_is_to_serve(
     maintenance = Check(
         id="_service_maintenance:nodegate-own", name="m", status="critical", service_id="nodegate-own"
     )
-    picture = instance("nodegate-own", meta={RECORD: "own"}, checks=(maintenance,))
+    picture = instance("nodegate-own", meta={RECORD_META_KEY: "own"}, checks=(maintenance,))
     (node,) = assembled([picture], replace(OWN, intent=intent)).nodes
     assert (node.intent, node.failing) == (then, "")
 
 
 def test_a_lost_agent_says_nothing_about_the_nodes_that_were_registered_on_it() -> None:
-    picture = instance("nodegate-own", meta={RECORD: "own"}, checks=(CRITICAL,), node_checks=(LOST,))
+    picture = instance("nodegate-own", meta={RECORD_META_KEY: "own"}, checks=(CRITICAL,), node_checks=(LOST,))
     assert assembled([picture], OWN).nodes == (OWN,)
 
 
 def test_a_service_whose_record_is_gone_is_no_node() -> None:
-    assert assembled([instance("nodegate-own", meta={RECORD: "own", "nodegate-kind": "iri"})]).nodes == ()
+    assert (
+        assembled([instance("nodegate-own", meta={RECORD_META_KEY: "own", "nodegate-kind": "iri"})]).nodes
+        == ()
+    )
 
 
 def test_tags_make_nodes_too() -> None:

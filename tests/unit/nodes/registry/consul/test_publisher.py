@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant, Judgement, Node, Snapshot, Source, Status, Verdict
+from nodegate.common.model import FleetHealth, Instant, Node, NodeHealth, Snapshot, Source, Status
 from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
 from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.registry.consul.nodes import NODES, StoredNode
-from nodegate.nodes.registry.consul.publisher import Publisher, longest_pause
+from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, StoredNode
+from nodegate.nodes.registry.consul.publisher import Publisher, sync_interval
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from support import until
 from support.consul import ConsulAgent, consul_binary
@@ -43,7 +43,7 @@ def consul() -> Iterator[ConsulAgent]:
 @pytest.fixture
 def agent(consul: ConsulAgent) -> Iterator[ConsulAgent]:
     yield consul
-    consul.clear(NODES)
+    consul.clear(NODES_PREFIX)
 
 
 @pytest.fixture
@@ -91,22 +91,22 @@ async def test_a_name_that_a_route_asks_for_leads_to_the_gateway_as_long_as_the_
     registry, loop = make()
     loop.gateway = "g1"
     await registry.read()
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     (found,) = agent.instances("shop")
     assert (found["ServiceAddress"], found["ServicePort"], found["ServiceTags"]) == ("10.0.0.9", 14267, [])
     assert len(agent.instances("other")) == 1
     index = found["ModifyIndex"]
-    await loop.once()
+    await loop.sync()
     assert agent.instances("shop")[0]["ModifyIndex"] == index  # nothing to do, nothing done
     web(agent, "urlprefix-/shop register=shop")
     await registry.read()
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     assert agent.instances("other") == []
     agent.deregister("web-1")
     await registry.read()
     clock.at += 31  # a service that vanishes is held for a while
     await registry.read()
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     assert agent.instances("shop") == []
 
 
@@ -116,7 +116,7 @@ async def test_its_check_follows_the_gateways_own(agent: ConsulAgent, make: Make
     registry, loop = make()
     loop.gateway = "g1"
     await registry.read()
-    await loop.once()
+    await loop.sync()
 
     def status() -> str:
         return str(agent.checks().get("shop-g1:alias", {}).get("Status"))
@@ -136,9 +136,9 @@ async def test_a_gateway_that_stops_takes_its_further_names_along_and_leaves_tho
     registry, loop = make()
     loop.gateway = "g1"
     await registry.read()
-    await loop.once()
+    await loop.sync()
     agent.register("shop", "shop-g2", Port=1, Meta={"nodegate-alias": "g2"})
-    await loop.once()
+    await loop.sync()
     assert len(agent.instances("shop")) == 2
     await loop.leave()
     assert [one["ServiceID"] for one in agent.instances("shop")] == ["shop-g2"]
@@ -152,7 +152,7 @@ async def test_a_name_that_cannot_be_taken_is_said(
     registry, loop = make()
     loop.gateway = gateway
     await registry.read()
-    (fault,) = await loop.once()
+    (fault,) = await loop.sync()
     assert fault.startswith(f"register={name}: ")
     assert agent.get("/v1/agent/services").keys() == {"web-1"}
 
@@ -167,12 +167,12 @@ async def test_what_fabio_has_in_consuls_keys_and_has_no_effect_is_said_until_it
     agent.put("/v1/kv/fabio/noroute.html", "<h1>gone</h1>")
     registry, loop = make()
     await registry.read()
-    commands, page = await loop.once()
+    commands, page = await loop.sync()
     assert commands.startswith("Consul's key fabio/config has 2 route commands")
     assert "noroute.html" in page
     agent.call("DELETE", "/v1/kv/fabio/?recurse")
     clock.at += 31
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
 
 
 async def a_record_of(make: Make, machine: str) -> None:
@@ -193,16 +193,16 @@ async def test_services_of_a_machine_that_is_lost_for_long_are_taken_over_by_the
     registry, loop = make()
     await registry.read()
     loop.leads = lambda task: task == "service/n2"
-    await loop.once()
+    await loop.sync()
     clock.at += 61
-    await loop.once()
+    await loop.sync()
     await registry.read()
     assert registry.stored["n1"].agent == "gone"  # another gateway's business
     loop.leads = lambda task: task == "service/n1"
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     await registry.read()
     assert registry.stored["n1"].agent == agent.node
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     assert len(agent.instances("nodegate-iri")) == 1
 
 
@@ -216,13 +216,13 @@ async def test_a_machine_that_is_back_in_time_keeps_its_services(
         for status in ("critical", "passing", "critical"):
             machine(agent, "shaky", status)
             await registry.read()
-            await loop.once()
+            await loop.sync()
             clock.at += 40
-        await loop.once()
+        await loop.sync()
         await registry.read()
         assert registry.stored["n1"].agent == "shaky"
         clock.at += 61
-        await loop.once()
+        await loop.sync()
         await registry.read()
         assert registry.stored["n1"].agent == agent.node
     finally:
@@ -237,9 +237,9 @@ def quiet(**settings: Any) -> Publisher:
 
 def judged(**statuses: Status) -> Snapshot:
     verdicts = {
-        name: Verdict(node_id=name, status=status, since=Instant(0.0)) for name, status in statuses.items()
+        name: NodeHealth(node_id=name, status=status, since=Instant(0.0)) for name, status in statuses.items()
     }
-    return Snapshot(at=Instant(0.0), started_at=Instant(0.0), judgement=Judgement(verdicts=verdicts))
+    return Snapshot(at=Instant(0.0), started_at=Instant(0.0), judgement=FleetHealth(verdicts=verdicts))
 
 
 def test_a_round_begins_when_a_verdict_has_changed_and_verdicts_are_published() -> None:
@@ -268,13 +268,13 @@ def test_rounds_follow_each_other_before_verdicts_expire_and_soon_after_a_failur
     settings: dict[str, Any], usual: float, soon: float
 ) -> None:
     registry = Settings.model_validate({"registry": settings}).registry
-    assert [longest_pause(registry, soon=each) for each in (False, True)] == [usual, soon]
+    assert [sync_interval(registry, soon=each) for each in (False, True)] == [usual, soon]
 
 
 def test_a_fault_that_stays_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     loop = quiet()
     for faults in (("a",), ("a", "b"), ("b",), ("a",)):
-        loop._log_faults(faults)
+        loop._log_errors(faults)
     assert [record.getMessage() for record in caplog.records] == ["a", "b", "a"]
 
 

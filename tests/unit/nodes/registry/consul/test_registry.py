@@ -15,21 +15,21 @@ import pytest
 
 from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable
 from nodegate.common.model import (
+    FleetHealth,
     Intent,
     Inventory,
-    Judgement,
     Node,
+    NodeHealth,
     Seconds,
     Snapshot,
     Source,
     Status,
-    Verdict,
 )
 from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
-from nodegate.nodes.registry.consul.nodes import MARKER, NODES
+from nodegate.nodes.registry.consul.nodes import MARKER_KEY, NODES_PREFIX
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.records import DataChange, RecordKeys
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
@@ -49,7 +49,7 @@ def secured() -> Iterator[ConsulAgent]:
 @pytest.fixture
 def agent(secured: ConsulAgent) -> Iterator[ConsulAgent]:
     yield secured
-    secured.clear(NODES)
+    secured.clear(NODES_PREFIX)
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ async def open_(agent: ConsulAgent, tmp_path: Path) -> AsyncIterator[Open]:
         opened.append(
             ConsulRegistry(
                 client, SteadyClock(), RegistrySettings(**settings), FabioSettings(),
-                memory=tmp_path / memory if memory else None,
+                cache_file=tmp_path / memory if memory else None,
             )
         )  # fmt: skip
         return opened[-1]
@@ -102,18 +102,18 @@ async def test_a_token_that_may_not_read_the_keys_is_refused_and_not_believed(
 async def test_a_listing_that_was_overtaken_on_its_way_is_no_sign_of_lost_data(agent: ConsulAgent) -> None:
     async with ConsulClient((agent.url,), agent.acl) as client:
         records = RecordKeys(client)
-        records.take(await records.believed(await records.listing()))
+        records.apply(await records.verify(await records.listing()))
         late = await records.listing()
         await records.put(a_node("new"), "")
-        records.take(await records.believed(await records.listing()))
-        assert records.take(await records.believed(late)) is DataChange.NONE
+        records.apply(await records.verify(await records.listing()))
+        assert records.apply(await records.verify(late)) is DataChange.NONE
         assert set(records.records.stored) == {"new"}
         assert not records.lost
 
 
 def lose_data(agent: ConsulAgent) -> None:
     """As servers that start on empty disks: no key of ours and no service."""
-    agent.clear(NODES)
+    agent.clear(NODES_PREFIX)
 
 
 def lost(inventory: Inventory) -> tuple[str, ...]:
@@ -249,13 +249,13 @@ async def test_a_damaged_marker_is_told_with_what_it_was(
     await registry.put(a_node())
     await registry.read()
     keys = KeyValues(registry.client)
-    marker = await keys.get(MARKER)
+    marker = await keys.get(MARKER_KEY)
     assert marker is not None
-    await keys.put(MARKER, garbage)
-    with pytest.raises(Malformed, match="put back what it was") as raised:
+    await keys.put(MARKER_KEY, garbage)
+    with pytest.raises(Malformed, match="restore it") as raised:
         await registry.read()
-    assert str(raised.value).endswith(f"consul kv put {MARKER} '{marker.value.decode()}'")
-    await keys.put(MARKER, marker.value)
+    assert str(raised.value).endswith(f"consul kv put {MARKER_KEY} '{marker.value.decode()}'")
+    await keys.put(MARKER_KEY, marker.value)
     assert [node.id for node in (await registry.read()).nodes] == ["n1"]
 
 
@@ -321,11 +321,11 @@ async def test_a_record_that_cannot_be_understood_is_a_fault_and_hides_no_other(
 ) -> None:
     registry = open_()
     good = await registry.put(a_node("good"))
-    agent.put(f"/v1/kv/{NODES}bad", "{")
+    agent.put(f"/v1/kv/{NODES_PREFIX}bad", "{")
     found = await registry.read()
     assert found.nodes == (good,)
     assert "'bad'" in found.faults[0]
-    assert MARKER not in {node.id for node in found.nodes}
+    assert MARKER_KEY not in {node.id for node in found.nodes}
 
 
 # Publishing
@@ -334,10 +334,13 @@ async def test_a_record_that_cannot_be_understood_is_a_fault_and_hides_no_other(
 def judged(*nodes: Node, status: Status = Status.UP) -> Callable[[], Snapshot]:
     from nodegate.common.model import Instant
 
-    verdicts = {node.id: Verdict(node_id=node.id, status=status, since=Instant(0.0)) for node in nodes}
+    verdicts = {node.id: NodeHealth(node_id=node.id, status=status, since=Instant(0.0)) for node in nodes}
     inventory = Inventory(nodes=nodes, index=1, read_at=Instant(0.0))
     return lambda: Snapshot(
-        at=Instant(0.0), started_at=Instant(0.0), inventory=inventory, judgement=Judgement(verdicts=verdicts)
+        at=Instant(0.0),
+        started_at=Instant(0.0),
+        inventory=inventory,
+        judgement=FleetHealth(verdicts=verdicts),
     )
 
 
@@ -354,22 +357,22 @@ async def test_a_round_registers_changes_and_drops_services_and_leaves_those_of_
     registry = open_()
     loop = publisher(registry)
     agent.register("nodegate-iri", "nodegate-old", Meta={"nodegate-record": "old"})
-    await loop.once()  # nothing was read yet: nothing is dropped
+    await loop.sync()  # nothing was read yet: nothing is dropped
     assert agent.instances("nodegate-iri") != []
     node = await registry.put(a_node())
     await registry.read()
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     (one,) = agent.instances("nodegate-iri")
     index = one["ModifyIndex"]
-    await loop.once()
+    await loop.sync()
     assert agent.instances("nodegate-iri")[0]["ModifyIndex"] == index  # nothing to do, nothing done
     node = await registry.put(replace(node, weight=7))
     await registry.read()
-    await loop.once()
+    await loop.sync()
     assert agent.instances("nodegate-iri")[0]["ServiceWeights"]["Passing"] == 7
     await registry.delete(node.id, node.version)
     await registry.read()
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     assert agent.instances("nodegate-iri") == []
     assert agent.instances("iri") != []
 
@@ -380,7 +383,7 @@ async def test_nodes_that_another_agent_has_are_not_registered_here(agent: Consu
     await registry.put(a_node())
     await registry.read()
     registry.agent = ""
-    assert await publisher(registry).once() == ()
+    assert await publisher(registry).sync() == ()
     assert agent.instances("nodegate-iri") == []
 
 
@@ -395,10 +398,10 @@ async def test_a_node_that_was_added_while_its_agent_was_away_is_adopted(
     await here.read()
     assert here.stored["n1"].agent == ""
     loop = publisher(here)
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     await here.read()
     assert here.stored["n1"].agent == agent.node
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
     assert len(agent.instances("nodegate-iri")) == 1
 
 
@@ -412,7 +415,7 @@ async def test_what_the_agent_does_not_take_is_a_fault_in_words(agent: ConsulAge
     loop = publisher(registry)
     await registry.put(a_node())
     await registry.read()
-    (fault,) = await loop.once()
+    (fault,) = await loop.sync()
     assert "service_prefix" in fault
 
 
@@ -430,7 +433,7 @@ async def test_a_further_name_that_the_token_may_not_take_is_said_with_the_right
     loop = publisher(registry)
     loop.gateway = "g1"
     await registry.read()
-    (fault,) = await loop.once()
+    (fault,) = await loop.sync()
     assert "register=shop" in fault
     assert 'service "shop" { policy = "write" }' in fault
     assert agent.instances("shop") == []
@@ -443,12 +446,12 @@ async def test_verdicts_are_told_told_again_after_a_loss_and_taken_back(
     registry = open_()
     loop = publisher(registry)
     await registry.read()
-    await loop.once()
+    await loop.sync()
     own = await registry.put(a_node())
     nodes = (await registry.read()).nodes
     loop = publisher(registry, judged(*nodes, status=Status.DEGRADED), publish_verdict=True, check="none")
-    assert await loop.once() == ()
-    assert await loop.once() == ()
+    assert await loop.sync() == ()
+    assert await loop.sync() == ()
     names = {f"_nodegate_verdict:nodegate-{own.id}", "_nodegate_verdict:theirs"}
     checks = agent.get("/v1/agent/checks")
     assert {name: checks[name]["Status"] for name in names} == dict.fromkeys(names, "warning")

@@ -7,19 +7,19 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant, Node, Status, Verdict
+from nodegate.common.model import Instant, Node, NodeHealth, Status
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings, Settings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
-from nodegate.nodes.registry.consul.nodes import RECORD, Records, StoredNode, assemble
+from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, Records, StoredNode, assemble
 from nodegate.nodes.registry.consul.services import (
-    DIGEST,
-    VERDICT,
+    DIGEST_META_KEY,
+    HEALTH_CHECK_PREFIX,
     alias_definitions,
     definition,
-    verdict_check,
-    verdict_status,
+    health_check,
+    health_status,
 )
 
 NODE = Node(
@@ -40,8 +40,8 @@ def test_a_node_is_a_service_named_after_its_kind_with_everything_in_meta() -> N
         14265,
     )
     assert found["Weights"] == {"Passing": 50, "Warning": 5}
-    assert {key: text for key, text in found["Meta"].items() if key != DIGEST} == {
-        RECORD: "n1", "nodegate-kind": "iri", "nodegate-pool": "main", "nodegate-scheme": "https",
+    assert {key: text for key, text in found["Meta"].items() if key != DIGEST_META_KEY} == {
+        RECORD_META_KEY: "n1", "nodegate-kind": "iri", "nodegate-pool": "main", "nodegate-scheme": "https",
         "nodegate-path": "/api", "nodegate-pow": "true",
     }  # fmt: skip
 
@@ -93,8 +93,12 @@ def test_no_check_where_none_is_wanted_and_none_for_a_kind_that_is_not_installed
 
 def test_the_digest_changes_with_the_definition_and_only_then() -> None:
     other = Node(**{**_fields(NODE), "weight": 51})
-    assert defined()["Meta"][DIGEST] == defined()["Meta"][DIGEST] != defined(other)["Meta"][DIGEST]
-    assert defined(check_interval=5)["Meta"][DIGEST] != defined()["Meta"][DIGEST]
+    assert (
+        defined()["Meta"][DIGEST_META_KEY]
+        == defined()["Meta"][DIGEST_META_KEY]
+        != defined(other)["Meta"][DIGEST_META_KEY]
+    )
+    assert defined(check_interval=5)["Meta"][DIGEST_META_KEY] != defined()["Meta"][DIGEST_META_KEY]
 
 
 def test_options_that_consul_cannot_hold_stay_out_of_meta() -> None:
@@ -125,14 +129,14 @@ def test_the_service_is_recognised_as_the_nodes_own() -> None:
     ],
 )
 def test_verdicts_in_consuls_words(status: Status, word: str) -> None:
-    verdict = Verdict(node_id="n1", status=status, since=Instant(0.0), reasons=("too far behind",))
-    assert verdict_status(verdict) == (word, f"{status}: too far behind")
-    check = verdict_check("nodegate-n1", verdict, RegistrySettings(verdict_ttl=30))
-    assert (check["ID"], check["Status"], check["TTL"], check["ServiceID"]) == (f"{VERDICT}nodegate-n1", word, "30s", "nodegate-n1")  # fmt: skip
+    verdict = NodeHealth(node_id="n1", status=status, since=Instant(0.0), reasons=("too far behind",))
+    assert health_status(verdict) == (word, f"{status}: too far behind")
+    check = health_check("nodegate-n1", verdict, RegistrySettings(verdict_ttl=30))
+    assert (check["ID"], check["Status"], check["TTL"], check["ServiceID"]) == (f"{HEALTH_CHECK_PREFIX}nodegate-n1", word, "30s", "nodegate-n1")  # fmt: skip
 
 
 def test_a_node_that_nobody_has_judged_is_critical() -> None:
-    assert verdict_status(None) == ("critical", "not judged yet")
+    assert health_status(None) == ("critical", "not evaluated yet")
 
 
 def test_a_further_name_leads_to_where_clients_reach_the_gateway() -> None:

@@ -3,19 +3,19 @@ from __future__ import annotations
 import pytest
 
 from nodegate.common.model import Intent, Node, Source
-from nodegate.nodes.registry.embedded.losses import loss_of, matters, named
+from nodegate.nodes.registry.embedded.losses import format_ids, is_worth_keeping, loss_of
 
 
 def test_a_loss_names_its_evidence_some_nodes_and_both_ways_out() -> None:
     assert loss_of([], "why") is None
     one = loss_of(["a"], "why")
     assert one is not None
-    assert one.text.startswith("why: a node that nobody removed is not in it and kept as before (a). ")
+    assert one.text.startswith("why: a node that nobody removed is missing from it and still in use (a). ")
     many = loss_of([f"n{number}" for number in reversed(range(7))], "why")
     assert many is not None
     assert many.nodes == tuple(f"n{number}" for number in range(7))
     assert (
-        "7 nodes that nobody removed are not in it and kept as before (n0, n1, n2, n3, n4 and 2 more)"
+        "7 nodes that nobody removed are missing from it and still in use (n0, n1, n2, n3, n4 and 2 more)"
         in many.text
     )
     assert "`nodegate registry restore`" in many.text
@@ -23,7 +23,7 @@ def test_a_loss_names_its_evidence_some_nodes_and_both_ways_out() -> None:
 
 
 def test_no_more_nodes_than_are_named_need_no_count() -> None:
-    assert named("abcde") == "a, b, c, d, e"
+    assert format_ids("abcde") == "a, b, c, d, e"
 
 
 @pytest.mark.parametrize(
@@ -36,4 +36,6 @@ def test_no_more_nodes_than_are_named_need_no_count() -> None:
     ],
 )
 def test_a_record_matters_by_what_only_it_has(source: Source, intent: Intent, is_lost: bool) -> None:
-    assert matters(Node(id="n", url="http://h:1", kind="iri", source=source, intent=intent)) is is_lost
+    assert (
+        is_worth_keeping(Node(id="n", url="http://h:1", kind="iri", source=source, intent=intent)) is is_lost
+    )

@@ -305,7 +305,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], object], str]] = {
     "only its header": (lambda path: os.truncate(path, 100), "is damaged"),
     "removed": (Path.unlink, "is gone"),
     "a directory": (_directory, "cannot be opened"),
-    "a database of something else": (_other_database, "is damaged (it is a database of something else)"),
+    "a database of something else": (_other_database, "is damaged (it is another application's database)"),
     "of a newer nodegate": (_newer, "was written by a newer nodegate (schema 2, this one knows 1)"),
     "without nodes": (_without("nodes"), "no such table: nodes"),
     "without state": (_without("state"), "no such table: state"),
@@ -551,7 +551,7 @@ async def test_a_cancelled_put_is_done_whole_or_not_at_all(registry: SqliteRegis
 async def test_who_waits_need_not_wait_for_the_next_look(
     registry: SqliteRegistry, monkeypatch: pytest.MonkeyPatch, ends: str
 ) -> None:
-    monkeypatch.setattr(embedded, "POLL", 3600.0)
+    monkeypatch.setattr(embedded, "POLL_INTERVAL", 3600.0)
     node = await registry.put(a_node())
     waiting = asyncio.create_task(registry.changed(node.version))
     with pytest.raises(TimeoutError):

@@ -141,7 +141,7 @@ def test_a_plain_list_takes_comments_and_blanks() -> None:
         ("plain", "iri\n", "f:1: write KIND URL, such as `iri http://192.0.2.1:14265`, not 'iri'"),
         ("plain", "\niri ftp://x\n", "f:2: nodes[0].url: 'ftp://x' is not a URL such as"),
         ("plain", "iri http://h:1\niri http://h:1\n", "f:2: nodes[1].id: the id 'h-1' is taken by the node in line 1"),
-        ("plain", "#\nnem http://h:1", "f:2: nodes[0].kind: 'nem' is no kind of node; known: "),
+        ("plain", "#\nnem http://h:1", "f:2: nodes[0].kind: 'nem' is not a kind of node; known: "),
         ("toml", "[[nodes]]\nurl = 'http://h:1'\n", "f:1: nodes[0].kind: is missing"),
         ("toml", "[[nodes]]\nurl = 'http://h:1'\nkind = 'iri'\nweigh = 1\n", "f:4: nodes[0].weigh: unknown key; did you mean 'weight'?"),
         ("toml", "[[nodes]]\nurl='http://h'\nkind='iri'\n[nodes.options]\nz = 1\n", "f:5: nodes[0].options.z: kind iri has no such option"),
@@ -153,7 +153,7 @@ def test_a_plain_list_takes_comments_and_blanks() -> None:
         ("json", '{"nodes": {}}', "f: nodes: should be a list"),
         ("json", '{"nodes": [1]}', "f:1: nodes[0]: should be a node or its URL, not 1"),
         ("json", '{"nodes": [{"url": "http://h", "kind": "iri", "weight": 1.5}]}', "f:1: nodes[0].weight: should be an integer, not 1.5"),
-        ("json", '{"nodes": [], "nodes": []}', "f: not valid JSON: the key 'nodes' stands there twice"),
+        ("json", '{"nodes": [], "nodes": []}', "f: not valid JSON: the key 'nodes' appears twice"),
         ("json", '{"nodes": [{"url": "http://h", "kind": "iri"}, {"url": "http://h", "kind": "evm"}]}', "f:1: nodes[1].id: the id 'h-80' is taken by the node in line 1"),
         ("json", '{"nodes": ' + "[" * 100_000, "f: not valid JSON: nested too deeply"),
     ],
@@ -245,7 +245,7 @@ def test_every_node_that_cannot_be_taken_is_named_by_its_place() -> None:
 def test_a_node_that_a_list_means_twice_is_a_fault() -> None:
     named = replace(KNOWN, id="named")
     again = [{"url": KNOWN.url, "weight": 1}, {"id": "named", "url": KNOWN.url, "weight": 2}]
-    assert faults(*again, known=[named]) == ["nodes[1].id: the node 'named' is meant by nodes[0] too"]
+    assert faults(*again, known=[named]) == ["nodes[1].id: the node 'named' is also matched by nodes[0]"]
 
 
 def test_a_pool_has_one_kind_before_and_after_the_import() -> None:

@@ -72,14 +72,14 @@ def test_fields_go_by_the_names_that_others_give_them(
 ) -> None:
     found = read_list(json.dumps([entry]), "-", kind="iri")
     assert said(found) == [{"kind": "iri", **fields}]
-    assert found.left == left
+    assert found.ignored == left
 
 
 def test_a_chains_record_has_a_node_for_each_address_of_http() -> None:
     rpc = [{"url": A, "tracking": "none"}, B, "wss://node.example.org", "https://node.example.org/${KEY}"]
     found = read_list(json.dumps({"name": "Goerli", "rpc": rpc}), "-", kind="evm")
     assert said(found) == [{"kind": "evm", "url": A}, {"kind": "evm", "url": B}]
-    assert found.left == ("name of the chain", "tracking")
+    assert found.ignored == ("name of the chain", "tracking")
     assert found.unusable == ("wss://node.example.org", "https://node.example.org/${KEY}")
 
 
@@ -123,7 +123,7 @@ peers others
         {"id": "b", "url": "http://192.0.2.2:14265", "kind": "iri", "intent": "drain", "tier": 2},
         {"id": "c", "url": f"{B}:14267", "kind": "iri", "tls_verify": False},
     ]
-    assert found.left == ("inter", "check")
+    assert found.ignored == ("inter", "check")
 
 
 def test_an_upstream_of_nginx() -> None:
@@ -139,23 +139,23 @@ http {
         {"url": A, "kind": "iri", "weight": 5, "maxconn": 9},
         {"url": "http://192.0.2.2:14265", "kind": "iri", "intent": "drain", "tier": 2},
     ]
-    assert found.left == ("max_fails",)
+    assert found.ignored == ("max_fails",)
 
 
 @pytest.mark.parametrize(
     ("name", "text", "words"),
     [
-        ("n.csv", "url,kind\nhttp://h:1,iri\nhttp://h:2,nem\n", "n.csv:3: nodes[1].kind: 'nem' is no kind of node"),
+        ("n.csv", "url,kind\nhttp://h:1,iri\nhttp://h:2,nem\n", "n.csv:3: nodes[1].kind: 'nem' is not a kind of node"),
         ("n.csv", 'url,weight\n"http://h:1",1\nhttp://h:2,heavy\n', 'n.csv:3: nodes[1].weight: should be an integer, not "heavy"'),
         ("n.csv", "url,kind\nhttp://h:1,iri,7\n", "n.csv:2: 3 values, and the header in line 1 names 2"),
         ("n.csv", "a,b\nhttp://h:1,iri\n", "n.csv:1: there is no header"),
         ("n.csv", 'url,kind\n"http://h:1,iri\n', "n.csv:2: not a table"),
-        ("n.yaml", "nodes:\n  - url: http://h:1\n    url: http://h:2\n", "n.yaml:3: not valid YAML: the key 'url' stands there twice"),
+        ("n.yaml", "nodes:\n  - url: http://h:1\n    url: http://h:2\n", "n.yaml:3: not valid YAML: the key 'url' appears twice"),
         ("n.yaml", "nodes:\n\t- x\n", "n.yaml:2: not valid YAML"),
         ("n.yaml", "nodes:\n  - url: http://h:1\n  - url: ftp://h\n", "n.yaml:3: nodes[1].url: 'ftp://h' is not a URL"),
         ("n.json", '[\n"http://h:1",\n"h"]', "n.json:3: nodes[1].url: 'h' is not a URL"),
         ("x.cfg", "backend x\n  server a 192.0.2.1\n", "x.cfg:2: nodes[0].url: '192.0.2.1' is not a URL"),
-        ("x.cfg", "  server a 192.0.2.1:1 'x\n", "x.cfg:1: not a line of HAProxy"),
+        ("x.cfg", "  server a 192.0.2.1:1 'x\n", "x.cfg:1: not a valid HAProxy line"),
         ("x", "192.0.2.1\n", "x:1: write KIND URL"),
     ],
 )  # fmt: skip
@@ -189,7 +189,7 @@ def test_an_alias_that_would_fill_the_memory_costs_nothing() -> None:
         *(f"{chr(98 + n)}: &{chr(98 + n)} [*{chr(97 + n)}, *{chr(97 + n)}]" for n in range(24)),
     ]
     for node in ("{url: *y}", "{ssl: *y}", "*y"):
-        with pytest.raises(BadDocument, match="its aliases stand for too many values"):
+        with pytest.raises(BadDocument, match="its aliases expand to too many values"):
             read_list("\n".join([*lines, f"nodes: [{node}]"]), "x.yaml", kind="iri")
 
 
@@ -205,4 +205,4 @@ def test_what_a_provider_grants_may_stand_in_columns_and_others_names_mean_nothi
     table = "url,kind,Requests per day,methods,price,provider\nhttp://192.0.2.1:8545,evm,5000,eth_* net_version,free,Infura\n"
     found = read_list(table, "x.csv")
     assert found.nodes[0].node().provider == Provider(requests_per_day=5000, methods=("eth_*", "net_version"))
-    assert found.left == ("price", "provider")
+    assert found.ignored == ("price", "provider")

@@ -44,7 +44,7 @@ def test_a_url_and_a_kind_make_a_node_with_the_documented_defaults() -> None:
         ("url", "ftp://h", "is not a URL"),
         ("url", "http://user@h", "no user name"),
         ("url", 5, "should be a string, not 5"),
-        ("kind", "tron", "'tron' is no kind of node; known: evm, iri"),
+        ("kind", "tron", "'tron' is not a kind of node; known: evm, iri"),
         ("kind", None, "should be a string"),
         ("id", "-a", "use 1 to 63 letters"),
         ("id", "", "use 1 to 63 letters"),
@@ -207,7 +207,7 @@ def test_faults_of_declared_nodes_have_file_line_and_key() -> None:
     with pytest.raises(BadDocument) as raised:
         declared_nodes(Settings.model_validate(document.data), document)
     assert str(raised.value).splitlines() == [
-        "nodegate.toml:10: nodes[1].kind: 'evn' is no kind of node; known: evm, iri; did you mean 'evm'?",
+        "nodegate.toml:10: nodes[1].kind: 'evn' is not a kind of node; known: evm, iri; did you mean 'evm'?",
         "nodegate.toml:16: nodes[2].options.path: must begin with a slash",
     ]
 

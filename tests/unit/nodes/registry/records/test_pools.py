@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.common.model import Instant, Intent, Inventory, Node, Source
 from nodegate.common.settings import PoolSettings, Settings
-from nodegate.nodes.registry.records.pools import conflicts, of_one_kind, upstream_paths
+from nodegate.nodes.registry.records.pools import conflicts, enforce_pool_kinds, upstream_paths
 
 
 def node(node_id: str = "new", **changes: Any) -> Node:
@@ -108,7 +108,7 @@ SERVICE, FILE = Source.SERVICE, Source.FILE
 
 def test_an_inventory_whose_pools_are_of_one_kind_is_given_back_itself() -> None:
     same = inventory(node("a"), node("b"), node("c", kind="evm", pool="eth"))
-    fitting, kinds = of_one_kind(same, EMPTY, {}, KNOWN)
+    fitting, kinds = enforce_pool_kinds(same, EMPTY, {}, KNOWN)
     assert fitting is same
     assert kinds == {"main": "iri", "eth": "evm"}
 
@@ -119,11 +119,11 @@ def test_a_stranger_is_left_out_with_a_fault_and_the_pool_stays_what_it_was() ->
         node("b", kind="evm", source=SERVICE),
         node("z", source=SERVICE),
     )
-    fitting, kinds = of_one_kind(mixed, EMPTY, {"main": "iri"}, KNOWN)
+    fitting, kinds = enforce_pool_kinds(mixed, EMPTY, {"main": "iri"}, KNOWN)
     assert [one.id for one in fitting.nodes] == ["z"]
     assert fitting.faults == (
-        "node 'a': pool 'main' holds iri nodes, this one is evm; it is left out. Give it another pool",
-        "node 'b': pool 'main' holds iri nodes, this one is evm; it is left out. Give it another pool",
+        "node 'a': pool 'main' holds iri nodes, this one is evm; it is ignored. Give it another pool",
+        "node 'b': pool 'main' holds iri nodes, this one is evm; it is ignored. Give it another pool",
     )
     assert kinds == {"main": "iri"}
 
@@ -144,25 +144,27 @@ def test_a_stranger_is_left_out_with_a_fault_and_the_pool_stays_what_it_was() ->
 def test_the_kind_of_a_pool_is_settled_in_a_fixed_order(
     present: list[Node], before: dict[str, str], wins: str
 ) -> None:
-    fitting, kinds = of_one_kind(inventory(*present), EMPTY, before, KNOWN)
+    fitting, kinds = enforce_pool_kinds(inventory(*present), EMPTY, before, KNOWN)
     assert kinds["main"] == wins
     assert {one.kind for one in fitting.nodes} == {wins}
 
 
 def test_the_settings_have_the_last_word_even_when_no_node_obeys() -> None:
-    fitting, kinds = of_one_kind(inventory(node("a", pool="shimmer")), CONFIGURED, {"shimmer": "iri"}, KNOWN)
+    fitting, kinds = enforce_pool_kinds(
+        inventory(node("a", pool="shimmer")), CONFIGURED, {"shimmer": "iri"}, KNOWN
+    )
     assert (fitting.nodes, kinds) == ((), {"shimmer": "evm"})
 
 
 def test_a_pool_that_was_empty_for_a_while_is_still_what_it_was() -> None:
-    _, kinds = of_one_kind(inventory(), EMPTY, {"main": "iri"}, KNOWN)
-    _, kinds = of_one_kind(inventory(node("a", kind="evm"), node("b")), EMPTY, kinds, KNOWN)
+    _, kinds = enforce_pool_kinds(inventory(), EMPTY, {"main": "iri"}, KNOWN)
+    _, kinds = enforce_pool_kinds(inventory(node("a", kind="evm"), node("b")), EMPTY, kinds, KNOWN)
     assert kinds == {"main": "iri"}
 
 
 def test_a_stranger_that_is_being_removed_stays_until_it_is_forgotten() -> None:
     leaving = node("a", kind="evm", intent=Intent.REMOVE)
-    fitting, _ = of_one_kind(inventory(leaving, node("b"), node("c")), EMPTY, {}, KNOWN)
+    fitting, _ = enforce_pool_kinds(inventory(leaving, node("b"), node("c")), EMPTY, {}, KNOWN)
     assert leaving in fitting.nodes
     assert fitting.faults == ()
 

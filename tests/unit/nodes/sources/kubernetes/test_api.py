@@ -24,7 +24,7 @@ def test_a_pod_trusts_authorities_that_python_3_13_finds_too_old(
 
     usual = ssl.create_default_context
     monkeypatch.setattr(ssl, "create_default_context", strict)
-    monkeypatch.setattr(api, "ACCOUNT", tmp_path)
+    monkeypatch.setattr(api, "SERVICE_ACCOUNT_DIR", tmp_path)
     (tmp_path / "ca.crt").write_text(Authority().pem)
     found = api.find_access("", "", {"KUBERNETES_SERVICE_HOST": "fd00::1"})
     assert found.server == "https://[fd00::1]:443"
@@ -77,10 +77,10 @@ def test_certificates_may_stand_in_the_kubeconfig_or_beside_it(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("context", "user", "words"),
     [
-        ("third", {}, "is no valid kubeconfig: .*it has no context 'third'"),
-        ("second", {"exec": {"command": "aws"}}, "context 'second' asks another program for its token"),
+        ("third", {}, "is not a valid kubeconfig: .*it has no context 'third'"),
+        ("second", {"exec": {"command": "aws"}}, "context 'second' gets its token from another program"),
         ("second", {"client-certificate": "x.pem", "client-key": "x.pem"}, "No such file"),
-        ("second", {"client-certificate-data": "AA=="}, "is no valid kubeconfig"),
+        ("second", {"client-certificate-data": "AA=="}, "is not a valid kubeconfig"),
     ],
 )
 def test_a_kubeconfig_that_cannot_be_used_is_explained(

@@ -64,9 +64,9 @@ async def test_changes_come_with_the_watch_and_whole_events_in_any_pieces(api: K
 async def test_all_is_listed_anew_when_a_watch_ends_in_any_way(
     api: KubernetesApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, end: str
 ) -> None:
-    monkeypatch.setattr(client, "PATIENCE", 0.3)
-    monkeypatch.setattr(module, "WATCH", 0)
-    monkeypatch.setattr(module, "PAUSE", 0.0)
+    monkeypatch.setattr(client, "REQUEST_TIMEOUT", 0.3)
+    monkeypatch.setattr(module, "WATCH_SECONDS", 0)
+    monkeypatch.setattr(module, "MIN_RELIST_INTERVAL", 0.0)
 
     async def watch(stream: web.StreamResponse) -> None:
         if end == "too old a version":
@@ -92,8 +92,8 @@ async def test_all_is_listed_anew_when_a_watch_ends_in_any_way(
     [
         ((403, KUBERNETES["forbidden"]), 'User "system:serviceaccount:default:gateway" cannot list'),
         ((401, KUBERNETES["unauthorized"]), "does not accept the token"),
-        ((200, {"kind": "Status"}), "no list of EndpointSlices"),
-        ((302, None), "answers 302"),
+        ((200, {"kind": "Status"}), "did not return a list of EndpointSlices"),
+        ((302, None), "returned 302"),
     ],
 )
 async def test_a_refusal_is_an_error_with_its_reason_and_no_empty_list(
@@ -107,7 +107,7 @@ async def test_a_refusal_is_an_error_with_its_reason_and_no_empty_list(
 async def test_an_api_that_is_away_or_hangs_is_said_in_few_words(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "PATIENCE", 0.1)
+    monkeypatch.setattr(client, "REQUEST_TIMEOUT", 0.1)
     config = {
         "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k"}}],
         "clusters": [{"name": "k", "cluster": {"server": f"http://127.0.0.1:{free_port()}"}}],
@@ -118,7 +118,7 @@ async def test_an_api_that_is_away_or_hangs_is_said_in_few_words(
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         config["clusters"][0]["cluster"]["server"] = f"https://127.0.0.1:{deaf.getsockname()[1]}"  # type: ignore[index]
         (tmp_path / "deaf").write_text(json.dumps(config))
-        with pytest.raises(Unavailable, match=r"^https://127\.0\.0\.1:[0-9]+: no answer in time$"):
+        with pytest.raises(Unavailable, match=r"^https://127\.0\.0\.1:[0-9]+: timed out$"):
             await anext(source(kubeconfig=str(tmp_path / "deaf")).lists())
 
 
@@ -128,7 +128,7 @@ async def test_without_a_way_to_a_cluster_the_sentence_says_what_is_missing(
     monkeypatch.delenv("KUBECONFIG", raising=False)
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
-    with pytest.raises(Unavailable, match="this is no pod, and neither `kubeconfig` nor"):
+    with pytest.raises(Unavailable, match="not running in a pod, `kubeconfig` is not set, and"):
         await anext(source().lists())
 
 
@@ -151,5 +151,5 @@ def test_events_change_what_is_known_until_one_of_them_says_nothing() -> None:
 
 
 def test_an_option_that_is_no_text_is_named() -> None:
-    with pytest.raises(ValueError, match="`context` is a text"):
+    with pytest.raises(ValueError, match="`context` must be a string"):
         KubernetesSource(SourceSettings(url="kubernetes://default", context=1))

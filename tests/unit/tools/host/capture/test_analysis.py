@@ -14,7 +14,7 @@ from nodegate.tools.host.capture import analysis as analysis_module
 from nodegate.tools.host.capture.analysis import Analysis
 from nodegate.tools.host.capture.pcapfile import CaptureReader
 from nodegate.tools.host.capture.report import Report, report_of
-from nodegate.tools.host.capture.tally import Book, Request
+from nodegate.tools.host.capture.tally import CaptureStats, Request
 from support.captures import (
     ACK,
     FIN,
@@ -347,11 +347,11 @@ def test_invented_commands_and_clients_are_bounded(monkeypatch: pytest.MonkeyPat
 def test_thousands_of_clients_are_counted_and_a_count_that_stopped_says_so(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    book = Book()
+    book = CaptureStats()
 
     def ask(clients: int, name: str) -> None:
         for number in range(clients):
-            book.asked(
+            book.record_request(
                 Request(began=0.0, client=number.to_bytes(4), commands=(name,), size=1, mark=0, head=False,
                         excerpt=b"", reference=False)
             )  # fmt: skip

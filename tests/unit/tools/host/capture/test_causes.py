@@ -9,12 +9,16 @@ from nodegate.core.policy.reasons import RULES
 from nodegate.nodes.kinds.policies import default_document
 from nodegate.tools.host.capture import causes
 from nodegate.tools.host.capture.causes import APPROVE, LOCKED, findings_of
-from nodegate.tools.host.capture.tally import Silence
+from nodegate.tools.host.capture.tally import UnansweredGroup
 from nodegate.tools.lab.iri import SERIALISED
 
 
-def silence(command: str, *, reference: bool = False, count: int = 17, shortest: float = 61.0) -> Silence:
-    return Silence(command=command, reference=reference, count=count, shortest=shortest, longest=shortest * 2)
+def silence(
+    command: str, *, reference: bool = False, count: int = 17, shortest: float = 61.0
+) -> UnansweredGroup:
+    return UnansweredGroup(
+        command=command, reference=reference, count=count, shortest=shortest, longest=shortest * 2
+    )
 
 
 def test_the_stall_of_2018_is_named_with_the_rule_that_refuses_it() -> None:
@@ -43,7 +47,7 @@ def test_the_stall_of_2018_is_named_with_the_rule_that_refuses_it() -> None:
     ],
 )
 def test_the_first_cause_that_holds_is_told_and_the_stall_stands_first(
-    silences: list[Silence], names: list[str]
+    silences: list[UnansweredGroup], names: list[str]
 ) -> None:
     assert [finding.cause for finding in findings_of(silences)] == names
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.host.capture.http import AnswerParser, RequestParser
+from nodegate.tools.host.capture.http import RequestParser, ResponseParser
 
 Seen = list[Any]
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -35,7 +35,7 @@ def requests(*parts: bytes | int, synchronised: bool = True) -> Seen:
 def answers(*parts: bytes | int, head: bool = False, synchronised: bool = True) -> Seen:
     """The same for the server's direction: the status and where it began, then the size."""
     seen: Seen = []
-    parser = AnswerParser(
+    parser = ResponseParser(
         synchronised=synchronised, loss=lambda: seen.append("loss"), began=lambda status, place, _: seen.append((status, place)),
         ended=seen.append, next_is_head=lambda: head,
     )  # fmt: skip

@@ -158,7 +158,7 @@ def test_a_file_that_is_not_there_or_no_capture_is_named(tmp_path: Path) -> None
     with pytest.raises(Unavailable, match="Is a directory"):
         list(FileSource(str(tmp_path)).frames(0.1))
     (tmp_path / "x").write_text("no capture at all")
-    with pytest.raises(Malformed, match=r"/x: this is no capture"):
+    with pytest.raises(Malformed, match=r"/x: this is not a capture"):
         list(FileSource(str(tmp_path / "x")).frames(0.1))
     whole = pcap(daily(3, hung=0).sorted())
     (tmp_path / "cut.pcap").write_bytes(whole[:-5])

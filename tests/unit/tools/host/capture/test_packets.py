@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.tools.host.capture.packets import LINKS, Fragmented, Segment, address_words, segment_of
+from nodegate.tools.host.capture.packets import LINKS, Fragmented, Segment, format_address, segment_of
 from support.captures import ethernet, ip
 
 TCP = struct.pack("!HHIIBBHHH", 40000, 14265, 7, 9, 0x50, 0x18, 1, 0, 0) + b"hello"
@@ -61,7 +61,7 @@ def test_the_segment_is_found(link: int, frame: bytes) -> None:
     source, source_port, target, target_port, seq, ack, flags, size, data = found
     assert (source_port, target_port, seq, ack, flags) == (40000, 14265, 7, 9, 0x18)
     assert (size, data) == (5, b"hello")
-    assert (address_words(source), address_words(target)) in {
+    assert (format_address(source), format_address(target)) in {
         ("192.0.2.9", "192.0.2.1"), ("2001:db8::9", "2001:db8::1"),
     }  # fmt: skip
 
@@ -100,7 +100,7 @@ def test_a_link_type_that_is_not_known_is_an_error() -> None:
 
 
 def test_an_ipv4_address_in_ipv6_is_shown_as_what_it_is() -> None:
-    assert address_words(bytes(10) + b"\xff\xff" + bytes([192, 0, 2, 1])) == "192.0.2.1"
+    assert format_address(bytes(10) + b"\xff\xff" + bytes([192, 0, 2, 1])) == "192.0.2.1"
 
 
 @settings(max_examples=200)

@@ -32,7 +32,7 @@ def report(*, dropped: int = 0, damage: str | None = None, requests: int = 0, **
         ({"packets": 5, "segments": 5, "requests": 1}, []),
         ({"packets": 5, "segments": 5, "requests": 1, "cut": 1}, ["1 packets were cut"]),
         ({"packets": 5, "segments": 5, "requests": 1, "fragments": 2}, ["2 IP fragments are not counted"]),
-        ({"packets": 5, "segments": 4, "requests": 1, "unknown_links": Counter({7: 1})}, ["link types that are not known were passed over: 7 (1 packets)"]),
+        ({"packets": 5, "segments": 4, "requests": 1, "unknown_links": Counter({7: 1})}, ["unknown link types were skipped: 7 (1 packets)"]),
         ({"dropped": 9}, ["9 packets were lost while capturing"]),
         ({"damage": "ends early"}, ["the capture ends early; what comes after that is not counted"]),
     ],
@@ -52,7 +52,7 @@ def test_a_request_that_waits_is_pending_until_it_counts_as_unanswered_and_may_s
     request = Request(
         began=100.0, client=b"\xc0\x00\x02\x01", commands=("getNodeInfo",), size=7, mark=0, head=False, excerpt=b"", reference=False
     )  # fmt: skip
-    analysis.book.asked(request)
+    analysis.book.record_request(request)
     conversation.open.append(request)
     analysis.first = 100.0
     for now, unanswered in ((104.9, 0), (105.0, 1)):
@@ -66,7 +66,7 @@ def test_a_request_that_waits_is_pending_until_it_counts_as_unanswered_and_may_s
         ] * unanswered
         assert len(found.findings) == unanswered
     conversation.open.clear()
-    analysis.book.answer(request, 200, 6.0)
+    analysis.book.record_response(request, 200, 6.0)
     found = report_of(analysis, after=5.0, top=3)
     assert (found.answered, found.unanswered, found.pending, found.oldest) == (1, 0, 0, ())
     assert [(item.state, item.seconds) for item in found.slowest] == [("answered", 6.0)]

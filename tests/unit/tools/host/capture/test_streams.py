@@ -43,7 +43,7 @@ def test_swapped_doubled_and_overlapping_segments_give_the_text(seed: int, first
     sink = Sink()
     stream = Stream(sink, first)
     for place, data in segments:
-        stream.segment(stream.place((first + place) % (1 << 32)), data, len(data), 0, 1.0)
+        stream.segment(stream.unwrap((first + place) % (1 << 32)), data, len(data), 0, 1.0)
     assert bytes(sink.data) == TEXT
     assert stream.whole
     assert stream.held_bytes == 0

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.tools.host.capture.tally import Book, Latencies, Request
+from nodegate.tools.host.capture.tally import CaptureStats, Latencies, Request
 
 
 @settings(max_examples=150)
@@ -29,12 +29,12 @@ def test_without_answers_there_is_no_percentile() -> None:
 
 
 def test_the_slowest_are_kept_and_no_more() -> None:
-    book = Book(keep=3)
+    book = CaptureStats(keep=3)
     for number in range(50):
         request = Request(
             began=1.0, client=bytes(4), commands=("getNodeInfo",), size=1, mark=0, head=False, excerpt=b"", reference=False
         )  # fmt: skip
-        book.asked(request)
-        book.answer(request, 200, (number * 37) % 50)
+        book.record_request(request)
+        book.record_response(request, 200, (number * 37) % 50)
     assert sorted(item.seconds for item in book.slowest) == [47, 48, 49]
     assert (book.requests, book.commands["getNodeInfo"].answered) == (50, 50)

@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Seconds
-from nodegate.tools.host.doctor.exposure import EVM_METHODS, exposed, questions
+from nodegate.tools.host.doctor.exposure import EVM_METHODS, exposed, next_requests
 
 INFO = {"appName": "IRI", "appVersion": "1.8.6", "latestMilestoneIndex": 5, "latestSolidSubtangleMilestoneIndex": 5, "neighbors": 3,
         "coordinatorAddress": "A" * 81, "features": []}  # fmt: skip
@@ -20,7 +20,7 @@ def answer(status: int, document: object) -> Answer:
 
 def asked_iri(open_commands: set[str]) -> tuple[str, ...]:
     answers: tuple[Answer, ...] = ()
-    while found := questions("iri", answers):
+    while found := next_requests("iri", answers):
         for question in found:
             command = json.loads(question.body)["command"]
             if command == "getNodeInfo":
@@ -42,7 +42,7 @@ def test_namespaces_that_an_evm_node_answers_are_named() -> None:
     opened = {"jsonrpc": "2.0", "id": 1, "result": {}}
     wrong = {"jsonrpc": "2.0", "id": 1, "error": {"code": -32602, "message": "too many arguments"}}
     forbidden = answer(403, {"error": "forbidden"})
-    assert len(questions("evm", ())) == len(EVM_METHODS)
+    assert len(next_requests("evm", ())) == len(EVM_METHODS)
     answers = [
         answer(200, opened),
         answer(200, closed),
@@ -52,7 +52,7 @@ def test_namespaces_that_an_evm_node_answers_are_named() -> None:
         answer(200, closed),
     ]
     assert exposed("evm", answers) == ("admin_nodeInfo", "miner_stop")
-    assert questions("evm", answers) == ()
+    assert next_requests("evm", answers) == ()
 
 
 @pytest.mark.parametrize("kind", ["iri", "evm"])
@@ -64,7 +64,7 @@ def test_something_else_on_the_port_is_said_not_called_closed(kind: str) -> None
 
 @pytest.mark.parametrize("status", [301, 429, 502])
 def test_an_answer_that_does_not_tell_is_said_not_called_closed(status: int) -> None:
-    with pytest.raises(Malformed, match=f"cannot tell whether all commands are closed: status {status}"):
+    with pytest.raises(Malformed, match=f"cannot determine whether all commands are closed: status {status}"):
         exposed("iri", (answer(200, INFO), *[answer(status, {})] * 4))
 
 
@@ -73,9 +73,9 @@ def test_a_hornet_is_asked_for_its_peers() -> None:
         "status": {"isHealthy": True, "latestMilestone": {"index": 5}, "confirmedMilestone": {"index": 5}},
         "protocol": {"networkName": "private"},
     }
-    asked = questions("hornet", ())
+    asked = next_requests("hornet", ())
     assert [(question.method, question.path) for question in asked] == [("GET", "/api/core/v2/info")]
     answers = (answer(200, info), answer(200, {"routes": ["core/v2"]}))
-    assert [question.path for question in questions("hornet", answers[:1])][-1] == "/api/core/v2/peers"
+    assert [question.path for question in next_requests("hornet", answers[:1])][-1] == "/api/core/v2/peers"
     assert exposed("hornet", (*answers, answer(200, []))) == ("peers",)
     assert exposed("hornet", (*answers, answer(401, {}))) == ()

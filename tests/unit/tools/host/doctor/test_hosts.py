@@ -17,7 +17,7 @@ from nodegate.tools.host.doctor.hosts import Host, address_of, offered_methods, 
 
 
 def test_it_runs_without_the_product_and_tells_every_fact_or_why_not() -> None:
-    text = script("main", Expect().ask())
+    text = script("main", Expect().script_params())
     done = subprocess.run(
         [sys.executable, "-I", "-S", "-"], input=text, capture_output=True, text=True, check=True, timeout=60
     )
@@ -65,7 +65,7 @@ def test_nothing_that_is_sent_writes_to_the_host() -> None:
 
 
 async def test_a_host_that_is_not_there_is_named_with_the_reason() -> None:
-    with pytest.raises(Unavailable, match=r"^192\.0\.2\.1: (SSH failed|no answer)"):
+    with pytest.raises(Unavailable, match=r"^192\.0\.2\.1: (SSH failed|no response)"):
         await run_script(Host(name="192.0.2.1", options=("-o", "ProxyCommand=false")), "")
 
 
@@ -76,13 +76,13 @@ def test_an_option_of_the_operators_counts_more_than_our_own() -> None:
 
 
 async def test_a_host_that_prints_something_else_is_malformed() -> None:
-    with pytest.raises(Malformed, match="localhost: its answer is not JSON"):
+    with pytest.raises(Malformed, match="localhost: its output is not JSON"):
         await run_script(Host(), "print('hello')")
 
 
 async def test_a_script_that_hangs_is_ended() -> None:
-    with pytest.raises(Unavailable, match="no answer within"):
-        await run_script(Host(), "import time; time.sleep(600)", within=0.5)
+    with pytest.raises(Unavailable, match="no response within"):
+        await run_script(Host(), "import time; time.sleep(600)", timeout=0.5)
 
 
 def test_a_name_that_looks_like_an_option_never_reaches_ssh() -> None:
@@ -91,7 +91,7 @@ def test_a_name_that_looks_like_an_option_never_reaches_ssh() -> None:
         capture_output=True, text=True, check=False, timeout=60, cwd=Path("/"),
     )  # fmt: skip
     assert done.returncode == 3
-    assert "is no host" in done.stderr
+    assert "is not a host" in done.stderr
 
 
 def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, status: int, output: str, errors: str) -> None:

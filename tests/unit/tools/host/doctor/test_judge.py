@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import Instant
-from nodegate.haproxy.runtime.certificate import certificate_ends
-from nodegate.tools.host.doctor.facts import Expect, Facts, State
-from nodegate.tools.host.doctor.judge import judge_facts
+from nodegate.haproxy.runtime.certificate import certificate_expiry
+from nodegate.tools.host.doctor.facts import Expect, HostFacts, State
+from nodegate.tools.host.doctor.judge import evaluate_facts
 from nodegate.tools.host.rules import RULES, WANTED
 from support.certificates import Authority
 from support.recordedhost import GUARDED, NOW, judged, recorded, states
@@ -48,13 +48,13 @@ def test_no_fact_at_all_makes_every_rule_unknown_never_fine() -> None:
 )
 def test_certificates_are_judged_by_the_day(days: int, certificate: State, renewal: State | None) -> None:
     pem = Authority().issue("gateway.example")
-    ends = certificate_ends(pem)
+    ends = certificate_expiry(pem)
     assert ends is not None
-    facts = Facts(
+    facts = HostFacts(
         values=recorded("bare", certificates=[{"path": "/etc/x.pem", "chain": [pem]}]),
         now=Instant(ends - days * 86_400),
     )
-    found = {result.rule.id: (result.state, result.text) for result in judge_facts(facts, Expect())}
+    found = {result.rule.id: (result.state, result.text) for result in evaluate_facts(facts, Expect())}
     assert found["tls-certificate"][0] is certificate
     assert found.get("tls-renewal", (None, ""))[0] is renewal
 
@@ -145,7 +145,7 @@ def test_what_belongs_on_a_host_has_to_run_and_to_start_with_it(
     ("inside", "outside", "state"),
     [
         (200, None, State.PASS), (400, 400, State.PASS), (503, None, State.FAIL), (None, None, State.FAIL),
-        ("no answer within 2 s", None, State.FAIL), (200, "no answer within 5 s", State.FAIL), ("open", None, State.PASS),
+        ("no response within 2 s", None, State.FAIL), (200, "no response within 5 s", State.FAIL), ("open", None, State.PASS),
     ],
 )  # fmt: skip
 def test_a_gateway_answers_inside_and_outside(inside: Any, outside: Any, state: State) -> None:
@@ -224,7 +224,7 @@ def test_a_host_that_lies_never_breaks_the_audit(data: st.DataObject) -> None:
     values = copy.deepcopy(recorded("bare"))
     for name in data.draw(st.sets(st.sampled_from(sorted(values)), min_size=1, max_size=6)):
         values[name] = data.draw(st.fixed_dictionaries({"value": JSON}))
-    results = judge_facts(Facts(values=values, now=NOW), Expect())
+    results = evaluate_facts(HostFacts(values=values, now=NOW), Expect())
     assert len(results) <= len(RULES)
     assert all(isinstance(result.text, str) for result in results)
 
@@ -288,10 +288,10 @@ def test_a_container_leaves_the_clock_to_the_machine_outside() -> None:
 )
 def test_a_certificate_is_renewed_in_time(left: float, states: tuple[State, State]) -> None:
     pem = Authority().issue("gateway.example")
-    ends = certificate_ends(pem)
+    ends = certificate_expiry(pem)
     assert ends is not None
     values = recorded("bare", certificates=[{"path": "/etc/x.pem", "chain": [pem]}])
-    results = judge_facts(Facts(values=values, now=Instant(ends - left * 86_400)), Expect())
+    results = evaluate_facts(HostFacts(values=values, now=Instant(ends - left * 86_400)), Expect())
     found = {result.rule.id: result.state for result in results}
     assert (found["tls-certificate"], found["tls-renewal"]) == states
 
@@ -308,9 +308,9 @@ def test_a_certificate_is_renewed_in_time(left: float, states: tuple[State, Stat
         ("node-privileges", {"node": {"name": "java", "capabilities": 1, "no_new_privileges": False}},
          "java has capabilities and may gain privileges by setuid programs"),
         ("node-fd-use", {"node_descriptors": {"limit": 2000, "open": 1800}}, "1,800 of 2,000 open"),
-        ("node-owed", {"node_sockets": {"established": 90, "close_wait": 9, "unread": 2, "owed": 60}}, "60 of 99 connections wait for an answer"),
-        ("time-synchronized", {"clock_ahead": -7.0}, "7 s behind the clock of the machine that audits"),
-        ("time-synchronized", {"clock_ahead": 7.0}, "7 s ahead of the clock of the machine that audits"),
+        ("node-owed", {"node_sockets": {"established": 90, "close_wait": 9, "unread": 2, "owed": 60}}, "60 of 99 connections wait for a response"),
+        ("time-synchronized", {"clock_ahead": -7.0}, "7 s behind the auditing machine's clock"),
+        ("time-synchronized", {"clock_ahead": 7.0}, "7 s ahead of the auditing machine's clock"),
         ("secret-modes", {"secrets": {"files": [{"path": "/x", "mode": 0o640}], "closed": []}}, "/x (0640)"),
         ("reboot-pending", {"reboot": ["a", "b", "c", "d", "e"]}, "a, b, c, d and 1 more since the last boot"),
         ("disk-space", {"disks": [{"mount": "/a", "free": 0.5, "free_inodes": None}, {"mount": "/b", "free": 0.2, "free_inodes": 0.9}]},

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Instant
-from nodegate.tools.host.doctor.facts import Facts
-from nodegate.tools.host.doctor.firewall import STRANGERS, UNUSED_PORT, firewall_of
-from nodegate.tools.host.doctor.nft import Packet, Ruleset, Way
+from nodegate.tools.host.doctor.facts import HostFacts
+from nodegate.tools.host.doctor.firewall import PUBLIC_SOURCES, UNUSED_PORT, firewall_of
+from nodegate.tools.host.doctor.nft import FirewallAction, Packet, Ruleset
 
 DATA = Path(__file__).parent / "data"
 INPUT = {
@@ -23,7 +23,7 @@ INPUT = {
     "prio": 0,
     "policy": "drop",
 }
-STRANGER = STRANGERS[0]
+STRANGER = PUBLIC_SOURCES[0]
 
 
 def rule(*statements: Any, chain: str = "input") -> dict[str, Any]:
@@ -43,49 +43,53 @@ OVER: dict[str, Any] = {"limit": {"rate": 9, "burst": 5, "per": "second", "inv":
 ODD: dict[str, Any] = {"xt": {"type": "match", "name": "recent"}}
 
 
-def way(*entries: dict[str, Any], port: int = 22, source: str = STRANGER, policy: str = "drop") -> Way:
+def way(
+    *entries: dict[str, Any], port: int = 22, source: str = STRANGER, policy: str = "drop"
+) -> FirewallAction:
     rules = Ruleset.of({"nftables": [{"chain": {**INPUT, "policy": policy}}, *entries]})
-    return rules.way(Packet(source=source, interface="eth0", port=port))
+    return rules.action_for(Packet(source=source, interface="eth0", port=port))
 
 
 @pytest.mark.parametrize(
     ("entries", "expected"),
     [
-        ([], Way.DROP),
-        ([rule(dport(22), ACCEPT)], Way.ACCEPT),
-        ([rule(dport({"set": [80, 22]}), ACCEPT)], Way.ACCEPT),
-        ([rule(dport({"set": [80, {"range": [20, 25]}]}), ACCEPT)], Way.ACCEPT),
-        ([rule(dport({"range": [23, 25]}), ACCEPT)], Way.DROP),
-        ([rule(dport(80, "!="), ACCEPT)], Way.ACCEPT),
-        ([rule(dport(22), {"counter": None}, {"limit": {"rate": 1}}, ACCEPT)], Way.ACCEPT),
-        ([rule(saddr({"prefix": {"addr": "10.0.0.0", "len": 8}}), ACCEPT)], Way.DROP),
-        ([rule(saddr({"prefix": {"addr": "0.0.0.0", "len": 0}}), dport(22), ACCEPT)], Way.ACCEPT),
-        ([rule(dport(22), {"drop": None}), rule(dport(22), ACCEPT)], Way.DROP),
-        ([rule({"reject": {"type": "icmpv6", "expr": "port-unreachable"}}), rule(ACCEPT)], Way.ACCEPT),
-        ([rule({"reject": {"type": "icmpx", "expr": "port-unreachable"}}), rule(ACCEPT)], Way.DROP),
-        ([rule({"reject": None}), rule(ACCEPT)], Way.DROP),
-        ([rule(dport(22), {"limit": {"rate": 9, "inv": True}}, {"drop": None}), rule(dport(22), ACCEPT)], Way.ACCEPT),
-        ([rule(dport(22), {"limit": {"rate": 9, "inv": True}}, ACCEPT)], Way.DROP),
-        ([rule({"ct count": {"val": 9, "inv": True}}, {"reject": None}), rule(ACCEPT)], Way.ACCEPT),
-        ([rule({"quota": {"val": 9, "inv": True}}, {"drop": None}), rule(ACCEPT)], Way.ACCEPT),
-        ([rule({"set": {"op": "add", "set": "@seen", "stmt": [OVER]}}, {"drop": None}), rule(ACCEPT)], Way.ACCEPT),
-        ([rule({"meter": {"name": "m", "stmt": OVER}}, {"drop": None}), rule(ACCEPT)], Way.ACCEPT),
-        ([rule({"set": {"op": "add", "set": "@seen"}}, {"drop": None}), rule(ACCEPT)], Way.DROP),
-        ([rule(ODD, ACCEPT)], Way.UNKNOWN),
-        ([rule(ODD, {"drop": None})], Way.DROP),
-        ([rule(ODD, {"drop": None}), rule(dport(22), ACCEPT)], Way.UNKNOWN),
-        ([rule(ODD, ACCEPT), rule(dport(22), ACCEPT)], Way.ACCEPT),
-        ([rule({"jump": {"target": "more"}}), rule(dport(22), ACCEPT, chain="more")], Way.ACCEPT),
-        ([rule({"goto": {"target": "more"}}), rule(ACCEPT)], Way.DROP),
-        ([rule({"jump": {"target": "more"}}), rule({"return": None}, chain="more"), rule(ACCEPT)], Way.ACCEPT),
-        ([rule({"jump": {"target": "input"}})], Way.UNKNOWN),
-        ([rule({"vmap": {"key": {"payload": {"protocol": "tcp", "field": "dport"}}, "data": {"set": [[22, ACCEPT]]}}})], Way.ACCEPT),
-        ([{"set": {"family": "inet", "table": "t", "name": "open", "elem": [{"elem": {"val": 22}}]}}, rule(dport("@open"), ACCEPT)], Way.ACCEPT),
-        ([rule(dport("@gone"), ACCEPT)], Way.UNKNOWN),
-        ([rule(saddr("10.0.0.1", "<"), ACCEPT)], Way.UNKNOWN),
+        ([], FirewallAction.DROP),
+        ([rule(dport(22), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(dport({"set": [80, 22]}), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(dport({"set": [80, {"range": [20, 25]}]}), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(dport({"range": [23, 25]}), ACCEPT)], FirewallAction.DROP),
+        ([rule(dport(80, "!="), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(dport(22), {"counter": None}, {"limit": {"rate": 1}}, ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(saddr({"prefix": {"addr": "10.0.0.0", "len": 8}}), ACCEPT)], FirewallAction.DROP),
+        ([rule(saddr({"prefix": {"addr": "0.0.0.0", "len": 0}}), dport(22), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(dport(22), {"drop": None}), rule(dport(22), ACCEPT)], FirewallAction.DROP),
+        ([rule({"reject": {"type": "icmpv6", "expr": "port-unreachable"}}), rule(ACCEPT)], FirewallAction.ACCEPT),
+        ([rule({"reject": {"type": "icmpx", "expr": "port-unreachable"}}), rule(ACCEPT)], FirewallAction.DROP),
+        ([rule({"reject": None}), rule(ACCEPT)], FirewallAction.DROP),
+        ([rule(dport(22), {"limit": {"rate": 9, "inv": True}}, {"drop": None}), rule(dport(22), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(dport(22), {"limit": {"rate": 9, "inv": True}}, ACCEPT)], FirewallAction.DROP),
+        ([rule({"ct count": {"val": 9, "inv": True}}, {"reject": None}), rule(ACCEPT)], FirewallAction.ACCEPT),
+        ([rule({"quota": {"val": 9, "inv": True}}, {"drop": None}), rule(ACCEPT)], FirewallAction.ACCEPT),
+        ([rule({"set": {"op": "add", "set": "@seen", "stmt": [OVER]}}, {"drop": None}), rule(ACCEPT)], FirewallAction.ACCEPT),
+        ([rule({"meter": {"name": "m", "stmt": OVER}}, {"drop": None}), rule(ACCEPT)], FirewallAction.ACCEPT),
+        ([rule({"set": {"op": "add", "set": "@seen"}}, {"drop": None}), rule(ACCEPT)], FirewallAction.DROP),
+        ([rule(ODD, ACCEPT)], FirewallAction.UNKNOWN),
+        ([rule(ODD, {"drop": None})], FirewallAction.DROP),
+        ([rule(ODD, {"drop": None}), rule(dport(22), ACCEPT)], FirewallAction.UNKNOWN),
+        ([rule(ODD, ACCEPT), rule(dport(22), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule({"jump": {"target": "more"}}), rule(dport(22), ACCEPT, chain="more")], FirewallAction.ACCEPT),
+        ([rule({"goto": {"target": "more"}}), rule(ACCEPT)], FirewallAction.DROP),
+        ([rule({"jump": {"target": "more"}}), rule({"return": None}, chain="more"), rule(ACCEPT)], FirewallAction.ACCEPT),
+        ([rule({"jump": {"target": "input"}})], FirewallAction.UNKNOWN),
+        ([rule({"vmap": {"key": {"payload": {"protocol": "tcp", "field": "dport"}}, "data": {"set": [[22, ACCEPT]]}}})], FirewallAction.ACCEPT),
+        ([{"set": {"family": "inet", "table": "t", "name": "open", "elem": [{"elem": {"val": 22}}]}}, rule(dport("@open"), ACCEPT)], FirewallAction.ACCEPT),
+        ([rule(dport("@gone"), ACCEPT)], FirewallAction.UNKNOWN),
+        ([rule(saddr("10.0.0.1", "<"), ACCEPT)], FirewallAction.UNKNOWN),
     ],
 )  # fmt: skip
-def test_the_chain_is_walked_as_the_kernel_does(entries: list[dict[str, Any]], expected: Way) -> None:
+def test_the_chain_is_walked_as_the_kernel_does(
+    entries: list[dict[str, Any]], expected: FirewallAction
+) -> None:
     assert way(*entries) is expected
 
 
@@ -99,24 +103,26 @@ def test_a_reject_for_ipv6_alone_leaves_ipv4_to_the_limited_accept_behind_it() -
             {"limit": {"rate": 1000, "burst": 5, "per": "second"}}, ACCEPT, chain="more",
         ),
     )  # fmt: skip
-    assert way(*rules, port=2001) is Way.ACCEPT
-    assert way(*rules, port=2001, source=STRANGERS[1]) is Way.DROP
+    assert way(*rules, port=2001) is FirewallAction.ACCEPT
+    assert way(*rules, port=2001, source=PUBLIC_SOURCES[1]) is FirewallAction.DROP
 
 
 def test_a_later_chain_can_still_drop() -> None:
     second = {"chain": {**INPUT, "name": "late", "prio": 10, "policy": "accept"}}
-    assert way(second, rule(dport(22), {"reject": None}, chain="late"), policy="accept") is Way.DROP
+    assert (
+        way(second, rule(dport(22), {"reject": None}, chain="late"), policy="accept") is FirewallAction.DROP
+    )
 
 
 def test_an_ipv4_rule_says_nothing_about_ipv6() -> None:
     open4 = rule(saddr({"prefix": {"addr": "0.0.0.0", "len": 0}}), ACCEPT)
-    assert way(open4, source=STRANGERS[1]) is Way.DROP
+    assert way(open4, source=PUBLIC_SOURCES[1]) is FirewallAction.DROP
 
 
 def test_without_any_chain_everything_gets_in() -> None:
     rules = Ruleset.of({"nftables": []})
     assert not rules.filters()
-    assert rules.way(Packet(source=STRANGER, interface="eth0", port=1)) is Way.ACCEPT
+    assert rules.action_for(Packet(source=STRANGER, interface="eth0", port=1)) is FirewallAction.ACCEPT
 
 
 @pytest.mark.parametrize(
@@ -128,8 +134,8 @@ def test_a_port_that_docker_publishes_passes_by_the_input_rules(target: dict[str
     assert not rules.forwards(22)
 
 
-def recorded(name: str) -> Facts:
-    return Facts(values=json.loads((DATA / f"{name}.json").read_text()), now=Instant(0.0))
+def recorded(name: str) -> HostFacts:
+    return HostFacts(values=json.loads((DATA / f"{name}.json").read_text()), now=Instant(0.0))
 
 
 OPEN = {"ufw": {22, 19522, 14267, 6003, 443, 7000}, "firewalld": {22, 14267, 7000}}
@@ -139,9 +145,9 @@ OPEN = {"ufw": {22, 19522, 14267, 6003, 443, 7000}, "firewalld": {22, 14267, 700
 def test_recorded_hosts_are_open_where_their_operator_opened_them(name: str) -> None:
     firewall = firewall_of(recorded(name))
     asked = (22, 19522, 14267, 9780, 14265, 6003, 443, 7000, 81)
-    assert {port for port in asked if firewall.tcp(port) is Way.ACCEPT} == OPEN[name]
-    assert all(firewall.tcp(port) is Way.DROP for port in asked if port not in OPEN[name])
-    assert firewall.tcp(UNUSED_PORT) is Way.DROP
+    assert {port for port in asked if firewall.tcp(port) is FirewallAction.ACCEPT} == OPEN[name]
+    assert all(firewall.tcp(port) is FirewallAction.DROP for port in asked if port not in OPEN[name])
+    assert firewall.tcp(UNUSED_PORT) is FirewallAction.DROP
     assert firewall.name == name
 
 
@@ -154,11 +160,11 @@ def test_front_end_and_kernel_say_the_same_wherever_both_are_understood(name: st
     asked = [
         Packet(source=source, interface="eth0", port=port)
         for port in range(0, 20_000, 7)
-        for source in STRANGERS
+        for source in PUBLIC_SOURCES
     ]
     for packet in asked:
-        kernel = firewall.ruleset.way(packet)
-        assert kernel in {front.way(packet), Way.UNKNOWN}
+        kernel = firewall.ruleset.action_for(packet)
+        assert kernel in {front.action_for(packet), FirewallAction.UNKNOWN}
 
 
 FIB_TYPE, FIB_WAY = (
@@ -188,4 +194,7 @@ def test_a_strangers_packet_has_the_values_that_the_kernel_gives_it(
     left: dict[str, Any], right: Any, matches: bool | None
 ) -> None:
     match = {"match": {"op": "==", "left": left, "right": right}}
-    assert way(rule(match, ACCEPT)) is {True: Way.ACCEPT, False: Way.DROP, None: Way.UNKNOWN}[matches]
+    assert (
+        way(rule(match, ACCEPT))
+        is {True: FirewallAction.ACCEPT, False: FirewallAction.DROP, None: FirewallAction.UNKNOWN}[matches]
+    )

@@ -143,12 +143,12 @@ ALL, HERE = "0.0.0.0", "127.0.0.1"
 @pytest.mark.parametrize(
     ("address", "met", "nft", "state", "words"),
     [
-        (ALL, None, GUARDED, State.PASS, "is let in"),
+        (ALL, None, GUARDED, State.PASS, "is allowed"),
         (ALL, None, CLOSED, State.FAIL, "the firewall drops port 14267"),
         (ALL, None, ODD, State.UNKNOWN, "not understood"),
         (ALL, "open", CLOSED, State.PASS, "other reached port 14267"),
         (ALL, "filtered", GUARDED, State.FAIL, "did not reach port 14267 (filtered)"),
-        (HERE, None, GUARDED, State.FAIL, "for this host alone"),
+        (HERE, None, GUARDED, State.FAIL, "on loopback only"),
         (None, None, GUARDED, None, ""),
     ],
 )
@@ -183,11 +183,11 @@ def test_the_next_login_has_to_come_through(nft: list[Any], met: str | None, sta
 @pytest.mark.parametrize(
     ("listens", "met", "nft", "state", "words"),
     [
-        (HERE, None, [], State.PASS, "nobody listens on 9780 but for this host itself"),
+        (HERE, None, [], State.PASS, "port 9780 has no listener beyond loopback"),
         (HERE, "open", [], State.FAIL, "other reached port 9780"),
         (ALL, "refused", [], State.PASS, "did not reach port 9780 (refused)"),
-        (ALL, "open", CLOSED, State.PASS, "drops strangers on 9780; other may"),
-        (ALL, None, CLOSED, State.PASS, "drops strangers on 9780"),
+        (ALL, "open", CLOSED, State.PASS, "drops public traffic on 9780; other is allowed"),
+        (ALL, None, CLOSED, State.PASS, "drops public traffic on 9780"),
         (ALL, None, ODD, State.UNKNOWN, "try it with --from HOST"),
         (ALL, "filtered", None, State.PASS, "did not reach port 9780 (filtered)"),
         (ALL, None, None, State.UNKNOWN, "needs root"),

@@ -137,7 +137,7 @@ def test_expectations_change_the_wanted_values_and_no_others(tmp_path: Path) -> 
     ("text", "message"),
     [
         ("[expect]\nssh_prot = 1\n", "ssh_port"),
-        ('[[silence]]\nrule = "ssh-prot"\nreason = "xxx"\nuntil = 2030-01-01\n', "is no rule"),
+        ('[[silence]]\nrule = "ssh-prot"\nreason = "xxx"\nuntil = 2030-01-01\n', "is not a rule"),
         ('[[silence]]\nrule = "memory"\nuntil = 2030-01-01\n', "reason"),
         ('[[silence]]\nrule = "memory"\nreason = "xxx"\n', "until"),
         ('[expect]\nkind = "odd"\n', "kind"),

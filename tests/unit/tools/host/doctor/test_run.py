@@ -60,7 +60,7 @@ async def test_a_host_that_tells_nonsense_leaves_the_audit_of_the_others_whole(
 async def test_one_gateway_alone_cannot_tell(monkeypatch: pytest.MonkeyPatch, known: dict[str, Any]) -> None:
     ((state, text),) = await holders(monkeypatch, known)
     assert state is State.UNKNOWN
-    assert "name each of them" in text
+    assert "audit all gateways together" in text
 
 
 def test_a_hosts_own_address_is_one_that_others_can_use() -> None:

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.tools.host.doctor.firewall import STRANGERS
-from nodegate.tools.host.doctor.nft import Packet, Way
+from nodegate.tools.host.doctor.firewall import PUBLIC_SOURCES
+from nodegate.tools.host.doctor.nft import FirewallAction, Packet
 from nodegate.tools.host.doctor.zones import parse_firewalld, parse_ufw
 
 SAID = json.loads((Path(__file__).parent / "data" / "firewalld.json").read_text())["firewalld"]["value"]
@@ -36,33 +36,33 @@ To                         Action      From
 """
 
 
-def packet(port: int, source: str = STRANGERS[0], interface: str = "eth0") -> Packet:
+def packet(port: int, source: str = PUBLIC_SOURCES[0], interface: str = "eth0") -> Packet:
     return Packet(source=source, interface=interface, port=port)
 
 
 @pytest.mark.parametrize(
     ("asked", "expected"),
     [
-        (packet(22), Way.ACCEPT),
-        (packet(22, STRANGERS[1]), Way.ACCEPT),
-        (packet(9780), Way.DROP),
-        (packet(9780, "192.0.2.9"), Way.ACCEPT),
-        (packet(14265), Way.DROP),
-        (packet(8005), Way.ACCEPT),
-        (packet(9000), Way.ACCEPT),
-        (packet(9001), Way.DROP),
-        (packet(53), Way.DROP),
-        (packet(7000), Way.ACCEPT),
-        (packet(7001), Way.DROP),
-        (packet(7001, interface="eth1"), Way.ACCEPT),
-        (packet(25), Way.DROP),
-        (Packet(source=STRANGERS[0], interface="eth0", protocol=112), Way.DROP),
+        (packet(22), FirewallAction.ACCEPT),
+        (packet(22, PUBLIC_SOURCES[1]), FirewallAction.ACCEPT),
+        (packet(9780), FirewallAction.DROP),
+        (packet(9780, "192.0.2.9"), FirewallAction.ACCEPT),
+        (packet(14265), FirewallAction.DROP),
+        (packet(8005), FirewallAction.ACCEPT),
+        (packet(9000), FirewallAction.ACCEPT),
+        (packet(9001), FirewallAction.DROP),
+        (packet(53), FirewallAction.DROP),
+        (packet(7000), FirewallAction.ACCEPT),
+        (packet(7001), FirewallAction.DROP),
+        (packet(7001, interface="eth1"), FirewallAction.ACCEPT),
+        (packet(25), FirewallAction.DROP),
+        (Packet(source=PUBLIC_SOURCES[0], interface="eth0", protocol=112), FirewallAction.DROP),
     ],
 )
-def test_ufw_lets_in_what_its_first_matching_rule_says(asked: Packet, expected: Way) -> None:
+def test_ufw_lets_in_what_its_first_matching_rule_says(asked: Packet, expected: FirewallAction) -> None:
     ufw = parse_ufw(UFW)
     assert ufw is not None
-    assert ufw.way(asked) is expected
+    assert ufw.action_for(asked) is expected
 
 
 def test_an_inactive_ufw_is_none() -> None:
@@ -71,16 +71,16 @@ def test_an_inactive_ufw_is_none() -> None:
 
 def test_firewalld_uses_the_zone_of_the_interface_else_the_default_one() -> None:
     firewall = parse_firewalld({**SAID, "active": "trusted\n  interfaces: wg0\n"})
-    assert firewall.way(packet(81)) is Way.DROP
-    assert firewall.way(packet(81, interface="wg0")) is Way.ACCEPT
+    assert firewall.action_for(packet(81)) is FirewallAction.DROP
+    assert firewall.action_for(packet(81, interface="wg0")) is FirewallAction.ACCEPT
 
 
 def test_a_service_that_is_not_known_here_makes_ports_unknown() -> None:
     firewall = parse_firewalld(
         {**SAID, "zones": SAID["zones"].replace("services: dhcpv6-client ssh", "services: ssh odd")}
     )
-    assert firewall.way(packet(22)) is Way.ACCEPT
-    assert firewall.way(packet(81)) is Way.UNKNOWN
+    assert firewall.action_for(packet(22)) is FirewallAction.ACCEPT
+    assert firewall.action_for(packet(81)) is FirewallAction.UNKNOWN
 
 
 @settings(max_examples=200)
@@ -88,11 +88,11 @@ def test_a_service_that_is_not_known_here_makes_ports_unknown() -> None:
 def test_whatever_ufw_says_never_raises(text: str, port: int) -> None:
     ufw = parse_ufw(f"Status: active\nDefault: deny (incoming)\n{text}\n")
     assert ufw is not None
-    assert ufw.way(packet(port)) in Way
+    assert ufw.action_for(packet(port)) in FirewallAction
 
 
 @settings(max_examples=100)
 @given(st.text(max_size=400), st.text(max_size=100))
 def test_whatever_firewalld_says_never_raises(zones: str, active: str) -> None:
     firewall = parse_firewalld({"default": "public", "active": active, "zones": zones})
-    assert firewall.way(packet(22)) in Way
+    assert firewall.action_for(packet(22)) in FirewallAction

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.errors import BadDocument
-from nodegate.tools.host.neighbours.files import Edit, edited
-from nodegate.tools.host.neighbours.values import same
+from nodegate.tools.host.neighbours.files import Edit, apply_edit
+from nodegate.tools.host.neighbours.values import normalise_address
 
 A, B, C = "tcp://a.example.net:15600", "tcp://b.example.net:15600", "tcp://c.example.net:15600"
 PEER = "/dns/peer.example.net/tcp/15600/p2p/12D3KooWEYHtkdMVrrj7yGKXcn1yMdMpZu3qEzKA7qkPmKGWQBSV"
@@ -57,18 +57,18 @@ def test_only_the_neighbours_change(before: str, edit: Edit, after: str) -> None
     def filled(text: str) -> str:
         return text.replace("{A}", A).replace("{B}", B).replace("{C}", C)
 
-    assert edited("iri", filled(before), edit) == filled(after)
+    assert apply_edit("iri", filled(before), edit) == filled(after)
 
 
 @pytest.mark.parametrize("text", ['IRI_NEIGHBORS="{A}"  \n', "[IRI]\nNEIGHBORS={A}\n", "  NEIGHBORS = {A}"])
 def test_what_is_there_already_or_not_there_changes_nothing(text: str) -> None:
     text = text.replace("{A}", A)
-    assert edited("iri", text, Edit(add=(A,), remove=(B,))) == text
-    assert edited("iri", "X=1", Edit(remove=(B,))) == "X=1"
+    assert apply_edit("iri", text, Edit(add=(A,), remove=(B,))) == text
+    assert apply_edit("iri", "X=1", Edit(remove=(B,))) == "X=1"
 
 
 def test_another_name_of_the_setting_may_be_given() -> None:
-    assert edited("env", f'MY_PEERS="{A}"\n', Edit(remove=(A,)), keys=("MY_PEERS",)) == 'MY_PEERS=""\n'
+    assert apply_edit("env", f'MY_PEERS="{A}"\n', Edit(remove=(A,)), keys=("MY_PEERS",)) == 'MY_PEERS=""\n'
 
 
 @pytest.mark.parametrize(
@@ -78,15 +78,15 @@ def test_another_name_of_the_setting_may_be_given() -> None:
         (f"X=1\nIRI_NEIGHBORS={A} \\\n  {B}\n", 2, "one line"),
         (f'IRI_NEIGHBORS="{A}\n{B}"\n', 1, "one line"),
         (f"IRI_NEIGHBORS=\"{A}\" '{B}'\n", 1, "one line"),
-        ("services:\n  iri:\n    image: iri\n", 1, "no line of settings"),
-        ("X=1\n[ -f /x ] && . /x\n", 2, "no line of settings"),
+        ("services:\n  iri:\n    image: iri\n", 1, "not a setting"),
+        ("X=1\n[ -f /x ] && . /x\n", 2, "not a setting"),
         ("[Unit]\nAfter=network.target\n[Service]\nExecStart=/x\n", None, r"no section \[IRI\]"),
-        (f"[IRI]\nPORT = 1\n[OLD]\nNEIGHBORS = {A}\n", 4, r"stand in \[OLD\], and IRI reads \[IRI\]"),
+        (f"[IRI]\nPORT = 1\n[OLD]\nNEIGHBORS = {A}\n", 4, r"are set in \[OLD\], and IRI reads \[IRI\]"),
     ],
 )
 def test_a_file_that_is_not_clear_is_refused_with_its_line(text: str, line: int | None, words: str) -> None:
     with pytest.raises(BadDocument, match=words) as caught:
-        edited("/etc/default/iri", text, Edit(add=(C,)))
+        apply_edit("/etc/default/iri", text, Edit(add=(C,)))
     assert (caught.value.faults[0].file, caught.value.faults[0].line) == ("/etc/default/iri", line)
 
 
@@ -94,15 +94,15 @@ def test_peers_are_added_and_removed_by_identity_and_the_rest_stays() -> None:
     before = json.dumps(
         {"network": "x", "peers": [{"alias": "me", "multiAddress": PEER, "weight": 3}]}, indent=4
     )
-    added = edited("peering.json", before, Edit(add=(OTHER,), alias="neu"))
+    added = apply_edit("peering.json", before, Edit(add=(OTHER,), alias="neu"))
     assert json.loads(added)["peers"] == [
         {"alias": "me", "multiAddress": PEER, "weight": 3},
         {"alias": "neu", "multiAddress": OTHER},
     ]
     assert '\n    "network": "x"' in added
-    assert edited("peering.json", added, Edit(remove=(OTHER,))) == before
-    assert json.loads(edited("peering.json", before, Edit(remove=(IDENTITY,))))["peers"] == []
-    assert edited("peering.json", before, Edit(add=(PEER,), remove=(OTHER,))) == before
+    assert apply_edit("peering.json", added, Edit(remove=(OTHER,))) == before
+    assert json.loads(apply_edit("peering.json", before, Edit(remove=(IDENTITY,))))["peers"] == []
+    assert apply_edit("peering.json", before, Edit(add=(PEER,), remove=(OTHER,))) == before
 
 
 @pytest.mark.parametrize("name", ["PEERING.JSON", "peering.json", "copy of peering"])
@@ -128,14 +128,14 @@ def test_only_the_list_of_peers_is_written_anew(name: str, before: str, after: s
 
     if not before and not name.lower().endswith(".json"):
         return  # nothing says what it is
-    assert edited(name, filled(before), Edit(add=(PEER,))) == filled(after)
-    left = edited(name, filled(after), Edit(remove=(PEER,)))
+    assert apply_edit(name, filled(before), Edit(add=(PEER,))) == filled(after)
+    left = apply_edit(name, filled(after), Edit(remove=(PEER,)))
     assert json.loads(left)["peers"] == json.loads(filled(before) or "{}").get("peers", [])
 
 
 def test_the_form_of_hornet_0_is_kept() -> None:
     before = '{\n  "peers": [\n    {\n      "identity": "a.example.net:15600",\n      "alias": "a"\n    }\n  ]\n}\n'
-    after = edited("peering.json", before, Edit(add=(B,), remove=(A,)))
+    after = apply_edit("peering.json", before, Edit(add=(B,), remove=(A,)))
     assert json.loads(after) == {"peers": [{"identity": "b.example.net:15600", "alias": ""}]}
     assert after.endswith("}\n")
 
@@ -154,7 +154,7 @@ def test_the_form_of_hornet_0_is_kept() -> None:
 )
 def test_a_peering_file_with_faults_is_refused_with_the_key(text: str, key: str, words: str) -> None:
     with pytest.raises(BadDocument, match=words) as caught:
-        edited("peering.json", text, Edit(add=(PEER,)))
+        apply_edit("peering.json", text, Edit(add=(PEER,)))
     assert caught.value.faults[0].key == key
 
 
@@ -170,21 +170,21 @@ def test_an_edit_does_what_it_says_and_nothing_else(
     line = f'IRI_NEIGHBORS="{" ".join(there)}"' if form == "env" else f"NEIGHBORS = {' '.join(there)}"
     head = [] if form == "env" else ["[IRI]"]
     text = "\n".join([*head, *above, line, *below])
-    after = edited("iri", text, Edit(add=tuple(add), remove=tuple(remove)))
+    after = apply_edit("iri", text, Edit(add=tuple(add), remove=tuple(remove)))
     left = [one for one in there if one not in remove]
     (changed,) = re.findall(r'^(?:IRI_)?NEIGHBORS ?= ?"?([^"\n]*)', after, re.MULTILINE)
     assert changed.split() == [*left, *(one for one in add if one not in left)]
     others = [one for one in after.splitlines() if "NEIGHBORS" not in one or one.startswith("#")]
     assert others == [*head, *above, *below][: len(others)]
-    assert edited("iri", after, Edit(add=tuple(add))) == after
+    assert apply_edit("iri", after, Edit(add=tuple(add))) == after
 
 
 @settings(max_examples=150)
 @given(st.text(alphabet="IRI_NEIGHBORS=\"' \n\\#;[]tcp://a:1,x"), st.sampled_from(["iri", "p.json"]))
 def test_any_file_is_edited_or_refused_in_words(text: str, name: str) -> None:
     try:
-        after = edited(name, text, Edit(add=(A,)))
+        after = apply_edit(name, text, Edit(add=(A,)))
     except BadDocument:
         return
-    assert same(A) in same(after)
-    assert edited(name, after, Edit(add=(A,))) == after
+    assert normalise_address(A) in normalise_address(after)
+    assert apply_edit(name, after, Edit(add=(A,))) == after

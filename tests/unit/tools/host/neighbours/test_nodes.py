@@ -137,7 +137,7 @@ async def test_nobody_there_and_nobody_answering_are_unavailable() -> None:
 @pytest.mark.parametrize(
     ("kind", "response", "error", "words"),
     [
-        ("iri", http(200, b"<html>"), Malformed, "no JSON"),
+        ("iri", http(200, b"<html>"), Malformed, "not respond with JSON"),
         ("iri", http(200, b"[]"), Malformed, "as a node does"),
         ("iri", http(200, b"{}"), Malformed, "without a list"),
         ("iri", http(200, b'{"neighbors":[5]}'), Malformed, "without an address"),

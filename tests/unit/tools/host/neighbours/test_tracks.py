@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.host.neighbours.tracks import (
     BARS,
-    KEPT,
+    MAX_SAMPLES,
     State,
     Track,
     cut_off,
@@ -39,7 +39,7 @@ def after(*readings: tuple[float, dict[str, int]], start: Tracks = ()) -> Tracks
     tracks = start
     for at, counts in readings:
         found = tuple(neighbour(name, new) for name, new in counts.items())
-        tracks = observed(tracks, found, Instant(at), longest=LONGEST, grace=GRACE)
+        tracks = observed(tracks, found, Instant(at), max_gap=LONGEST, grace=GRACE)
     return tracks
 
 
@@ -70,7 +70,7 @@ def test_rates_are_per_minute_over_the_last_minute() -> None:
 def test_slow_looks_still_give_rates() -> None:
     tracks: Tracks = ()
     for at, new in ((0.0, 0), (300.0, 50)):
-        tracks = observed(tracks, (neighbour("a", new),), Instant(at), longest=Seconds(900), grace=GRACE)
+        tracks = observed(tracks, (neighbour("a", new),), Instant(at), max_gap=Seconds(900), grace=GRACE)
     assert tracks[0].per_minute == {"new": 10.0}
 
 
@@ -148,7 +148,7 @@ def test_software_that_does_not_count_news_is_taken_by_all_it_brought() -> None:
     tracks: Tracks = ()
     for at, many in ((0.0, 1), (10.0, 9)):
         one = replace(neighbour("a", None), counters={"all": many})
-        tracks = observed(tracks, (one,), Instant(at), longest=LONGEST, grace=GRACE)
+        tracks = observed(tracks, (one,), Instant(at), max_gap=LONGEST, grace=GRACE)
     assert tracks[0].news == (8,)
 
 
@@ -185,4 +185,4 @@ def test_whatever_a_node_says_the_tracks_keep_their_promises(
         assert all(set(sparkline(row.news)) <= set(BARS) for row in found)
         assert all(row.state is State.DEAD for row in gone)
         assert len(found) - len(gone) >= min(keep, len(found))
-        assert all(len(track.samples) <= KEPT for track in tracks)
+        assert all(len(track.samples) <= MAX_SAMPLES for track in tracks)

@@ -17,7 +17,7 @@ from nodegate.tools.host.exporter import serving
 from nodegate.tools.host.neighbours.exporter import METRICS, NeighbourCollector
 from nodegate.tools.host.neighbours.tracks import State
 from nodegate.tools.host.neighbours.values import Neighbour
-from nodegate.tools.host.neighbours.watch import Seen, Watch, WatchOptions, any_dead
+from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead
 from support import free_port
 
 
@@ -60,7 +60,7 @@ class Scene:
     def __init__(self, node: Told, **options: Any) -> None:
         self.node = node
         self.time = 1000.0
-        self.seen: list[Seen] = []
+        self.seen: list[PollResult] = []
         chosen: dict[str, Any] = {"interval": Seconds(10.0), "grace": Seconds(30.0), **options}
         self.watch = Watch(
             node,
@@ -69,13 +69,13 @@ class Scene:
             report=self.seen.append,
         )
 
-    async def looks(self, times: int, *moving: str) -> Seen:
+    async def looks(self, times: int, *moving: str) -> PollResult:
         """So many looks, ten seconds apart; `moving` bring something new before each."""
         for _ in range(times):
             self.time += 10
             for name in moving:
                 self.node.new[name] += 5
-            await self.watch.look()
+            await self.watch.poll()
         return self.seen[-1]
 
 

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.tools.host.provision.events import (
-    KEPT,
-    PUT_BACK,
-    REFUSAL,
+    COMMIT_TASK,
+    REFUSAL_TASK,
+    ROLLBACK_TASK,
     HostOutcome,
     HostReport,
     Progress,
@@ -33,7 +33,7 @@ def line(event: str, **values: Any) -> str:
 def after(*lines: str) -> HostReport:
     progress = Progress(("a", "b"))
     for each in lines:
-        progress.take(each)
+        progress.process_line(each)
     assert progress.hosts["b"].outcome is HostOutcome.SAME
     return progress.hosts["a"]
 
@@ -44,7 +44,7 @@ def test_changes_are_counted_by_what_was_changed() -> None:
 
 
 def test_a_refusal_is_told_as_it_stands() -> None:
-    report = after(line("failed", task=REFUSAL, message="no key"))
+    report = after(line("failed", task=REFUSAL_TASK, message="no key"))
     assert (report.outcome, report.message) == (HostOutcome.REFUSED, "no key")
 
 
@@ -52,7 +52,7 @@ def test_what_was_put_back_is_no_change() -> None:
     report = after(
         line("ok", changed=True, task="Write SSH and firewall", item="/etc/nftables.conf"),
         line("ok", changed=True, task="Add users", item="iri"),
-        line("failed", task=PUT_BACK, message="SSH and firewall were put back as they were. Why"),
+        line("failed", task=ROLLBACK_TASK, message="SSH and firewall were put back as they were. Why"),
     )
     assert report.changes == ["Add users: iri"]
     assert report.message.startswith("SSH and firewall were put back")
@@ -61,7 +61,7 @@ def test_what_was_put_back_is_no_change() -> None:
 def test_ssh_has_moved_only_once_the_host_will_not_put_it_back() -> None:
     loaded = line("ok", changed=True, task="Load SSH and firewall")
     cut = line("unreachable", message="Connection timed out")
-    early, late = after(loaded, cut), after(loaded, line("ok", task=KEPT), cut)
+    early, late = after(loaded, cut), after(loaded, line("ok", task=COMMIT_TASK), cut)
     assert (early.has_moved, early.changes) == (False, [])
     assert (late.has_moved, late.changes) == (True, ["Load SSH and firewall"])
 
@@ -99,7 +99,7 @@ def test_the_worst_outcome_decides_the_exit_code() -> None:
 @given(st.text(max_size=60))
 def test_any_other_line_is_malformed_and_nothing_else(text: str) -> None:
     with pytest.raises(Malformed):
-        Progress(("a",)).take(text)
+        Progress(("a",)).process_line(text)
 
 
 @pytest.fixture
@@ -147,7 +147,7 @@ def test_a_failed_command_tells_what_it_did_before_and_its_own_words(
     plugin.v2_runner_on_failed(result("Do", msg="expected"), ignore_errors=True)
     assert said(capsys) == []
     loop = {"msg": "One or more items failed", "results": [{"failed": True, "msg": "why"}, {"msg": "fine"}]}
-    plugin.v2_runner_on_failed(result("Bring files", **loop))
+    plugin.v2_runner_on_failed(result("Upload files", **loop))
     assert said(capsys)[0]["message"] == "why"
 
 

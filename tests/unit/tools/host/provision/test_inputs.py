@@ -12,7 +12,7 @@ import pytest
 
 from nodegate import __version__
 from nodegate.common.errors import BadDocument, NotFound, Unavailable
-from nodegate.common.systemfile.text import Unusable
+from nodegate.common.systemfile.text import UnusableFile
 from nodegate.tools.host.provision import run
 from nodegate.tools.host.provision.inputs import own_key, own_wheel, read_inputs
 from nodegate.tools.host.provision.reading import FleetFile, read_fleet
@@ -119,7 +119,7 @@ def test_a_private_key_that_ssh_would_not_read_is_told(tmp_path: Path) -> None:
     key, private = tmp_path / "id", (tmp_path / "id").read_bytes()
     for saved in (private.replace(b"\n", b"\r\n"), private.rstrip(), b"\xef\xbb\xbf" + private):
         key.write_bytes(saved)
-        with pytest.raises(Unusable, match="Unix line ends"):
+        with pytest.raises(UnusableFile, match="Unix line ends"):
             own_key(key)
 
 

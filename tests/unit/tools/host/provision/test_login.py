@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.tools.host.doctor.hosts import TURNED_AWAY
+from nodegate.tools.host.doctor.hosts import PENALTY_HINT
 from nodegate.tools.host.provision import login
 from nodegate.tools.host.provision.document import Fleet
-from nodegate.tools.host.provision.login import WayIn, find_ways, remember_port
+from nodegate.tools.host.provision.login import SshLogin, find_logins, remember_port
 from nodegate.tools.host.provision.reading import read_fleet
 from support import PATIENCE, free_port
 
@@ -62,7 +62,7 @@ async def listener(greeting: bytes, *, closes: bool = False) -> AsyncIterator[in
         await server.wait_closed()
 
 
-async def found(port: int, first: int) -> WayIn | str:
+async def found(port: int, first: int) -> SshLogin | str:
     fleet = Fleet.model_validate(
         {
             "ssh": {"user": "admin", "first_user": "root", "port": port, "first_port": first},
@@ -70,20 +70,20 @@ async def found(port: int, first: int) -> WayIn | str:
         }
     )
     async with asyncio.timeout(PATIENCE):
-        return (await find_ways(fleet, fleet.hosts))[0]
+        return (await find_logins(fleet, fleet.hosts))[0]
 
 
 async def test_a_hardened_host_is_entered_without_waiting_for_its_closed_port(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(login, "PATIENCE", 3600)
+    monkeypatch.setattr(login, "BANNER_TIMEOUT", 3600)
     async with listener(b"SSH-2.0-x\r\n") as port, listener(b"") as silent:
-        assert await found(port, silent) == WayIn(user="admin", port=port)
+        assert await found(port, silent) == SshLogin(user="admin", port=port)
 
 
 async def test_a_bare_host_is_entered_by_its_first_port() -> None:
     async with listener(b"SSH-2.0-x\r\n") as first:
-        assert await found(free_port(), first) == WayIn(user="root", port=first)
+        assert await found(free_port(), first) == SshLogin(user="root", port=first)
 
 
 async def test_what_does_not_answer_is_told_for_both_ports() -> None:
@@ -96,5 +96,5 @@ async def test_what_does_not_answer_is_told_for_both_ports() -> None:
         turned_away = await found(free_port(), closed)
     assert isinstance(said, str)
     assert f"port {mail}: what answers there is not SSH" in said
-    assert f"port {silent}: no answer in {login.PATIENCE:g} s" in said
-    assert f"port {closed}: {TURNED_AWAY}" in str(turned_away)
+    assert f"port {silent}: no response in {login.BANNER_TIMEOUT:g} s" in said
+    assert f"port {closed}: {PENALTY_HINT}" in str(turned_away)

@@ -20,11 +20,11 @@ from nodegate.tools.host.sockets.gauge import (
     Process,
     Reading,
     Thresholds,
-    judge,
+    evaluate_sockets,
     process_of,
     write_textfile,
 )
-from nodegate.tools.host.sockets.inetdiag import Counted
+from nodegate.tools.host.sockets.inetdiag import SocketCounts
 from support import until_sync
 
 
@@ -141,12 +141,12 @@ def test_a_process_that_ended_has_no_descriptors_and_says_why() -> None:
     assert "No such file" in str(process_of(2**22 + 1).why)
 
 
-def counted(**given: int) -> Counted:
+def counted(**given: int) -> SocketCounts:
     values = dict.fromkeys(
         ("established", "close_wait", "fin_wait", "owed", "unread", "listening", "backlog", "backlog_limit"),
         0,
     )
-    return Counted(**{**values, "listening": 1, **given}, inodes=(), uids=())
+    return SocketCounts(**{**values, "listening": 1, **given}, inodes=(), uids=())
 
 
 @pytest.mark.parametrize(
@@ -156,16 +156,18 @@ def counted(**given: int) -> Counted:
         (counted(close_wait=49), 10, Level.OK, ""),
         (counted(close_wait=50), 10, Level.WARNING, "50 connections in CLOSE_WAIT"),
         (counted(close_wait=200), 10, Level.CRITICAL, "CLOSE_WAIT"),
-        (counted(owed=50), 10, Level.WARNING, "50 connections wait for an answer"),
+        (counted(owed=50), 10, Level.WARNING, "50 connections wait for a response"),
         (counted(), 80, Level.WARNING, "80 of 100 descriptors"),
         (counted(), 95, Level.CRITICAL, "95 of 100 descriptors"),
         (counted(backlog=60, backlog_limit=100), 10, Level.WARNING, "60 of 100 connections"),
         (counted(listening=0), 10, Level.CRITICAL, "nothing listens"),
     ],
 )
-def test_thresholds_are_those_of_the_audit(sockets: Counted, files: int, level: Level, words: str) -> None:
+def test_thresholds_are_those_of_the_audit(
+    sockets: SocketCounts, files: int, level: Level, words: str
+) -> None:
     process = Process(pid=1, name="node", files=files, files_limit=100)
-    found, reasons = judge(sockets, process, Thresholds(), 10.0)
+    found, reasons = evaluate_sockets(sockets, process, Thresholds(), 10.0)
     assert found is level
     assert words in " ".join(reasons)
     assert bool(reasons) is bool(words)
@@ -173,7 +175,7 @@ def test_thresholds_are_those_of_the_audit(sockets: Counted, files: int, level: 
 
 def test_what_is_unknown_is_no_reason() -> None:
     process = Process(pid=None, name=None, files=None, files_limit=None, why="not ours")
-    assert judge(counted(), process, Thresholds(), 10.0) == (Level.OK, ())
+    assert evaluate_sockets(counted(), process, Thresholds(), 10.0) == (Level.OK, ())
 
 
 def test_metrics_say_the_same_as_the_gauge(server: Server, tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from support.daemon_double import T0, DaemonDouble, a_verdict, an_iri
     ("status", "latency", "age", "height"),
     [
         (Status.DOWN, None, 600, "1,234, 10 min ago"),
-        (Status.DOWN, None, 9, "1,234, some seconds ago"),
+        (Status.DOWN, None, 9, "1,234, a few seconds ago"),
         (Status.UP, Seconds(0.1), 600, "1,234"),
     ],
 )

@@ -8,7 +8,7 @@ from nodegate.common.model import Instant
 from nodegate.core.views.models import PoolRow
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.history import REFUSALS, History
-from nodegate.web.dashboard.pages.overview import MOST_RULES, _rules, pool_text, problem_page
+from nodegate.web.dashboard.pages.overview import MAX_RULES, _rules, pool_text, problem_page
 
 
 @pytest.mark.parametrize(
@@ -48,10 +48,10 @@ def test_a_pool_tells_its_height_and_since_when_it_stands_there(
 
 def test_the_chart_of_refusals_has_lines_for_the_rules_that_refused_most() -> None:
     history, now = History(), Instant(1_700_000_000.0)
-    for number in range(MOST_RULES + 2):
+    for number in range(MAX_RULES + 2):
         history.add_point(f"{REFUSALS}/rule-{number}", number, now)
     history.add_point("requests", 99, now)
     lines = _rules(history, Instant(now - 60))
-    assert list(lines) == ["all", *(f"rule-{number}" for number in range(MOST_RULES + 1, 1, -1))]
+    assert list(lines) == ["all", *(f"rule-{number}" for number in range(MAX_RULES + 1, 1, -1))]
     assert lines["rule-8"] == f"{REFUSALS}/rule-8"
     assert list(_rules(History(), now)) == ["all"]

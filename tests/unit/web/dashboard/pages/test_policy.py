@@ -35,4 +35,4 @@ def test_unlisted_methods_are_one_row_with_all_their_counts_and_closed_where_the
     ]  # fmt: skip
     assert _facts(policy, "1", "here")["Unlisted methods"] == "refused"
     policy = Policy(kind="iri", form="command", default="allow", methods={})
-    assert _facts(policy, "1", "here")["Unlisted methods"] == "let through"
+    assert _facts(policy, "1", "here")["Unlisted methods"] == "allowed"

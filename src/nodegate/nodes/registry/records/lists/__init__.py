@@ -1,1 +1,1 @@
-"""Reads lists of nodes in the forms that people and other tools have. Pure."""
+"""Parsers for hand-written node lists and those of other tools. Pure."""

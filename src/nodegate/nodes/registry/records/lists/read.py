@@ -1,4 +1,4 @@
-"""From a text to nodes that are good in themselves: the forms that a list may have, and how a text tells which one it is."""
+"""Reads a node list: detects its format, parses it, and validates each node on its own."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from nodegate.common.documents import Document, KeyPath, parse, validate
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Node
 from nodegate.nodes.kinds import adapters
-from nodegate.nodes.registry.records.lists.data import (
+from nodegate.nodes.registry.records.lists.fields import Entry, Listing, fields_of, split_by_url, url_of
+from nodegate.nodes.registry.records.lists.parsers import (
     has_header,
     has_servers,
     read_json,
@@ -21,33 +22,32 @@ from nodegate.nodes.registry.records.lists.data import (
     read_table,
     read_yaml,
 )
-from nodegate.nodes.registry.records.lists.fields import Entry, Listing, apart, fields_of, url_of
 from nodegate.nodes.registry.records.node import NodeDocument, TextNodeDocument, kind_faults
 
 Form = Literal["json", "toml", "yaml", "csv", "servers", "plain"]
 FORMS: tuple[Form, ...] = get_args(Form)
 
-_ENDINGS: Mapping[str, Form] = {
+_EXTENSIONS: Mapping[str, Form] = {
     "json": "json", "toml": "toml", "yaml": "yaml", "yml": "yaml", "csv": "csv", "tsv": "csv",
 }  # fmt: skip
 
 _QUOTED = re.compile(r"^([\"'])(.*)\1[,;]?$")
-"""A word as it stands in a program's list."""
+"""A quoted word, as in a list copied from source code."""
 
 
 def form_of(text: str, name: str) -> Form:
-    """By the ending of the file's name, else by what the text looks like."""
-    known = _ENDINGS.get(name.lower().rpartition(".")[2])
+    """Detect the format by the file extension, or else by the content."""
+    known = _EXTENSIONS.get(name.lower().rpartition(".")[2])
     if known is not None:
         return known
-    looks: tuple[tuple[Form, bool], ...] = (
+    candidates: tuple[tuple[Form, bool], ...] = (
         ("toml", re.search(r"^\s*\[\[\s*nodes\s*\]\]", text, re.MULTILINE) is not None),
         ("json", text.lstrip().startswith(("[", "{"))),
         ("yaml", re.search(r"^(?:nodes\s*:|- )", text, re.MULTILINE) is not None),
         ("servers", has_servers(text)),
         ("csv", has_header(text)),
     )
-    return next((form for form, fits in looks if fits), "plain")
+    return next((form for form, fits in candidates if fits), "plain")
 
 
 def _read_plain(text: str, file: str) -> Listing:
@@ -57,14 +57,14 @@ def _read_plain(text: str, file: str) -> Listing:
         words = [_QUOTED.sub(r"\2", word) for word in line.partition("#")[0].split()]
         if not words:
             continue
-        place = url_of(words[-1])
-        if len(words) > 2 or (len(words) == 1 and "://" not in place):
+        url = url_of(words[-1])
+        if len(words) > 2 or (len(words) == 1 and "://" not in url):
             raise BadDocument.at(
                 file,
                 f"write KIND URL, such as `iri http://192.0.2.1:14265`, not {line.strip()!r}",
                 line=number,
             )
-        entries.append(Entry({"kind": words[0], "url": place} if len(words) == 2 else place, number))
+        entries.append(Entry({"kind": words[0], "url": url} if len(words) == 2 else url, number))
     return Listing(entries)
 
 
@@ -75,29 +75,29 @@ READERS: Mapping[Form, Callable[[str, str], Listing]] = {
     "servers": read_servers,
     "plain": _read_plain,
 }
-"""All but TOML, which is nodegate's own and read as nodegate.toml is."""
+"""All formats but TOML, which is nodegate's own and is parsed like nodegate.toml."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeList:
-    """The nodes of a list. `document` has their lines; `left` names what the list says and no node can hold,
-    `unusable` the addresses that are not of HTTP."""
+    """The nodes of a list. `document` has their line numbers; `ignored` names input that no node field can hold,
+    and `unusable` the addresses that are not HTTP URLs."""
 
     nodes: tuple[NodeDocument, ...]
     document: Document
-    left: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
     unusable: tuple[str, ...] = ()
 
 
-class _Own(BaseModel):
-    """A list in nodegate's own form: unknown keys are faults, and nothing is converted."""
+class _StrictList(BaseModel):
+    """A list in nodegate's own format: unknown keys are errors, and values are not coerced."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
 
     nodes: list[NodeDocument]
 
 
-class _Any(BaseModel):
+class _LenientList(BaseModel):
     nodes: list[TextNodeDocument]
 
 
@@ -109,12 +109,11 @@ def read_list(
     kind: str | None = None,
     pool: str | None = None,
 ) -> NodeList:
-    """The nodes that `text` names, in its order; `file` is its name in messages, and may tell the form.
-    `kind` and `pool` are those of nodes that do not say theirs. Raises BadDocument with every fault: what is not
-    the form, wrong values, unknown kinds, options that a kind does not take, ids that stand there twice."""
+    """Parse the nodes in `text`, in order. `file` is used in messages and to detect the format; `kind` and `pool` are
+    defaults. Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, duplicate ids."""
     form = form or form_of(text, file)
     defaults = {name: value for name, value in (("kind", kind), ("pool", pool)) if value is not None}
-    found = _own(text, file, defaults) if form == "toml" else _foreign(text, file, form, defaults)
+    found = _read_toml(text, file, defaults) if form == "toml" else _read_other(text, file, form, defaults)
     nodes = [node.node() for node in found.nodes]
     faults = _duplicates(nodes, found.document)
     for number, node in enumerate(nodes):
@@ -124,51 +123,50 @@ def read_list(
     return found
 
 
-def _own(text: str, file: str, defaults: Mapping[str, str]) -> NodeList:
-    """`[[nodes]]` as in nodegate.toml: what a node leaves out has its default, and is said by that."""
+def _read_toml(text: str, file: str, defaults: Mapping[str, str]) -> NodeList:
+    """Parse `[[nodes]]` as in nodegate.toml: an omitted field counts as explicitly set to its default."""
     document = parse(text, file=file)
     entries = document.data.get("nodes")
     if isinstance(entries, list):
         given = [{**defaults, **entry} if isinstance(entry, dict) else entry for entry in entries]
         document = replace(document, data={**document.data, "nodes": given})
-    nodes = validate(_Own, document).nodes
-    return NodeList(nodes=tuple(map(_whole, nodes)), document=document)
+    nodes = validate(_StrictList, document).nodes
+    return NodeList(nodes=tuple(map(_with_all_fields_set, nodes)), document=document)
 
 
-def _whole(node: NodeDocument) -> NodeDocument:
+def _with_all_fields_set(node: NodeDocument) -> NodeDocument:
     value = {name: getattr(node, name) for name in type(node).model_fields if name != "id"}
     return node.model_copy(update=value)
 
 
-def _foreign(text: str, file: str, form: Form, defaults: Mapping[str, str]) -> NodeList:
-    """A list of other people or tools."""
+def _read_other(text: str, file: str, form: Form, defaults: Mapping[str, str]) -> NodeList:
     listing = READERS[form](text, file)
     entries: list[dict[str, Any]] = []
     lines: dict[KeyPath, int] = {}
-    left = dict.fromkeys(listing.left)
+    ignored = dict.fromkeys(listing.ignored)
     unusable: list[str] = []
     for entry in listing.entries:
-        nodes, others = apart(entry.value)
+        nodes, others = split_by_url(entry.value)
         unusable += others
         for node in nodes:
             value, more = fields_of(node, adapters())
-            left |= dict.fromkeys(more)
+            ignored |= dict.fromkeys(more)
             lines["nodes", len(entries)] = entry.line
             entries.append({**defaults, **value})
     document = Document(file=file, data={"nodes": entries}, lines=lines)
     if len(entries) > 1 and not any("kind" in entry for entry in entries):
-        words = "no node of the list says its kind: name it for all, such as --kind iri"
-        raise BadDocument([document.fault(("nodes", 0, "kind"), words)])
+        message = "no node in the list has a kind: set it for all, such as --kind iri"
+        raise BadDocument([document.fault(("nodes", 0, "kind"), message)])
     return NodeList(
-        nodes=tuple(validate(_Any, document).nodes),
+        nodes=tuple(validate(_LenientList, document).nodes),
         document=document,
-        left=tuple(left),
+        ignored=tuple(ignored),
         unusable=tuple(unusable),
     )
 
 
 def _duplicates(nodes: Sequence[Node], document: Document) -> list[Fault]:
-    """Ids that are taken by an earlier node of the same list."""
+    """Errors for ids that an earlier node of the list already uses."""
     first: dict[str, int] = {}
     faults = []
     for number, node in enumerate(nodes):

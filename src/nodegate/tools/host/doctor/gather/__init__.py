@@ -1,4 +1,4 @@
-"""What runs on an audited host: read-only, the standard library alone, Python 3.9 or newer.
+"""Fact gatherers that run on the audited host: read-only, standard library only, Python 3.9 or newer.
 
-`nodegate.tools.host.doctor.hosts` sends these modules as one script; nothing is left behind there.
+`nodegate.tools.host.doctor.hosts` sends these modules as one script, which leaves no files behind.
 """

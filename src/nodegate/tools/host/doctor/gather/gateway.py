@@ -1,4 +1,4 @@
-"""What stands before the node: keepalived, HAProxy, nodegate, their sockets, secrets and certificates."""
+"""Gateway facts: keepalived, HAProxy, nodegate, and their sockets, secrets and certificates."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ _CERTIFICATES = (
 _SECRETS = ("/etc/nodegate/*", "/etc/consul.d/*", "/etc/keepalived/keepalived.conf", "/etc/haproxy/haproxy.cfg",
             "/etc/letsencrypt/live/*/privkey.pem")  # fmt: skip
 _STATE_SECRETS = ("*token", "*registry.db", "config/*.pem")
-_WORDS = re.compile(
+_SECRET_KEYWORDS = re.compile(
     r"(?im)^[^#\n]*(?:pass(?:word|wd)?|token|secret|api_?key|auth_pass|jwt|private[_ ]key)\b|PRIVATE KEY-----"
 )
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
-_LISTENED = re.compile(r'^\s*tls_certificate\s*=\s*"([^"]+)"', re.MULTILINE)
+_TLS_CERTIFICATE = re.compile(r'^\s*tls_certificate\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
-def keepalived(_ask: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Restart policy, the addresses it shares, and its peers (None: not to be read); None when not installed."""
+def keepalived(_params: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Restart policy, virtual IPs and peers (None if unreadable); None if keepalived is not installed."""
     facts = show("keepalived.service", "LoadState", "Restart")
     if facts.get("LoadState") != "loaded":
         return None
@@ -48,24 +48,24 @@ def keepalived(_ask: Mapping[str, Any]) -> dict[str, Any] | None:
 
 
 def _block(text: str, name: str) -> list[str]:
-    """The first word of each line of such blocks, without prefix length."""
+    """The first word of each line in the `name` blocks, without prefix length."""
     blocks = re.findall(name + r"\s*\{([^}]*)\}", re.sub(r"[#!].*", "", text))
     words = (line.split() for block in blocks for line in block.splitlines())
     return [line[0].partition("/")[0] for line in words if line]
 
 
-def versions(_ask: Mapping[str, Any]) -> dict[str, str | None]:
-    """`nodegate` and `haproxy` as installed; None for what is not."""
-    if told := _told("nodegate", "version", "--json"):
-        found = json.loads(told)
+def versions(_params: Mapping[str, Any]) -> dict[str, str | None]:
+    """The installed versions of `nodegate` and `haproxy`; None if not installed."""
+    if output := _optional_output("nodegate", "version", "--json"):
+        found = json.loads(output)
         return {name: found.get(name) for name in ("nodegate", "haproxy", "haproxy_fault")}
-    first = _told("haproxy", "-v").split("\n")[0]
+    first = _optional_output("haproxy", "-v").split("\n")[0]
     number = re.search(r"version (\S+)", first)
     return {"nodegate": None, "haproxy": number.group(1) if number else first or None}
 
 
-def _told(*command: str) -> str:
-    """What the command says, empty where it is not installed."""
+def _optional_output(*command: str) -> str:
+    """The command's output; empty if it is not installed."""
     try:
         return run(*command)
     except Unknown as error:
@@ -74,9 +74,9 @@ def _told(*command: str) -> str:
         raise
 
 
-def sockets(ask: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Control sockets of HAProxy and nodegate: path, mode, and whether a directory above is closed to others."""
-    states = [*_STATES, *ask.get("states", ())]
+def sockets(params: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Control sockets of HAProxy and nodegate: path, mode, and whether a parent directory is closed to others."""
+    states = [*_STATES, *params.get("states", ())]
     found: list[dict[str, Any]] = []
     for line in read("/proc/net/unix").splitlines()[1:]:
         path = line.split()[-1]
@@ -87,7 +87,7 @@ def sockets(ask: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def _socket(path: Path) -> dict[str, Any]:
-    """A path that this user cannot reach lies in a closed directory: `shielded`."""
+    """Describe a socket. It is `shielded` if a parent directory denies access."""
     try:
         mode: int | None = stat.S_IMODE(path.stat().st_mode)
     except PermissionError:
@@ -99,29 +99,29 @@ def _socket(path: Path) -> dict[str, Any]:
     return {"path": str(path), "mode": mode, "shielded": shielded}
 
 
-def secrets(ask: Mapping[str, Any]) -> dict[str, Any]:
-    """Files that hold secrets: path and mode; and the files that this user cannot look into (`closed`)."""
-    patterns = [*_SECRETS, *ask.get("secrets", ())]
-    for state in (*_STATES, *ask.get("states", ())):
+def secrets(params: Mapping[str, Any]) -> dict[str, Any]:
+    """Path and mode of files with secrets, and the files that this user cannot read (`closed`)."""
+    patterns = [*_SECRETS, *params.get("secrets", ())]
+    for state in (*_STATES, *params.get("states", ())):
         patterns += [f"{state}/{name}" for name in _STATE_SECRETS]
     with suppress(Unknown):
-        patterns += node_unit(ask)["environment_files"]
+        patterns += node_unit(params)["environment_files"]
     found, closed = [], []
     for path in _matching(patterns):
         try:
             mode = path.stat().st_mode
-            if stat.S_ISREG(mode) and (path.suffix in {".db", ""} or _WORDS.search(read(path))):
+            if stat.S_ISREG(mode) and (path.suffix in {".db", ""} or _SECRET_KEYWORDS.search(read(path))):
                 found.append({"path": str(path), "mode": stat.S_IMODE(mode)})
         except PermissionError:
-            closed.append(str(path))  # closed to this user is what is wanted
+            closed.append(str(path))  # unreadable is the desired state
     return {"files": found, "closed": closed}
 
 
-def certificates(ask: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Every certificate file that serves here: its path and its public part, or why it cannot be read."""
-    patterns = [*_CERTIFICATES, *ask.get("certificates", ())]
+def certificates(params: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """The path and public chain of every certificate file, or the reason why it is unreadable."""
+    patterns = [*_CERTIFICATES, *params.get("certificates", ())]
     with suppress(OSError):
-        patterns += _LISTENED.findall(read("/etc/nodegate/nodegate.toml"))
+        patterns += _TLS_CERTIFICATE.findall(read("/etc/nodegate/nodegate.toml"))
     found: list[dict[str, Any]] = []
     for path in _matching(patterns):
         try:
@@ -131,9 +131,9 @@ def certificates(ask: Mapping[str, Any]) -> list[dict[str, Any]]:
             continue
         if chain:
             found.append({"path": str(path), "chain": chain})
-    why = "is not there, or in a directory closed to this user"
-    missing = [path for path in ask.get("certificates", ()) if not _matching([path])]
-    return found + [{"path": path, "unknown": why} for path in missing]
+    reason = "is not there, or in a directory closed to this user"
+    missing = [path for path in params.get("certificates", ()) if not _matching([path])]
+    return found + [{"path": path, "unknown": reason} for path in missing]
 
 
 def _matching(patterns: Iterable[str]) -> list[Path]:

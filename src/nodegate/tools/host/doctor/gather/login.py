@@ -1,4 +1,4 @@
-"""SSH: what the files say, what the daemon listens on, since when, and whose keys are authorised."""
+"""SSH facts: configuration, listening sockets, last reload and authorised keys."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Any
 from nodegate.tools.host.doctor.gather.base import Unknown, need_root, read, run, show
 from nodegate.tools.host.doctor.gather.network import listeners
 
-_SHELLS = ("nologin", "false", "sync")
+_NO_LOGIN_SHELLS = ("nologin", "false", "sync")
 
 
-def ssh_config(_ask: Mapping[str, Any]) -> dict[str, list[str]]:
-    """The effective configuration by `sshd -T`: option (lower case) → its values."""
+def ssh_config(_params: Mapping[str, Any]) -> dict[str, list[str]]:
+    """The effective configuration from `sshd -T`: lower-case option → values."""
     need_root("`sshd -T` reads the host's private keys")
     found: dict[str, list[str]] = {}
     for line in run("sshd", "-T").splitlines():
@@ -26,12 +26,12 @@ def ssh_config(_ask: Mapping[str, Any]) -> dict[str, list[str]]:
     return found
 
 
-def ssh_listeners(_ask: Mapping[str, Any]) -> list[dict[str, Any]]:
+def ssh_listeners(_params: Mapping[str, Any]) -> list[dict[str, Any]]:
     """`{"address", "port"}` of each socket that the daemon listens on."""
-    need_root("whose sockets these are is only told to root")
-    # systemd listens for a daemon that is started by ssh.socket, as on Ubuntu.
+    need_root("only root can see socket owners")
+    # With socket activation, as on Ubuntu, systemd owns the listener.
     listens = [show(unit, "Listen").get("Listen", "") for unit in ("ssh.socket", "sshd.socket")]
-    by_socket = {words.rpartition(":")[2].partition(" ")[0] for words in listens}
+    by_socket = {listen.rpartition(":")[2].partition(" ")[0] for listen in listens}
     return [
         {"address": item["address"], "port": item["port"]}
         for item in listeners()
@@ -40,10 +40,10 @@ def ssh_listeners(_ask: Mapping[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
-def ssh_daemon(_ask: Mapping[str, Any]) -> dict[str, Any]:
+def ssh_daemon(_params: Mapping[str, Any]) -> dict[str, Any]:
     """When the daemon last read its files, and when those changed, as seconds since the epoch.
 
-    A reload keeps process and start time, and is a change of the unit's state as its start is.
+    A reload keeps the process and its start time, but counts as a state change of the unit, as a start does.
     """
     files = [Path("/etc/ssh/sshd_config"), *sorted(Path("/etc/ssh/sshd_config.d").glob("*.conf"))]
     changed = {str(path): path.stat().st_mtime for path in files if path.exists()}
@@ -52,35 +52,41 @@ def ssh_daemon(_ask: Mapping[str, Any]) -> dict[str, Any]:
     for unit in ("ssh.service", "sshd.service"):
         facts = show(unit, "MainPID", "StateChangeTimestampMonotonic")
         if int(facts.get("MainPID") or 0):
-            # The start of ExecReload would say it too, but is forgotten at each `systemctl daemon-reload`.
+            # ExecReload's start time would work too, but `systemctl daemon-reload` clears it.
             since_boot = int(facts.get("StateChangeTimestampMonotonic") or 0) / 1e6
             read_at = time.time() - time.clock_gettime(time.CLOCK_MONOTONIC) + since_boot
             return {"read_at": read_at, "changed": changed}
-    raise Unknown("no ssh.service runs (with socket activation each login reads the files anew)")
+    raise Unknown("no ssh.service runs (with socket activation each login rereads the files)")
 
 
-def ssh_keys(_ask: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Every authorized_keys of a user with a shell: user, number of keys, and what others may write."""
+def ssh_keys(_params: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """For each authorized_keys of a user with a shell: the user, the key count and paths writable by others."""
     need_root("home directories are closed")
     patterns = ssh_config({}).get("authorizedkeysfile", [".ssh/authorized_keys"])
     found = []
     for user in pwd.getpwall():
-        if user.pw_shell.rpartition("/")[2] in _SHELLS:
+        if user.pw_shell.rpartition("/")[2] in _NO_LOGIN_SHELLS:
             continue
         for pattern in " ".join(patterns).split():
             path = Path(user.pw_dir) / pattern.replace("%u", user.pw_name).replace("%h", user.pw_dir)
             if path.is_file():
                 lines = [line for line in map(str.strip, read(path).splitlines()) if line and line[0] != "#"]
-                found.append({"user": user.pw_name, "keys": len(lines), "loose": _loose(path, user.pw_dir)})
+                found.append(
+                    {
+                        "user": user.pw_name,
+                        "keys": len(lines),
+                        "loose": _writable_by_others(path, user.pw_dir),
+                    }
+                )
     return found
 
 
-def _loose(path: Path, home: str) -> list[str]:
-    """The file and the directories up to the home that group or others may write."""
+def _writable_by_others(path: Path, home: str) -> list[str]:
+    """List the file and its parents up to the home directory that are group- or world-writable."""
     found = []
-    for place in (path, *path.parents):
-        if place.stat().st_mode & 0o022:
-            found.append(str(place))
-        if place == Path(home):
+    for part in (path, *path.parents):
+        if part.stat().st_mode & 0o022:
+            found.append(str(part))
+        if part == Path(home):
             break
     return found

@@ -1,4 +1,4 @@
-"""All facts of a host, as one JSON object on standard output."""
+"""Entry point of the gathering script: prints all facts as one JSON object."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ GATHERERS: Mapping[str, Gatherer] = {each.__name__: each for each in (
     gateway.certificates, gateway.keepalived, gateway.versions, gateway.sockets, gateway.secrets,
     running.expected, running.units, running.answers,
 )}  # fmt: skip
-"""A fact has the name of the function that gathers it."""
+"""Each fact is named after its gatherer function."""
 
 
-def main(ask: Mapping[str, Any]) -> None:
-    print(json.dumps(gather(GATHERERS, running.resolved(ask))))
+def main(params: Mapping[str, Any]) -> None:
+    print(json.dumps(gather(GATHERERS, running.resolved(params))))

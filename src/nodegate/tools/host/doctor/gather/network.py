@@ -1,4 +1,4 @@
-"""The network: who listens where, which addresses this host has, and what its firewall says, in its own words."""
+"""Network facts: listeners, addresses and raw firewall output."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _FIREWALLS = {"nftables": "nftables.service", "ufw": "ufw.service", "firewalld":
 
 
 def tcp_table(pid: int | str = "self") -> list[dict[str, Any]]:
-    """All TCP sockets of that process's network namespace, by the kernel's text table; works as nobody."""
+    """All TCP sockets in the process's network namespace, from /proc (unprivileged)."""
     rows = []
     for name in ("tcp", "tcp6"):
         try:
@@ -27,17 +27,17 @@ def tcp_table(pid: int | str = "self") -> list[dict[str, Any]]:
         except FileNotFoundError:
             continue
         for line in lines:
-            words = line.split()
-            address, _, port = words[1].partition(":")
-            rows.append({"address": _address(address), "port": int(port, 16), "state": words[3],
-                         "unread": int(words[4].partition(":")[2], 16), "inode": words[9]})  # fmt: skip
+            fields = line.split()
+            address, _, port = fields[1].partition(":")
+            rows.append({"address": _address(address), "port": int(port, 16), "state": fields[3],
+                         "unread": int(fields[4].partition(":")[2], 16), "inode": fields[9]})  # fmt: skip
     return rows
 
 
 def _address(text: str) -> str:
     """`0100007F` → 127.0.0.1: words of 32 bits in the machine's byte order."""
-    words = [int(text[place : place + 8], 16) for place in range(0, len(text), 8)]
-    packed = struct.pack(f"={len(words)}I", *words)
+    fields = [int(text[offset : offset + 8], 16) for offset in range(0, len(text), 8)]
+    packed = struct.pack(f"={len(fields)}I", *fields)
     address = ipaddress.ip_address(packed)
     mapped = getattr(address, "ipv4_mapped", None)
     return str(mapped or address)
@@ -49,8 +49,8 @@ def _owners() -> dict[str, dict[str, Any]]:
 
 
 def socket_owners() -> dict[str, dict[str, Any]]:
-    """Inode of a socket → `{"pid", "program"}` of who holds it: of several (a parent and its workers) the oldest, which
-    has the lowest number. Other users' are told only to root."""
+    """Map socket inodes to `{"pid", "program"}`. Of several owners (a parent and its workers), the lowest pid wins
+    as the oldest. Only root sees other users' sockets."""
     found: dict[str, dict[str, Any]] = {}
     for pid in sorted(map(int, filter(str.isdigit, os.listdir("/proc")))):
         try:
@@ -59,21 +59,21 @@ def socket_owners() -> dict[str, dict[str, Any]]:
                 target = os.readlink(f"/proc/{pid}/fd/{handle}")
                 if target.startswith("socket:["):
                     found.setdefault(target[8:-1], {"pid": pid, "program": program})
-        except OSError:  # of another user, or gone meanwhile
+        except OSError:  # another user's process, or it has exited
             continue
     return found
 
 
-def listeners(_ask: object = None) -> list[dict[str, Any]]:
-    """`{"address", "port", "pid", "program"}` of each listening TCP socket; who listens is None for anybody but root."""
+def listeners(_params: object = None) -> list[dict[str, Any]]:
+    """`{"address", "port", "pid", "program"}` of each listening TCP socket; the last two are None except for root."""
     return [
         {"address": row["address"], "port": row["port"], **_owners().get(row["inode"], {"pid": None, "program": None})}
         for row in tcp_table() if row["state"] == LISTEN
     ]  # fmt: skip
 
 
-def addresses(_ask: Mapping[str, Any]) -> list[dict[str, str]]:
-    """`{"interface", "address"}` of each address, without those of this host alone."""
+def addresses(_params: Mapping[str, Any]) -> list[dict[str, str]]:
+    """`{"interface", "address"}` of each address, except those with host scope."""
     return [
         {"interface": link["ifname"], "address": item["local"]}
         for link in json.loads(run("ip", "-j", "addr"))
@@ -82,19 +82,19 @@ def addresses(_ask: Mapping[str, Any]) -> list[dict[str, str]]:
     ]
 
 
-def nftables(_ask: Mapping[str, Any]) -> dict[str, Any]:
-    """The whole rule set of the kernel as nft's JSON: also what firewalld and iptables-nft loaded."""
+def nftables(_params: Mapping[str, Any]) -> dict[str, Any]:
+    """The kernel's ruleset as nft's JSON, including rules loaded by firewalld and iptables-nft."""
     need_root("nft lists rules to root only")
     ruleset: dict[str, Any] = json.loads(run("nft", "-j", "list", "ruleset"))
     return ruleset
 
 
-def ufw(_ask: Mapping[str, Any]) -> str:
+def ufw(_params: Mapping[str, Any]) -> str:
     need_root("ufw answers root only")
     return run("ufw", "status", "verbose")
 
 
-def firewalld(_ask: Mapping[str, Any]) -> dict[str, str]:
+def firewalld(_params: Mapping[str, Any]) -> dict[str, str]:
     """The zones of a running firewalld, and which of them are in use."""
     if not active(("firewalld.service",)):
         raise Unknown("firewalld does not run")
@@ -106,7 +106,7 @@ def firewalld(_ask: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def firewall_at_boot(_ask: Mapping[str, Any]) -> dict[str, bool]:
+def firewall_at_boot(_params: Mapping[str, Any]) -> dict[str, bool]:
     on = enabled(tuple(_FIREWALLS.values()))
     found = {name: unit in on for name, unit in _FIREWALLS.items()}
     # `ufw disable` leaves the unit enabled, which then loads nothing.

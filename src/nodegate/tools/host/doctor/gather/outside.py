@@ -1,4 +1,4 @@
-"""Tests from outside what another host lets in: connections, and answers to requests."""
+"""External probe: tests another host's ports and sends it requests."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 CONNECT_TIMEOUT = 2.0
-"""Seconds without any answer after which a port counts as filtered."""
-ANSWER_TIMEOUT = 5.0
-MAX_ANSWER = 1_000_000
+"""Seconds without a reply before a port counts as filtered."""
+RESPONSE_TIMEOUT = 5.0
+MAX_RESPONSE_BYTES = 1_000_000
 
 
-def main(ask: Mapping[str, Any]) -> None:
-    print(json.dumps(look(ask)))
+def main(params: Mapping[str, Any]) -> None:
+    print(json.dumps(probe_target(params)))
 
 
-def look(ask: Mapping[str, Any]) -> dict[str, Any]:
-    """`{"ports": {port: state}, "answers": [[status, body in base64] or why there is none, …]}`."""
-    target, ports = ask["target"], ask.get("ports", ())
+def probe_target(params: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `{"ports": {port: state}, "answers": [[status, base64 body] or an error message, …]}`."""
+    target, ports = params["target"], params.get("ports", ())
     with ThreadPoolExecutor(max_workers=8) as pool:
         states = dict(zip(map(str, ports), pool.map(lambda port: _state(target, port), ports)))  # noqa: B905  # Python 3.9
-    answers = [answer(target, ask["port"], question) for question in ask.get("questions", ())]
-    return {"ports": states, "answers": answers}
+    responses = [send_request(target, params["port"], request) for request in params.get("questions", ())]
+    return {"ports": states, "answers": responses}
 
 
 def _state(target: str, port: int) -> str:
-    """`open`, `refused` (the host answered) or `filtered` (nothing came)."""
+    """`open`, `refused` (the host replied) or `filtered` (no reply)."""
     try:
         socket.create_connection((target, port), timeout=CONNECT_TIMEOUT).close()
     except ConnectionRefusedError:
@@ -41,25 +41,27 @@ def _state(target: str, port: int) -> str:
     return "open"
 
 
-def answer(target: str, port: int, question: Mapping[str, Any], within: float = ANSWER_TIMEOUT) -> Any:
-    """Status and body, or why there is none; in plain HTTP, and where that is refused by TLS with any certificate."""
-    anybody = ssl.create_default_context()
-    anybody.check_hostname = False
-    anybody.verify_mode = ssl.CERT_NONE
-    trouble = ""
+def send_request(
+    target: str, port: int, request: Mapping[str, Any], timeout: float = RESPONSE_TIMEOUT
+) -> Any:
+    """Return status and body, or an error message. Tries plain HTTP, then TLS without certificate verification."""
+    unverified = ssl.create_default_context()
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE
+    first_error = ""
     for connection in (
-        http.client.HTTPConnection(target, port, timeout=within),
-        http.client.HTTPSConnection(target, port, timeout=within, context=anybody),
+        http.client.HTTPConnection(target, port, timeout=timeout),
+        http.client.HTTPSConnection(target, port, timeout=timeout, context=unverified),
     ):
         try:
-            body, headers = question["body"].encode(), question["headers"]
-            connection.request(question["method"], question.get("path") or "/", body, headers)
+            body, headers = request["body"].encode(), request["headers"]
+            connection.request(request["method"], request.get("path") or "/", body, headers)
             response = connection.getresponse()
-            return [response.status, base64.b64encode(response.read(MAX_ANSWER)).decode()]
+            return [response.status, base64.b64encode(response.read(MAX_RESPONSE_BYTES)).decode()]
         except socket.timeout:  # noqa: UP041  # its name in Python 3.9
-            return f"no answer within {within:g} s"
+            return f"no response within {timeout:g} s"
         except (OSError, http.client.HTTPException) as error:
-            trouble = trouble or f"{type(error).__name__}: {error}"
+            first_error = first_error or f"{type(error).__name__}: {error}"
         finally:
             connection.close()
-    return trouble
+    return first_error

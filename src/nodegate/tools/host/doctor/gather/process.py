@@ -1,4 +1,4 @@
-"""The node's process and its unit. All but the name of who listens works as nobody."""
+"""Facts about the node's process and systemd unit. Only identifying a listener needs root."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from nodegate.tools.host.doctor.gather.base import Unknown, pairs, read, run, sh
 from nodegate.tools.host.doctor.gather.network import CLOSE_WAIT, ESTABLISHED, listeners, tcp_table
 
 UNITS = ("iri", "hornet", "iota-node", "wasp", "geth", "erigon", "node")
-"""Names of units under which nodes usually run, tried when none is given."""
+"""Common unit names of nodes, tried if none is given."""
 OWED_AFTER = 5.0
-"""Seconds; a full node answers in a tenth of one."""
+"""Seconds; a full node responds in about 0.1 s."""
 _EXPOSURE = re.compile(r"Overall exposure level for .*?:\s*([0-9.]+)")
 
 
-def find(ask: Mapping[str, Any]) -> dict[str, Any]:
-    """`{"pid", "unit"}` of the node: the named unit, who listens on the node's port, or a unit of a usual name."""
-    return _find(ask.get("unit") or "", int(ask["node_port"]))
+def find(params: Mapping[str, Any]) -> dict[str, Any]:
+    """Find the node's `{"pid", "unit"}`: by the given unit, the listener on its port, or a common unit name."""
+    return _find(params.get("unit") or "", int(params["node_port"]))
 
 
 @cache
@@ -53,9 +53,9 @@ def _unit_of(pid: int) -> str | None:
     return found[-1] if found else None
 
 
-def node(ask: Mapping[str, Any]) -> dict[str, Any]:
+def node(params: Mapping[str, Any]) -> dict[str, Any]:
     """User, capabilities, descriptors and limits of the running process."""
-    node = find(ask)
+    node = find(params)
     pid = node["pid"]
     status = pairs(read(f"/proc/{pid}/status"), ":")
     uid = int(status["Uid"].split()[1])
@@ -69,13 +69,13 @@ def node(ask: Mapping[str, Any]) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def node_descriptors(ask: Mapping[str, Any]) -> dict[str, int | None]:
-    return descriptors_of(f"/proc/{find(ask)['pid']}")
+def node_descriptors(params: Mapping[str, Any]) -> dict[str, int | None]:
+    return descriptors_of(f"/proc/{find(params)['pid']}")
 
 
 def descriptors_of(process: str) -> dict[str, int | None]:
-    """`limit` of a running process (soft; what its unit says may be more than the machine grants), None for none, and
-    `open`, None where the kernel tells only root and its own user. `process` is its folder in /proc."""
+    """The soft `limit` (None: unlimited; it may be lower than the unit requests) and the `open` count (None if the
+    kernel shows it only to root and the owner). `process` is a directory in /proc."""
     soft = re.findall(r"Max open files\s+(\w+)", read(f"{process}/limits"))[0]
     size: int | None = os.stat(f"{process}/fd").st_size  # the count, since Linux 6.2; 0 before
     try:
@@ -85,26 +85,25 @@ def descriptors_of(process: str) -> dict[str, int | None]:
     return {"limit": None if soft == "unlimited" else int(soft), "open": size}
 
 
-def node_sockets(ask: Mapping[str, Any]) -> dict[str, int | None]:
-    """Connections on the node's API port by the table of its own network namespace: how many are established, how
-    many its clients closed and it did not, and in how many a request lies unread. `owed` counts those that wait for
-    an answer for OWED_AFTER or longer, None where the kernel could not be asked."""
-    pid = find(ask)["pid"]
-    rows = [row for row in tcp_table(pid) if row["port"] == ask["node_port"]]
+def node_sockets(params: Mapping[str, Any]) -> dict[str, int | None]:
+    """Count connections on the node's API port, in its network namespace: established, in CLOSE_WAIT, and with an
+    unread request. `owed` counts those unanswered for OWED_AFTER or longer (None if inet_diag is unavailable)."""
+    pid = find(params)["pid"]
+    rows = [row for row in tcp_table(pid) if row["port"] == params["node_port"]]
     established, left = (
         [row["unread"] for row in rows if row["state"] == state] for state in (ESTABLISHED, CLOSE_WAIT)
     )
     return {
         "established": len(established),
         "close_wait": len(left),
-        # The end of what a client sent counts one byte.
+        # The client's FIN counts as one byte.
         "unread": sum(count > 0 for count in established) + sum(count > 1 for count in left),
-        "owed": _owed(pid, ask["node_port"]),
+        "owed": _owed(pid, params["node_port"]),
     }
 
 
 def _owed(pid: int, port: int) -> int | None:
-    """By inet_diag in the node's network namespace; root is needed for another one than ours."""
+    """Query inet_diag in the node's network namespace. Entering another namespace needs root."""
     try:
         from nodegate.tools.host.sockets.inetdiag import InetDiag
 
@@ -112,35 +111,35 @@ def _owed(pid: int, port: int) -> int | None:
         elsewhere = os.geteuid() == 0 and os.readlink(namespace) != os.readlink("/proc/self/ns/net")
         with closing(InetDiag(namespace if elsewhere else None)) as diag:
             return diag.count(port, OWED_AFTER).owed
-    except Exception:  # an older Python cannot import it; the text table above still counts
+    except Exception:  # an older Python cannot import it; the /proc counts still apply
         return None
 
 
-def node_unit(ask: Mapping[str, Any]) -> dict[str, Any]:
-    """What systemd does with the node when it ends, and the files with its environment."""
-    name = _service(ask)
+def node_unit(params: Mapping[str, Any]) -> dict[str, Any]:
+    """The unit's restart policy and environment files."""
+    name = _service(params)
     facts = show(name, "Restart", "EnvironmentFiles")
     files = re.findall(r"(/\S+) \(ignore_errors", facts.get("EnvironmentFiles", ""))
     return {"unit": name, "restart": facts.get("Restart", ""), "environment_files": files}
 
 
-def _service(ask: Mapping[str, Any]) -> str:
-    name: str | None = find(ask)["unit"]
+def _service(params: Mapping[str, Any]) -> str:
+    name: str | None = find(params)["unit"]
     if name is None:
         raise Unknown("the node does not run as a service of systemd")
     return name
 
 
-def node_data(ask: Mapping[str, Any]) -> dict[str, Any]:
-    """Where the node keeps its data, which is its working directory, and how many bytes are free there."""
-    path = os.readlink(f"/proc/{find(ask)['pid']}/cwd")
+def node_data(params: Mapping[str, Any]) -> dict[str, Any]:
+    """The node's data directory (its working directory) and the free bytes there."""
+    path = os.readlink(f"/proc/{find(params)['pid']}/cwd")
     state = os.statvfs(path)
     return {"path": path, "free_bytes": state.f_bavail * state.f_frsize}
 
 
-def node_exposure(ask: Mapping[str, Any]) -> float:
+def node_exposure(params: Mapping[str, Any]) -> float:
     """The overall exposure by `systemd-analyze security`, 0 to 10."""
-    found = _EXPOSURE.search(run("systemd-analyze", "security", "--no-pager", "--", _service(ask)))
+    found = _EXPOSURE.search(run("systemd-analyze", "security", "--no-pager", "--", _service(params)))
     if found is None:
         raise Unknown("`systemd-analyze security` gave no overall level (needs systemd 240 or newer)")
     return float(found.group(1))

@@ -1,4 +1,4 @@
-"""The machine itself: name, clock, upgrades, room."""
+"""System facts: identity, clock, upgrades, disk and memory."""
 
 from __future__ import annotations
 
@@ -14,15 +14,27 @@ from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, pai
 
 _TIME_UNITS = ("systemd-timesyncd.service", "chrony.service", "chronyd.service", "ntp.service", "ntpsec.service",
                "ntpd.service", "openntpd.service")  # fmt: skip
-_REAL = {"ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "overlay", "vfat", "jfs", "bcachefs"}
+_DISK_FILESYSTEMS = {
+    "ext2",
+    "ext3",
+    "ext4",
+    "xfs",
+    "btrfs",
+    "zfs",
+    "f2fs",
+    "overlay",
+    "vfat",
+    "jfs",
+    "bcachefs",
+}
 _SYSCTL = ("ipv4/tcp_syncookies", "ipv[46]/conf/*/accept_redirects", "ipv[46]/conf/*/accept_source_route")
 _APT_TIMERS = ("apt-daily.timer", "apt-daily-upgrade.timer")
 _ORIGINS = ("Unattended-Upgrade::Origins-Pattern::", "Unattended-Upgrade::Allowed-Origins::")
 STA_UNSYNC = 0x0040
 
 
-def identity(_ask: Mapping[str, Any]) -> dict[str, Any]:
-    """The system, whether root asks, the time there, and the kind of container (None: none)."""
+def identity(_params: Mapping[str, Any]) -> dict[str, Any]:
+    """The OS name, whether this runs as root, the current time and the container type (or None)."""
     release = pairs(read("/etc/os-release")) if Path("/etc/os-release").exists() else {}
     try:
         container = run("systemd-detect-virt", "--container", ok=(0, 1)).strip()
@@ -34,12 +46,12 @@ def identity(_ask: Mapping[str, Any]) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def time_service(_ask: Mapping[str, Any]) -> list[str]:
+def time_service(_params: Mapping[str, Any]) -> list[str]:
     return active(_TIME_UNITS)
 
 
-def time_synchronized(_ask: Mapping[str, Any]) -> dict[str, float | bool]:
-    """What the kernel knows about its clock (adjtimex); works as nobody."""
+def time_synchronized(_params: Mapping[str, Any]) -> dict[str, float | bool]:
+    """The kernel's clock status from adjtimex (unprivileged)."""
 
     class Timex(ctypes.Structure):
         _fields_ = [("modes", ctypes.c_uint), ("offset", ctypes.c_long), ("freq", ctypes.c_long),
@@ -52,8 +64,8 @@ def time_synchronized(_ask: Mapping[str, Any]) -> dict[str, float | bool]:
     return {"synchronized": not state.status & STA_UNSYNC, "max_error": state.maxerror / 1e6}
 
 
-def upgrades(_ask: Mapping[str, Any]) -> dict[str, Any]:
-    """How security upgrades come: by apt's unattended-upgrades or by dnf-automatic, and what is missing."""
+def upgrades(_params: Mapping[str, Any]) -> dict[str, Any]:
+    """The state of automatic security upgrades: apt's unattended-upgrades or dnf-automatic."""
     if Path("/usr/bin/apt-config").exists():
         lines = run("apt-config", "dump").splitlines()
         periodic = {name: value.strip('";') for name, _, value in (line.partition(" ") for line in lines)}
@@ -73,21 +85,21 @@ def upgrades(_ask: Mapping[str, Any]) -> dict[str, Any]:
     raise Unknown("neither apt nor dnf is here")
 
 
-def reboot(_ask: Mapping[str, Any]) -> list[str]:
-    """The packages that wait for a reboot; empty for none."""
+def reboot(_params: Mapping[str, Any]) -> list[str]:
+    """The packages that require a reboot."""
     if not Path("/run/reboot-required").exists():
         return []
     names = Path("/run/reboot-required.pkgs")
     return sorted(set(read(names).split())) if names.exists() else ["unnamed"]
 
 
-def disks(_ask: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Each file system on a disk: where, and the free shares of bytes and inodes (None: has no fixed number)."""
+def disks(_params: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Mount point and free fractions of bytes and inodes (None: no fixed count) per disk-backed file system."""
     found: dict[int, dict[str, Any]] = {}
     for line in read("/proc/self/mounts").splitlines():
         _, mount, kind, options = line.split()[:4]
         mount = mount.encode().decode("unicode_escape")
-        if kind not in _REAL or "ro" in options.split(","):
+        if kind not in _DISK_FILESYSTEMS or "ro" in options.split(","):
             continue
         try:
             state, device = os.statvfs(mount), os.stat(mount).st_dev
@@ -104,26 +116,26 @@ def disks(_ask: Mapping[str, Any]) -> list[dict[str, Any]]:
     return list(found.values())
 
 
-def memory(_ask: Mapping[str, Any]) -> dict[str, int]:
+def memory(_params: Mapping[str, Any]) -> dict[str, int]:
     """`total` and `available` in bytes."""
     facts = pairs(read("/proc/meminfo"), ":")
     total, available = (int(facts[name].split()[0]) * 1024 for name in ("MemTotal", "MemAvailable"))
     return {"total": total, "available": available}
 
 
-def kernel(_ask: Mapping[str, Any]) -> dict[str, str]:
-    """The kernel's settings for networks that are about trust, also those of each interface, by their names."""
+def kernel(_params: Mapping[str, Any]) -> dict[str, str]:
+    """Security-related network sysctls by name, including per-interface ones."""
     root = Path("/proc/sys")
     found = (path for pattern in _SYSCTL for path in root.glob(f"net/{pattern}"))
     return {str(path.relative_to(root)).replace("/", "."): read(path).strip() for path in found}
 
 
-def journal_kept(_ask: Mapping[str, Any]) -> bool:
-    """Whether the journal, or a log of another service, is there after a reboot."""
+def journal_kept(_params: Mapping[str, Any]) -> bool:
+    """True if the journal is persistent or a syslog service runs."""
     return Path("/var/log/journal").is_dir() or bool(active(("rsyslog.service", "syslog-ng.service")))
 
 
-def journal(_ask: Mapping[str, Any]) -> str | None:
-    """SystemMaxUse of journald, None when the configuration says nothing."""
+def journal(_params: Mapping[str, Any]) -> str | None:
+    """journald's SystemMaxUse, or None if unset."""
     text = run("systemd-analyze", "cat-config", "systemd/journald.conf")
     return pairs(text).get("SystemMaxUse") or None

@@ -1,7 +1,7 @@
-# What `nodegate provision` plays. By hand: ansible-playbook -i INVENTORY site.yml --check --diff
+# The playbook of `nodegate provision`. To run it by hand: ansible-playbook -i INVENTORY site.yml --check --diff
 - name: Hardened node hosts
   hosts: all
-  # No host waits for another one: its roll-back timer would run out meanwhile.
+  # Hosts must not wait for each other, or their rollback timers would expire.
   strategy: free
   gather_facts: false
   become: true

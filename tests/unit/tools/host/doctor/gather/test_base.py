@@ -46,5 +46,5 @@ def test_units_are_told_apart_by_their_states(told: Told) -> None:
     assert enabled(names) == ["a.service", "b.service"]
     assert show("gone.service", "LoadState") == {"LoadState": "not-found"}
     told.prints("systemctl", "ActiveState=active")
-    with pytest.raises(Unknown, match="told of 1 units, not of 4"):
+    with pytest.raises(Unknown, match="reported 1 units, expected 4"):
         active(names)

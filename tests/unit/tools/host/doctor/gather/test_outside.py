@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from nodegate.tools.host.doctor.gather.outside import answer, look
+from nodegate.tools.host.doctor.gather.outside import probe_target, send_request
 from support import free_port
 
 QUESTION = {"method": "POST", "path": "/api?x=1", "headers": {"X-Asked": "yes"}, "body": "ping"}
@@ -44,15 +44,17 @@ def port() -> Iterator[int]:
 
 def test_ports_are_told_apart_and_an_answer_is_given_as_it_came(port: int) -> None:
     closed = free_port()
-    found = look({"target": "127.0.0.1", "ports": [port, closed], "port": port, "questions": [QUESTION]})
+    found = probe_target(
+        {"target": "127.0.0.1", "ports": [port, closed], "port": port, "questions": [QUESTION]}
+    )
     assert found["ports"] == {str(port): "open", str(closed): "refused"}
     ((status, body),) = found["answers"]
     assert (status, base64.b64decode(body)) == (418, b"/api?x=1 yes ping")
-    assert look({"target": "127.0.0.1"}) == {"ports": {}, "answers": []}
+    assert probe_target({"target": "127.0.0.1"}) == {"ports": {}, "answers": []}
 
 
 def test_who_says_nothing_is_waited_for_once_and_the_first_trouble_is_told() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        said = answer("127.0.0.1", silent.getsockname()[1], QUESTION, within=0.2)
-    assert said == "no answer within 0.2 s"
-    assert answer("127.0.0.1", free_port(), QUESTION).startswith("ConnectionRefusedError: ")
+        said = send_request("127.0.0.1", silent.getsockname()[1], QUESTION, timeout=0.2)
+    assert said == "no response within 0.2 s"
+    assert send_request("127.0.0.1", free_port(), QUESTION).startswith("ConnectionRefusedError: ")

@@ -22,7 +22,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def found() -> dict[str, object]:
-    return running.expected(running.resolved(Expect().ask()))
+    return running.expected(running.resolved(Expect().script_params()))
 
 
 def test_the_gateways_port_is_found_however_the_settings_were_saved(settings: Path) -> None:

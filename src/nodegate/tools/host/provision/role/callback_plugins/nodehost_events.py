@@ -1,4 +1,4 @@
-"""Ansible's events as JSON, one a line on standard output, for nodegate to read."""
+"""Ansible callback plugin that prints events as JSON lines for nodegate."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ONE_A_LINE = (
     "Let the administrator use sudo", "Make directories", "Write files", "Write SSH and firewall", "Compare files",
     "Start services", "Restart services",
 )  # fmt: skip
-"""Steps that do many things, and tell of each as a line of JSON (`files/put.py`, `files/services.sh`)."""
+"""Tasks that handle many items and print a JSON line for each (`files/put.py`, `files/services.sh`)."""
 
 
 def diff_text(diffs: Any) -> str:
@@ -44,7 +44,7 @@ def _lines_of(side: Any) -> list[str]:
 
 
 class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
-    """Prints what happened; judges nothing."""
+    """Prints events without interpreting them."""
 
     CALLBACK_VERSION = 2.0
     CALLBACK_TYPE = "stdout"
@@ -56,7 +56,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
     def v2_runner_on_ok(self, result: Any) -> None:
         if self._task_name(result) in ONE_A_LINE:
             self._lines(result)
-        # The results of a loop's items came one by one.
+        # A loop's items were already reported one by one.
         elif "results" not in result.result:
             self._result("ok", result)
 
@@ -94,13 +94,13 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
 
     def _result(self, status: str, result: Any) -> None:
         facts = result.result
-        words = [str(one.get("msg", "")) for one in facts.get("results", []) if one.get("failed")]
-        if not words:  # of a loop, Ansible's own words only say that an item failed
-            words = [str(facts.get(key, "")) for key in ("msg", "stderr", "module_stderr")]
-            if words[1]:  # of a command, Ansible's own words only say that it failed
-                words[0] = words[0].replace("non-zero return code", "")
-            # dpkg and pip tell the cause among much else that they did.
-            words += [
+        messages = [str(one.get("msg", "")) for one in facts.get("results", []) if one.get("failed")]
+        if not messages:  # for a loop, Ansible's own message only says that an item failed
+            messages = [str(facts.get(key, "")) for key in ("msg", "stderr", "module_stderr")]
+            if messages[1]:  # for a command, it only says that the command failed
+                messages[0] = messages[0].replace("non-zero return code", "")
+            # dpkg and pip print the cause among much other output.
+            messages += [
                 line.strip()
                 for line in str(facts.get("stdout", "")).splitlines()
                 if " error" in f" {line.lower()}"
@@ -108,7 +108,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
         self._emit(
             event=status, host=result.host.get_name(), task=self._task_name(result),
             changed=bool(facts.get("changed")), item=str(facts.get("_ansible_item_label") or ""),
-            message="\n".join(dict.fromkeys(word for word in words if word)) if status != "ok" else "",
+            message="\n".join(dict.fromkeys(text for text in messages if text)) if status != "ok" else "",
         )  # fmt: skip
 
     def _emit(self, **event: Any) -> None:

@@ -1,4 +1,4 @@
-# What `nodegate provision` hands over as variables of each host; in a playbook of your own, set them yourself.
+# Host variables that `nodegate provision` sets. In your own playbook, set them yourself.
 nodehost_admin: "{{ ansible_user }}"
 nodehost_admin_keys: []
 nodehost_own_key: ""

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Removes a user with all that runs as it. Its files stay, closed to everybody but root: the next user may get its number.
+# Removes a user and kills its processes. Its files stay, readable by root only, because the uid may be reused.
 home=$(getent passwd "$1" | cut -d: -f6)
 loginctl disable-linger "$1" 2> /dev/null
 pkill -KILL -u "$1"

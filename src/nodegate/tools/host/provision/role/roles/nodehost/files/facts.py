@@ -1,4 +1,4 @@
-"""What a host's files, users and programs say. Reads only, with the host's own Python (3.8 or newer)."""
+"""Read-only queries of a host's files, users and programs. Runs on the host's Python (3.8 or newer)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import subprocess
 from typing import Any, Dict  # noqa: UP035  # `dict[str, Any]` at run time needs Python 3.9
 
 ROOT = "/"
-"""Where the host's files begin; tests put theirs here."""
+"""The file system root; tests override it."""
 
 Item = Dict[str, Any]  # noqa: UP006
 
@@ -31,24 +31,24 @@ def text_of(path: str) -> str:
 
 
 def names_in(folder: str) -> list[str]:
-    """What is in the folder, in order; nothing where there is none."""
+    """The sorted entries of a directory; empty if it is missing."""
     try:
         return sorted(os.listdir(at(folder)))
     except OSError:
         return []
 
 
-def output(*command: str, whatever: bool = False) -> str:
-    """What the command prints; empty when it is not there, or fails (but for `whatever`)."""
+def output(*command: str, ignore_status: bool = False) -> str:
+    """The command's output; empty if it is missing, or if it fails and `ignore_status` is not set."""
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+        process = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return done.stdout if whatever or done.returncode == 0 else ""
+    return process.stdout if ignore_status or process.returncode == 0 else ""
 
 
 def differs(item: Item) -> bool:
-    """Whether a file (or directory, without content and digest) is not as wanted."""
+    """True if a file (or a directory: no content or digest) differs from the desired state."""
     path = at(item["path"])
     try:
         facts = os.lstat(path)
@@ -65,7 +65,7 @@ def differs(item: Item) -> bool:
         return True
     try:
         owners = pwd.getpwnam(item["owner"]).pw_uid, grp.getgrnam(item["group"]).gr_gid
-    except KeyError:  # who is not there yet has no files
+    except KeyError:  # a missing user owns no files
         return True
     return (facts.st_uid, facts.st_gid) != owners
 
@@ -86,13 +86,13 @@ def user(login: str) -> Any:
 
 
 def home_of(login: str) -> str:
-    """The administrator's home, also that of one who is not there yet."""
+    """The administrator's home directory, even if the user does not exist yet."""
     entry = user(login)
     return str(entry.pw_dir) if entry else f"/home/{login}"
 
 
 def loaded(units: list[str]) -> list[str]:
-    """Those of the units that systemd knows."""
+    """Return the units that systemd has loaded."""
     show = ("systemctl", "show", "--property=LoadState")
     return [name for name in units if output(*show, name) == "LoadState=loaded\n"]
 
@@ -104,30 +104,30 @@ def os_release() -> dict[str, str]:
 
 
 def needless(item: Any) -> bool:
-    """Whether the item is for other `systems` only, or something else does its work already (`unless`)."""
+    """True if the item is only for other `systems`, or a unit in `unless` already does its job."""
     if not isinstance(item, dict):
         return False
     if "systems" in item:
         system = os_release()
         return f"{system.get('ID')} {system.get('VERSION_ID')}" not in item["systems"]
     others = item.get("unless", [])
-    return bool(others) and "active" in output("systemctl", "is-active", *others, whatever=True).split()
+    return bool(others) and "active" in output("systemctl", "is-active", *others, ignore_status=True).split()
 
 
 def key_lines(login: str) -> list[tuple[str, str, str]]:
-    """The public keys that log the administrator in: the file, the key without options, and its comment."""
+    """The user's authorised keys as (file, key without options, comment)."""
     found = []
     for name in (".ssh/authorized_keys", ".ssh/authorized_keys2"):
         file = os.path.join(home_of(login), name)
         for line in text_of(file).splitlines():
-            words = re.search(r"(?:^|\s)((?:sk-)?(?:ssh|ecdsa)-\S+)\s+([A-Za-z0-9+/=]{40,})\s*(.*)", line)
-            if words and not line.lstrip().startswith("#"):
-                found.append((file, f"{words[1]} {words[2]}", words[3].strip()))
+            match = re.search(r"(?:^|\s)((?:sk-)?(?:ssh|ecdsa)-\S+)\s+([A-Za-z0-9+/=]{40,})\s*(.*)", line)
+            if match and not line.lstrip().startswith("#"):
+                found.append((file, f"{match[1]} {match[2]}", match[3].strip()))
     return found
 
 
 def keys_of(login: str) -> list[str]:
-    """The public keys that log the user in, without options and comments."""
+    """The user's authorised keys, without options and comments."""
     return [key for _, key, _ in key_lines(login)]
 
 

@@ -1,7 +1,7 @@
-"""The modules beside this one as one program: `python3 -c LOOK NAME TEXT…`, with their texts; `main` of the last one is run.
+"""Loader for the adjacent modules: `python3 -c LOADER NAME SOURCE…` imports each and runs `main` of the last.
 
-What is wanted comes as JSON on standard input, what differs or was done leaves as JSON. Run by the role as root with the
-host's own Python (3.8 or newer), which has no nodegate.
+The desired state is read as JSON from standard input; differences or changes are printed as JSON. The role runs it
+as root with the host's Python (3.8 or newer), which has no nodegate.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""The neighbours in the node's environment: those of the document, and those that somebody added on the host."""
+"""Merges the fleet file's neighbours with those added on the host, in the node's environment file."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ SETTING = re.compile(r"^\s*(?:export\s+)?(?:IRI_)?NEIGHBORS\s*=\s*[\"']?([^\"'#\
 
 
 def merge(wanted: Item, before: Record) -> set[str]:
-    """Give the file of neighbours the text that it is to have; its path is returned when the node has to read it again.
+    """Set the desired content of the neighbours file, and return its path if the node must reread it.
 
-    What an earlier document named and this one does not is left out; what `nodegate neighbours` added stays, also
-    when it stands in the node's other file, which is written anew.
+    Neighbours that were dropped from the fleet file are removed. Those added by `nodegate neighbours` stay, even if
+    they are in the node's main environment file, which is rewritten.
     """
     rule = wanted["neighbours"]
     item = next((item for item in wanted["files"] if rule and item["path"] == rule["file"]), None)
@@ -36,5 +36,5 @@ def merge(wanted: Item, before: Record) -> set[str]:
 
 
 def listed(path: str) -> list[str]:
-    """The neighbours that a file of settings has."""
+    """The neighbours in an environment file."""
     return [word for value in SETTING.findall(text_of(path)) for word in re.split(r"[,\s]+", value) if word]

@@ -1,4 +1,4 @@
-"""How a file with secrets differs, in words that tell none: counts of lines, and the names of settings."""
+"""Summarises changes to private files without revealing secrets: only line counts and setting names."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NAME = re.compile(r"\s*(?:export\s+)?\"?([A-Za-z_][\w.-]*)\"?\s*(?:=\s*[\"'\[{\w
 
 
 def notes(items: list[Item]) -> dict[str, str]:
-    """By the file's path how it differs from what is wanted; nothing for new files and for those without a text."""
+    """Change summaries by path; none for new or binary files."""
     found = {}
     for item in items:
         before, after = text_of(item["path"]), item.get("content") or item.get("text")

@@ -1,14 +1,12 @@
-"""Makes directories, and writes files whole or not at all: all in one run, since each module of Ansible takes its time.
+"""Creates directories and writes files atomically, all in one run, because each Ansible module call is slow.
 
-What is wanted comes as JSON on standard input:
+Reads JSON from standard input, and prints a JSON line for each change:
 
-- `items`; those without content are directories
-- `texts`, by path, that replace contents
-- `notes`, by path, for people
-- `diff`: whether to tell what was there before, of files that others than root may know
-- `check`, where nothing is to be changed
-
-Each difference is told as a line of JSON.
+- `items`: files, and directories (no content)
+- `texts`: replacement contents by path
+- `notes`: change summaries by path
+- `diff`: print diffs of files that are not private to root
+- `check`: dry run
 """
 
 from __future__ import annotations
@@ -30,15 +28,15 @@ def own(path: str, item: Item) -> None:
 
 
 def write(item: Item, text: str) -> None:
-    """Replace the file, after its own program has found it in order."""
-    number, draft = tempfile.mkstemp(prefix=".nodehost-", dir=os.path.dirname(item["path"]))
+    """Replace the file, once its `validate` command accepts the new content."""
+    descriptor, draft = tempfile.mkstemp(prefix=".nodehost-", dir=os.path.dirname(item["path"]))
     try:
-        with open(number, "w", encoding="utf-8", newline="") as stream:
+        with open(descriptor, "w", encoding="utf-8", newline="") as stream:
             stream.write(text)
         own(draft, item)
         if "validate" in item:
-            words = [word.replace("%s", draft) for word in shlex.split(item["validate"])]
-            subprocess.run(words, stdout=subprocess.DEVNULL, check=True)
+            argv = [word.replace("%s", draft) for word in shlex.split(item["validate"])]
+            subprocess.run(argv, stdout=subprocess.DEVNULL, check=True)
         os.replace(draft, item["path"])
     finally:
         if os.path.exists(draft):
@@ -46,7 +44,7 @@ def write(item: Item, text: str) -> None:
 
 
 def put(item: Item, wanted: Item) -> Item | None:
-    """Make the directory or write the file. Returns what is to be told, None where nothing differs."""
+    """Create the directory or write the file. Returns the fields to report, or None if nothing changed."""
     path, text = item["path"], {}
     if "content" in item:
         text = {"content": wanted["texts"].get(path, item["content"])}

@@ -1,7 +1,7 @@
-"""What provisioning made on this host, and what of it the document no longer names. Reads only.
+"""Tracks what provisioning created on this host, and what of it the fleet file no longer lists. Read-only.
 
-The role keeps a record of what it made. Hosts that were set up before there was one are known by what it leaves behind:
-rights to sudo of its own, and its mark in units.
+The role keeps a record. On hosts provisioned before the record existed, its sudoers files and the marker in its
+units identify what it created.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ KINDS = ("administrators", "users", "units", "files", "neighbours")
 
 
 def read() -> Record:
-    """What the record has of each kind; with nothing where there is none."""
+    """Load the record; every kind is empty if there is none."""
     try:
         found = json.loads(text_of(RECORD))
     except ValueError:
@@ -31,7 +31,7 @@ def read() -> Record:
 
 
 def made(wanted: Item, before: Record) -> Record:
-    """All that is ours once the wanted things are there, with what is ours already."""
+    """Everything that the role will own after this run, including what it owns already."""
     missing = [item["name"] for item in wanted["users"] if user(item["name"]) is None]
     return {
         "administrators": sorted({*before["administrators"], *_with_sudo(), wanted["admin"]}),
@@ -43,8 +43,8 @@ def made(wanted: Item, before: Record) -> Record:
 
 
 def outdated(wanted: Item, ours: Record) -> Item:
-    """What is ours and no longer wanted, by kind. `keys` are those that let somebody in as an administrator."""
-    # A service and an administrator may have shared a user: whoever of them is still wanted keeps it.
+    """Owned items that are no longer wanted, by kind. `keys` are administrators' authorised keys."""
+    # A service and an administrator may share a user, which stays while either is wanted.
     kept = {wanted["admin"], *(item["name"] for item in wanted["users"])}
     administrators = [name for name in ours["administrators"] if name != wanted["admin"]]
     dismissed = [
@@ -67,7 +67,7 @@ def outdated(wanted: Item, ours: Record) -> Item:
 
 
 def settled(wanted: Item, ours: Record) -> Record:
-    """The record once everything is as wanted."""
+    """The record after a successful run."""
     kept = {item["name"] for item in wanted["users"]}
     return {
         "administrators": [wanted["admin"]],
@@ -79,7 +79,7 @@ def settled(wanted: Item, ours: Record) -> Record:
 
 
 def _strange_keys(login: str, wanted: Item) -> list[Item]:
-    """Keys of an administrator that the document does not name; none while it names no keys at all."""
+    """An administrator's keys that the fleet file does not list; none if it lists no keys at all."""
     given = {without_comment(key) for key in wanted["admin_keys"]}
     return [
         {"file": file, "key": key.split()[1], "name": f"{comment or key[-12:]} ({login})"}
@@ -88,13 +88,13 @@ def _strange_keys(login: str, wanted: Item) -> list[Item]:
 
 
 def _files(wanted: Item) -> set[str]:
-    """Files that are ours alone; what somebody else may have changed is his."""
+    """Files that only the role writes. The neighbours file is excluded, because others may edit it."""
     beside = wanted["neighbours"].get("file")
     return {item["path"] for item in (*wanted["files"], *wanted["uploads"]) if item["path"] != beside}
 
 
 def _programs(wanted: Item) -> set[str]:
-    """What the wanted units start: a program that came from the document may now be the host's own."""
+    """The programs that the wanted units start. A formerly uploaded one may now be the host's own."""
     texts = [item.get("content", "") for item in wanted["files"]]
     return {
         path

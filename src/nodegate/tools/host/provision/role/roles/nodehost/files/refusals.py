@@ -1,4 +1,4 @@
-"""Why a host must not be touched: above all, what would lock the operator out. Reads only."""
+"""Preflight checks that refuse to change a host, above all if the operator would be locked out. Read-only."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ DROP_INS = "/etc/ssh/sshd_config.d"
 
 
 def refusals(wanted: Item) -> Iterator[str]:
-    """Why this host must not be touched; nothing when all is well."""
+    """Yield each reason not to change this host."""
     system = os_release()
     family = f"{system.get('ID', '')} {system.get('ID_LIKE', '')}".split()
     if "debian" not in family:
-        yield f"this is {system.get('PRETTY_NAME', 'an unknown system')}: only Debian and its like are known"
+        yield f"this is {system.get('PRETTY_NAME', 'an unknown system')}: only Debian and its derivatives are supported"
     if not os.path.isdir(at("/run/systemd/system")):
         yield "systemd is not the first process here, and everything is run by its units"
     if not os.path.isdir("/sys/class/net") or os.geteuid() != 0:
-        yield "root's rights are needed"
+        yield "root privileges are needed"
     yield from room_refusals()
     yield from firewall_refusals()
     yield from login_refusals(wanted)
@@ -32,8 +32,8 @@ def refusals(wanted: Item) -> Iterator[str]:
 
 
 def room_refusals() -> Iterator[str]:
-    """A disk that is full in the middle of the work leaves half a host."""
-    # MB: packages come the first time.
+    """Check free space: a disk that fills up mid-run leaves the host half provisioned."""
+    # In MB; the first run installs packages.
     needed = 50 if os.path.exists(at("/var/lib/nodehost/made.json")) else 1500
     found = {}
     for path in ("/etc", "/opt", "/usr", "/var/lib"):
@@ -42,11 +42,11 @@ def room_refusals() -> Iterator[str]:
             found[facts.f_fsid] = (path, facts.f_bavail * facts.f_frsize // 1_000_000)
     for path, free in found.values():
         if free < needed:
-            yield f"only {free} MB are free at {path}, and {needed} are needed: make room first"
+            yield f"only {free} MB are free at {path}, and {needed} are needed: free some space first"
 
 
 def firewall_refusals() -> Iterator[str]:
-    """Two firewalls that do not know each other shut everybody out sooner or later."""
+    """Check for other firewalls: two independent ones eventually lock everybody out."""
     if "ENABLED=yes" in text_of("/etc/ufw/ufw.conf").splitlines():
         yield "ufw is enabled; `ufw disable` first, nftables take its place"
     if output("systemctl", "is-active", "firewalld").strip() == "active":
@@ -59,12 +59,12 @@ def firewall_refusals() -> Iterator[str]:
     if starts_at_boot("netfilter-persistent"):
         for path in filter(drops_input, ("/etc/iptables/rules.v4", "/etc/iptables/rules.v6")):
             yield (
-                f"netfilter-persistent loads {path} at each boot, which drops what comes in: take its rules over into "
+                f"netfilter-persistent loads {path} at each boot, which drops incoming traffic: move its rules to "
                 "firewall.open, and `systemctl disable netfilter-persistent`"
             )
     for table in foreign_drops(output("nft", "-j", "list", "chains")):
         yield (
-            f"nftables' table {table} drops what comes in, and would drop what ours lets in: take its rules over into "
+            f"nftables' table {table} drops incoming traffic, even if nodegate's table allows it: move its rules to "
             f"firewall.open, out of /etc/nftables.conf, and `nft delete table {table}`"
         )
 
@@ -74,12 +74,12 @@ def starts_at_boot(unit: str) -> bool:
 
 
 def drops_input(path: str) -> bool:
-    """Whether the rules that `iptables-save` wrote there drop incoming packets by default, or by a catch-all rule."""
+    """True if an `iptables-save` file drops incoming packets by policy or by a catch-all rule."""
     return re.search(r"^(:INPUT DROP|-A INPUT -j (DROP|REJECT))\b", text_of(path), re.MULTILINE) is not None
 
 
 def foreign_drops(chains: str) -> list[str]:
-    """Tables of others whose input hook drops; `chains` is what `nft -j list chains` prints."""
+    """Foreign tables whose input hook drops; `chains` is the output of `nft -j list chains`."""
     try:
         entries = json.loads(chains)["nftables"] if chains else []
     except (ValueError, KeyError):
@@ -90,36 +90,35 @@ def foreign_drops(chains: str) -> list[str]:
 
 
 def login_refusals(wanted: Item) -> Iterator[str]:
-    """What would leave the operator without a way in once passwords and root are refused."""
+    """Check that the operator can still log in once passwords and root login are disabled."""
     admin, own = wanted["admin"], wanted["own_key"]
     given = [without_comment(key) for key in wanted["admin_keys"]]
-    keys = given or keys_of(admin)  # whoever names keys names all: others are removed
+    keys = given or keys_of(admin)  # a key list is exhaustive: other keys are removed
     if user(admin) is None and not given:
         yield f"there is no user {admin}; name public keys in ssh.keys, and it is made"
     elif not keys:
         yield (
-            f"user {admin} has no key in ~/.ssh/authorized_keys, and only keys will let in: you would be locked "
+            f"user {admin} has no key in ~/.ssh/authorized_keys, and only keys will be accepted: you would be locked "
             f"out. `ssh-copy-id {admin}@…` first, or name public keys in ssh.keys"
         )
     elif own and own not in keys:
         yield f"ssh.key is not among the keys of {admin}: you would be locked out. Name its public part in ssh.keys"
-    # The right to sudo is ours when the user is not there yet, or was made by us.
+    # The role grants sudo itself if it creates, or created, the user.
     if not sudo_file(wanted) and "not allowed" in output("sudo", "-n", "-l", "-U", admin):
-        yield f"user {admin} may not use sudo, and root will not be let in: `usermod -aG sudo {admin}` first"
+        yield f"user {admin} may not use sudo, and root login will be disabled: `usermod -aG sudo {admin}` first"
     client = client_address()
     if client and wanted["ssh_from"] and not inside(client, wanted["ssh_from"]):
         yield f"firewall.ssh_from does not include {client}, where you come from: you would be locked out"
 
 
 def inside(address: str, networks: list[str]) -> bool:
-    """Whether the address is in one of the networks."""
     known = ipaddress.ip_address(address.partition("%")[0])
     mapped = getattr(known, "ipv4_mapped", None) or known
     return any(mapped in ipaddress.ip_network(network) for network in networks)
 
 
 def client_address() -> str:
-    """Where this SSH session comes from; sudo hides it, so the parents are asked. Empty when nobody knows."""
+    """The SSH client's address, or empty if unknown. sudo hides it, so parent processes are searched."""
     process = os.getpid()
     while process > 1:
         try:
@@ -135,7 +134,7 @@ def client_address() -> str:
 
 
 def sshd_refusals(wanted: Item) -> Iterator[str]:
-    """What in sshd's configuration would defeat ours, or the login afterwards."""
+    """Check for sshd settings that would override the role's or block the next login."""
     main = text_of(SSHD_CONFIG)
     if not re.search(rf"^\s*Include\s+.*{re.escape(DROP_INS)}/\*\.conf", main, re.MULTILINE | re.IGNORECASE):
         yield f"{SSHD_CONFIG} does not include {DROP_INS}/*.conf; add `Include {DROP_INS}/*.conf` as its first line"
@@ -149,7 +148,7 @@ def sshd_refusals(wanted: Item) -> Iterator[str]:
 
 
 def allowed_refusals(admin: str, options: str) -> Iterator[str]:
-    """Lists of users that leave the administrator out in sshd's effective configuration, as `sshd -T` prints it."""
+    """Check that AllowUsers and DenyUsers in the output of `sshd -T` admit the administrator."""
     allowed, denied = (
         " ".join(re.findall(rf"^{name} (.*)", options, re.MULTILINE)).split()
         for name in ("allowusers", "denyusers")
@@ -161,5 +160,5 @@ def allowed_refusals(admin: str, options: str) -> Iterator[str]:
 
 
 def sudo_file(wanted: Item) -> bool:
-    """Whether the administrator's right to sudo is ours: the user is not there yet, or was made by us."""
+    """True if the role manages the administrator's sudo rights: it creates, or created, the user."""
     return user(wanted["admin"]) is None or os.path.exists(at(wanted["sudo_file"]))

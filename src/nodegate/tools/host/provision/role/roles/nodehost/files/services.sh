@@ -1,5 +1,5 @@
 #!/bin/sh
-# `start` or `restart`, and the units: has them run now and after each boot. Each is told as a line of JSON.
+# Usage: start|restart UNIT… Enables each unit, starts or restarts it, and prints a JSON line for it.
 set -e
 how=$1
 shift

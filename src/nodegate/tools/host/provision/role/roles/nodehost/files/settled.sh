@@ -1,11 +1,11 @@
 #!/bin/sh
-# Services that were started since MOMENT: do they stay up? Looks for some seconds; a program that ends at once is told
-# with the last words that it said since then.
+# Usage: TIMESTAMP UNIT… Checks for a few seconds that the services stay up. If one exits, prints its last log lines
+# since TIMESTAMP.
 moment=$1
 shift
 words() {
-    # A program's own messages; without any, what systemd says of it. Neither a stack's lines nor Java's greeting help anybody,
-    # nor what it says at each start again. Five lines, as the report has six with the unit's name.
+    # The program's own messages or, if there are none, systemd's. Omits stack frames, Java's startup note and lines
+    # repeated on each restart. Five lines, because the report shows six including the unit's name.
     journalctl "$@" --since="@$moment" --no-pager --quiet --output=cat | grep -v -e '^[[:space:]]*at ' -e '^NOTE: Picked up JDK' |
         awk '!said[$0]++' | tail -n 5
 }
@@ -16,7 +16,7 @@ for _ in 1 2 3 4 5 6; do
         case "$state" in
         *failed* | *auto-restart* | "active running "[1-9]* | [1-9]*)
             echo "$unit does not stay up:" >&2
-            journalctl --sync 2> /dev/null || true # its last words may still be on their way
+            journalctl --sync 2> /dev/null || true # the last lines may not be flushed yet
             said=$(words "_SYSTEMD_UNIT=$unit")
             echo "${said:-$(words "--unit=$unit")}" >&2
             exit 1

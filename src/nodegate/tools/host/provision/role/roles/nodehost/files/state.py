@@ -1,4 +1,4 @@
-"""How far a host is from what is wanted: the differences, as lists of names. Reads only."""
+"""Compares a host with its desired state, and prints the differences as lists of names. Read-only."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ DIGEST = "/var/lib/nodehost/nft.sha256"
 UNIT_FACTS = ("ActiveState", "SubState", "UnitFileState", "ActiveEnterTimestampMonotonic", "ConditionResult",
               "ConditionTimestampMonotonic", "NRestarts")  # fmt: skip
 STEADY = 15.0
-"""Seconds that a service has to stay up after systemd had to start it again, to count as running."""
+"""Seconds that a service must stay up after an automatic restart to count as running."""
 
 
 def missing_packages(wanted: list[Any]) -> list[str]:
     """Packages that are not installed. An item may name services that make it needless."""
     names = [item if isinstance(item, str) else item["name"] for item in wanted if not needless(item)]
     form = "${Package} ${db:Status-Status}\n"
-    # An unknown name is an error of its own.
-    listed = output("dpkg-query", "-W", "-f", form, *names, whatever=True)
-    there = {line.split()[0] for line in listed.splitlines() if line.endswith(" installed")}
-    return [each for each in names if each not in there]
+    # dpkg-query fails if any name is unknown.
+    listed = output("dpkg-query", "-W", "-f", form, *names, ignore_status=True)
+    present = {line.split()[0] for line in listed.splitlines() if line.endswith(" installed")}
+    return [each for each in names if each not in present]
 
 
 def unit_facts(names: list[str]) -> dict[str, dict[str, str]]:
-    """What systemd knows of each unit; one question for all."""
+    """systemd's properties of each unit, in one call."""
     shown = output("systemctl", "show", *names, f"--property={','.join(UNIT_FACTS)}")
     blocks = [dict(line.partition("=")[::2] for line in block.splitlines()) for block in shown.split("\n\n")]
     return dict(zip(names, blocks))  # noqa: B905  # `strict` is newer than Python 3.8
@@ -42,16 +42,16 @@ def unit_facts(names: list[str]) -> dict[str, dict[str, str]]:
 def unit_steps(
     item: Item, facts: dict[str, str], stale: set[str], edited: str | None = None
 ) -> tuple[bool, bool]:
-    """Whether the unit is to be enabled and started, and whether it is to be started again.
+    """Return whether to enable and start the unit, and whether to restart it.
 
-    It is when a file changed, or when it falls again and again, which systemd does not count as stopped. `edited` is
-    a file that others change as well, after they told the node.
+    It is restarted if a file changed or if it is in a crash loop, which systemd does not count as stopped. `edited`
+    is a file that others also change, after updating the node themselves.
     """
     since = int(facts.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
     tried = int(facts.get("ConditionTimestampMonotonic") or 0) / 1e6
     now = time.clock_gettime(time.CLOCK_MONOTONIC)
     restarted = facts.get("NRestarts", "0") != "0" and now - since < STEADY
-    falling = restarted or facts.get("SubState") == "auto-restart"
+    crash_looping = restarted or facts.get("SubState") == "auto-restart"
     active = facts.get("ActiveState") in {"active", "activating", "reloading"}
     enabled = facts.get("UnitFileState") in {"enabled", "static", "alias", "generated"}
     # A package may have tried to start it before it had its files.
@@ -62,11 +62,11 @@ def unit_steps(
     )
     begun = time.time() - now + since
     changed = any(path in stale or (path != edited and newer(path, begun)) for path in item["restart_on"])
-    return not enabled or not (active or impossible), active and (changed or falling)
+    return not enabled or not (active or impossible), active and (changed or crash_looping)
 
 
 def newer(path: str, moment: float) -> bool:
-    """Whether the file was changed after `moment`, seconds since the epoch."""
+    """True if the file was modified after `moment` (seconds since the epoch)."""
     try:
         return os.stat(at(path)).st_mtime > moment
     except OSError:
@@ -74,8 +74,8 @@ def newer(path: str, moment: float) -> bool:
 
 
 def waiting_homes(wanted: Item) -> list[Item]:
-    """Homes that a removed user left, for the next one of that name: each with its user, who may be there already
-    if an earlier run was interrupted."""
+    """Home directories left by removed users, to hand over to new users of the same name. The user may already
+    exist if an earlier run was interrupted."""
     homes = [*wanted["users"], {"name": wanted["admin"], "home": home_of(wanted["admin"])}]
     return [
         {"name": item["name"], "home": item["home"]} for item in homes if waits(item["name"], item["home"])
@@ -83,7 +83,7 @@ def waiting_homes(wanted: Item) -> list[Item]:
 
 
 def waits(login: str, home: str) -> bool:
-    """Whether the home is there and not yet the user's: he is missing, or it is closed as `dismiss.sh` leaves it."""
+    """True if the home exists and its user is missing, or it is still locked down by `dismiss.sh`."""
     if not os.path.isdir(at(home)):
         return False
     entry, facts = user(login), os.stat(at(home))
@@ -93,7 +93,7 @@ def waits(login: str, home: str) -> bool:
 
 
 def guard_needed(wanted: Item) -> bool:
-    """Whether SSH or firewall, on disk or as they run, are not as wanted."""
+    """True if SSH or the firewall, on disk or running, differs from the desired state."""
     if any(differs(item) for item in wanted["guarded"]):
         return True
     listening = any(
@@ -106,7 +106,7 @@ def guard_needed(wanted: Item) -> bool:
 
 
 def differences(wanted: Item) -> Item:
-    """Everything that the role has to do, as lists of names; `steps` are the names of what is not empty."""
+    """The role's pending work as lists of names; `steps` names the non-empty ones."""
     before, edited = read(), wanted["neighbours"].get("file")
     unread = merge(wanted, before)
     files = [item for item in wanted["files"] if item["path"] != wanted["sudo_file"] or sudo_file(wanted)]
@@ -118,7 +118,7 @@ def differences(wanted: Item) -> Item:
     units = {
         item["name"]: unit_steps(item, facts.get(item["name"], {}), set(stale), edited) for item in needed
     }
-    there = keys_of(wanted["admin"])
+    present = keys_of(wanted["admin"])
     pip = wanted["pip"]
     gone = outdated(wanted, ours)
     found = {
@@ -127,7 +127,7 @@ def differences(wanted: Item) -> Item:
         "admin_missing": user(wanted["admin"]) is None,
         "admin_home": home_of(wanted["admin"]),
         "homes": waiting_homes(wanted),
-        "keys": [key for key in wanted["admin_keys"] if without_comment(key) not in there],
+        "keys": [key for key in wanted["admin_keys"] if without_comment(key) not in present],
         "directories": [item["path"] for item in wanted["directories"] if differs(item)],
         "files": stale,
         "homeless": [path for path in stale + [item["path"] for item in wanted["guarded"]]
@@ -135,16 +135,16 @@ def differences(wanted: Item) -> Item:
         "pip": bool(pip) and text_of(wanted["pip_mark"]).strip() != pip,
         "remove": any(gone.values()),
         "guard": guard_needed(wanted) or bool(gone["keys"] or gone["administrators"]),
-        "start": [name for name, (start, again) in units.items() if start and not again],
-        "restart": [name for name, (_, again) in units.items() if again],
+        "start": [name for name, (start, restart) in units.items() if start and not restart],
+        "restart": [name for name, (_, restart) in units.items() if restart],
         "record": json.dumps(ours) if settled(wanted, ours) != before else "",
     }  # fmt: skip
     steps = [name for name, value in found.items() if value and name != "admin_home"]
-    told = {
+    details = {
         "gone": gone, "notes": notes([*files, *wanted["uploads"]]), "settled": json.dumps(settled(wanted, ours)),
         "texts": {item["path"]: item["content"] for item in files if item["path"] == edited},
     }  # fmt: skip
-    return {**found, **told, "refusals": list(refusals(wanted)), "steps": steps}
+    return {**found, **details, "refusals": list(refusals(wanted)), "steps": steps}
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-# Before anything is made, so that it is known after an interruption, too.
+# First, so that the record survives an interruption.
 - name: Note what is going to be made
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"
@@ -7,7 +7,7 @@
   changed_when: false
   when: nodehost_state.record | length > 0
 
-# nodegate runs the program in a unit of its own. An HAProxy that was installed before keeps its service.
+# nodegate runs HAProxy in its own unit. A previously installed HAProxy keeps its service.
 - name: Mask the service of the package haproxy
   ansible.builtin.command:
     argv: [systemctl, mask, haproxy.service]
@@ -33,7 +33,7 @@
   loop_control:
     label: "{{ item.name }}"
 
-# Before the user is there: by this file an interrupted run is known to have added him.
+# Before the user exists: after an interrupted run, this file shows that the role added the user.
 - name: Let the administrator use sudo
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"
@@ -48,7 +48,7 @@
     append: true
   when: nodehost_state.admin_missing
 
-- name: Give users what is there for them
+- name: Hand over existing home directories
   ansible.builtin.command:
     argv: [chown, --recursive, --no-dereference, "{{ item.name }}:", "{{ item.home }}"]
   changed_when: false
@@ -56,7 +56,7 @@
   loop_control:
     label: "{{ item.name }}"
 
-- name: Make room for the administrator's keys
+- name: Create the administrator's .ssh directory
   ansible.builtin.file:
     path: "{{ nodehost_state.admin_home }}/.ssh"
     state: directory
@@ -91,7 +91,7 @@
     stdin: "{{ nodehost_put_how | combine({'items': nodehost_stale_files}) | to_json }}"
   when: nodehost_stale_files | length > 0
 
-- name: Bring files
+- name: Upload files
   ansible.builtin.copy:
     src: "{{ item.src }}"
     dest: "{{ item.path }}"
@@ -114,8 +114,8 @@
 - name: Install nodegate
   when: nodehost_state.pip
   block:
-    # By commands: Ansible's own module wants Python libraries that a bare host has not.
-    - name: Make room for nodegate
+    # Plain commands, because Ansible's pip module needs Python libraries that a bare host lacks.
+    - name: Create nodegate's virtual environment
       ansible.builtin.command:
         argv: [python3, -m, venv, /opt/nodegate]
         creates: /opt/nodegate/bin/pip
@@ -132,7 +132,7 @@
         content: "{{ nodehost_pip }}\n"
         mode: "0644"
 
-- name: Let systemd read its files again
+- name: Reload systemd
   ansible.builtin.systemd_service:
     daemon_reload: true
   when: nodehost_state.files | select('match', '/etc/systemd/system/') | length > 0

@@ -1,5 +1,5 @@
-# SSH and firewall, under a timer on the host that puts everything back: whatever happens to the connection, or to the
-# machine that this is played from, the host is afterwards as before or complete.
+# Changes SSH and the firewall under a rollback timer on the host. Whatever happens to the connection or the control
+# machine, the host ends up either unchanged or fully changed.
 - name: Remember the way in
   ansible.builtin.set_fact:
     nodehost_before: {user: "{{ ansible_user }}", port: "{{ ansible_port }}", become: "{{ ansible_become | default(true) }}"}
@@ -40,7 +40,7 @@
     - name: Forget the old connection
       ansible.builtin.meta: reset_connection
 
-    - name: Log in anew
+    - name: Log in again
       ansible.builtin.wait_for_connection:
         connect_timeout: 5
         sleep: 1

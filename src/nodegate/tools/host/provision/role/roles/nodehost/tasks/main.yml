@@ -1,4 +1,4 @@
-# One look says all that is to be done, and every step then touches only what differs. So a second run ends here.
+# One inspection finds all pending work, and each task changes only what differs. A second run ends here.
 - name: Look at the host
   ansible.builtin.command:
     argv: "{{ nodehost_look }}"

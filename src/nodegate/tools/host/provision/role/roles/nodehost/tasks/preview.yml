@@ -1,4 +1,4 @@
-# With --check: files that have a place already are compared (--diff shows how), the rest is said in words.
+# With --check: files whose directory exists are compared (see --diff); all other changes are listed.
 - name: Would do
   ansible.builtin.debug:
     msg: "{{ item }}"

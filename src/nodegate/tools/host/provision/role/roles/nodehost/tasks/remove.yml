@@ -1,4 +1,4 @@
-# Only what provisioning made; what users had in their homes, and the node's data, stay.
+# Removes only what provisioning created. Home directories and the node's data stay.
 - name: Stop services
   ansible.builtin.systemd_service:
     name: "{{ item }}"

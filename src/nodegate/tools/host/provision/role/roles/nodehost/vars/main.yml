@@ -1,4 +1,4 @@
-# Modules write what they were asked into the host's journal, and the look gets all files' content: keys too.
+# Modules log their arguments to the host's journal, and the inspection receives all file contents, including keys.
 ansible_no_target_syslog: true
 
 nodehost_others_keep_time: [chrony, chronyd, ntp, ntpd, ntpsec, openntpd]
@@ -68,7 +68,7 @@ nodehost_node_files:
     group: root
     mode: "0600"
   - path: "/etc/default/{{ nodehost_node.name | default('') }}-neighbours"
-    content: ""  # the look at the host gives it
+    content: ""  # filled in by the inspection
     keep: "{{ nodehost_node.neighbours_kept | default(false) }}"
     owner: root
     group: root
@@ -119,7 +119,7 @@ nodehost_look:
   - state
   - "{{ lookup('ansible.builtin.file', 'state.py') }}"
 
-# Makes directories and writes files; what is to be put comes by `stdin`.
+# Creates directories and writes files; reads the items from `stdin`.
 nodehost_put: "{{ nodehost_look[:5] + ['put', lookup('ansible.builtin.file', 'put.py')] }}"
 nodehost_services: [sh, -c, "{{ lookup('ansible.builtin.file', 'services.sh') }}", services]
 nodehost_put_how:
@@ -130,7 +130,7 @@ nodehost_stale_files: "{{ nodehost_files | selectattr('path', 'in', nodehost_sta
 
 nodehost_state: "{{ nodehost_looked.stdout | from_json }}"
 nodehost_old_keys: "{{ nodehost_state.gone['keys'] }}"
-# How a private file of a loop differs.
+# The change summary of a private file in a loop.
 nodehost_note: "{{ ' (' + nodehost_state.notes[item.path] + ')' if item.path in nodehost_state.notes else '' }}"
 
 nodehost_wanted:

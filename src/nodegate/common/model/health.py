@@ -1,0 +1,154 @@
+"""Health states of nodes and pools, the criteria for them, and the daemon's snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from nodegate.common.model.inventory import Inventory, Node
+from nodegate.common.model.probing import Observation
+from nodegate.common.model.routing import Plan, Running
+from nodegate.common.model.times import Instant, Seconds
+from nodegate.common.model.usage import Usage
+
+
+class Status(StrEnum):
+    """Health status, from best to worst; unknown means that there is no probe result yet."""
+
+    UP = "up"
+    DEGRADED = "degraded"
+    DOWN = "down"
+    UNKNOWN = "unknown"
+
+    @property
+    def is_healthy(self) -> bool:
+        return self in {Status.UP, Status.DEGRADED}
+
+
+class Standing(StrEnum):
+    """The failover role of a node's tier, decided by `nodegate.core.planner.tiers`."""
+
+    SERVES = "serves"
+    REPLACES = "replaces"  # serves because no node of a preferred tier does
+    STANDBY = "standby"  # backup: gets requests when HAProxy has no preferred node left
+    WAITS = "waits"  # backup behind another standby tier
+    REPLACED = "replaced"  # down or only just recovered: a backup tier serves instead
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Criteria:
+    """The requirements for a node to be up; None disables a rule.
+
+    `max_lag` is in heights (blocks, milestones); `max_latency`, `max_head_age` and `max_stall` in seconds.
+    `max_stall` None means: derive it from the pool's block time.
+    """
+
+    max_lag: int | None = None
+    min_peers: int | None = None
+    min_version: str | None = None
+    app: str | None = None
+    chain: str | None = None
+    max_latency: Seconds | None = None
+    max_head_age: Seconds | None = None
+    max_stall: Seconds | None = None
+    require_pow: bool = False
+    unit: str = "height"  # singular noun for one height in health reasons, such as "block" or "slot"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeHealth:
+    """One node's health state, plus what the next evaluation needs from this one.
+
+    `since` is when `status` last changed. `reasons` is empty only if the node is up. `lag` is the distance behind the
+    pool's quorum height. `streak` counts consecutive observations that contradict `status`, `failures` those that call
+    for down. `height_at` is when `height` was first seen. `rules` names the failing rules of `nodegate.core.health`
+    ("lag", "chain", …), or the FailureKind of a failed probe. A node in `reserve` is deprioritised: it gets clients
+    only when no better node serves. A node throttled by its provider gets no traffic until `rests_until`, but is not
+    down. `memory` is the state of the stateful health rules. `chain` is the last one that the node reported.
+    """
+
+    node_id: str
+    status: Status
+    since: Instant
+    reasons: tuple[str, ...] = ()
+    height: int | None = None
+    lag: int | None = None
+    latency: Seconds | None = None
+    address: str | None = None
+    version: str | None = None
+    peers: int | None = None
+    observed_at: Instant | None = None
+    streak: int = 0
+    height_at: Instant | None = None
+    failures: int = 0
+    rules: tuple[str, ...] = ()
+    reserve: bool = False
+    standing: Standing = Standing.SERVES
+    rests_until: Instant | None = None
+    memory: tuple[tuple[float, ...], ...] = ()
+    chain: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PoolView:
+    """A pool's consensus: the quorum `height`, when it was reached, and the number of `voters`. `stood_at` is when at
+    least half of the nodes were last seen at that height. `step` is the block time (None until learned), estimated from
+    `advances` samples; only a new `peak` (the maximum height, first reached at `peak_at`) counts as a sample.
+    `stall_after` is how many seconds a node may stall while the pool advances (None until known)."""
+
+    pool: str
+    height: int | None = None
+    height_at: Instant | None = None
+    stood_at: Instant | None = None
+    step: Seconds | None = None
+    stall_after: Seconds | None = None
+    voters: int = 0
+    chain: str | None = None
+    advances: int = 0
+    peak: int | None = None
+    peak_at: Instant | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FleetHealth:
+    """The health of all nodes by id, and the pools' views by name."""
+
+    verdicts: Mapping[str, NodeHealth] = field(default_factory=dict)
+    pools: Mapping[str, PoolView] = field(default_factory=dict)
+
+
+_NO_TIME = Seconds(0.0)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """The daemon's state after one reconciliation; the single source for the CLI, API and UI.
+
+    `inventory` is None until the first registry read. `registry_error` and `haproxy_error` describe current failures;
+    the last good inventory and running state are kept meanwhile. `refused` lists the changes that HAProxy rejected in
+    this reconciliation, `storage_faults` the current write errors. `websockets` counts connections to out-of-service
+    nodes, by node id. `usage` is provider usage, as in `ProviderState`. `ready` is True once a plan has been applied.
+    """
+
+    at: Instant
+    started_at: Instant
+    passes: int = 0
+    pass_duration: Seconds = _NO_TIME
+    ready: bool = False
+    inventory: Inventory | None = None
+    judgement: FleetHealth = field(default_factory=FleetHealth)
+    observations: Mapping[str, Observation] = field(default_factory=dict)
+    plan: Plan = field(default_factory=Plan)
+    running: Running | None = None
+    websockets: Mapping[str, int] = field(default_factory=dict)
+    usage: Mapping[str, Usage] = field(default_factory=dict)
+    registry_error: str | None = None
+    haproxy_error: str | None = None
+    refused: tuple[str, ...] = ()
+    storage_faults: tuple[str, ...] = ()
+
+    @property
+    def nodes(self) -> tuple[Node, ...]:
+        """The inventory's nodes; empty until the first registry read."""
+        return () if self.inventory is None else self.inventory.nodes

@@ -1,0 +1,278 @@
+"""Status transitions: derives every node's status from the observations of all nodes.
+
+Status follows the findings with hysteresis, counted in observations (not in reconciliations, which are more frequent):
+
+| status is        | changes to        | after                                                      |
+|------------------|-------------------|------------------------------------------------------------|
+| never compared   | what is observed  | one observation                                            |
+| up               | down              | `fall` consecutive observations that indicate down         |
+| up               | degraded          | `fall` consecutive ones that indicate degraded or worse    |
+| degraded         | down              | `fall` consecutive ones that indicate down                 |
+| degraded         | up                | `rise` consecutive ones without findings                   |
+| down             | up or degraded    | `rise` consecutive ones that do not indicate down          |
+| unknown by age   | up or degraded    | one                                                        |
+| unknown by age   | down              | `fall`, continuing the earlier count                       |
+| any              | down              | one on the wrong chain, or of a node that hangs            |
+| any              | what is observed  | the pool's chain is set or changes                         |
+| any              | unknown           | no observation for `max_age` seconds (down: twice that)    |
+
+A node that is down because its very first probe failed has `0 < failures < fall`. The planner then keeps a server that
+is still running from before a restart of nodegate.
+
+A new node's first observation counts immediately, and so does the first one that can be compared with the pool's
+quorum. Otherwise a node with a false height would benefit from being probed first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from nodegate.common.model import (
+    Failure,
+    FleetHealth,
+    Instant,
+    NodeHealth,
+    Observation,
+    PoolView,
+    Reading,
+    Seconds,
+    Status,
+    by_pool,
+)
+from nodegate.common.settings import HealthSettings
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health.chain import reported_chain
+from nodegate.core.health.formats import plain, short
+from nodegate.core.health.pool import is_level_with_pool, pool_findings
+from nodegate.core.health.quorum import Quorum, quorum_of, sample_of
+from nodegate.core.health.rules import CHAIN, SYNCING, Finding, assess, down, format_reasons
+
+DOWN_MAX_AGE_FACTOR = 2
+"""Multiplies `max_age` for down nodes: their probes back off, which must not turn down into unknown."""
+
+
+def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
+    """Recompute the health of all nodes and the pools' views. With the same observations, only expiry changes them."""
+    before, observations = facts.judgement.verdicts, facts.observations
+    health_by_node: dict[str, NodeHealth] = {}
+    views: dict[str, PoolView] = {}
+    for pool, nodes in by_pool(facts.inventory.nodes).items():
+        quorum = quorum_of(pool, nodes, facts)
+        context = _PoolContext(quorum, facts.now, facts.settings.health, facts.ages)
+        views[pool] = quorum.view
+        has_new_chain = facts.judgement.pools.get(pool, quorum.view).chain != quorum.view.chain
+        for node in nodes:
+            old = before.get(node.id)
+            if has_new_chain and old is not None and old.chain is not None:
+                # Evaluate it like a new node, without waiting for its next probe.
+                old = NodeHealth(node_id=node.id, status=Status.UNKNOWN, since=facts.now, chain=old.chain)
+            health_by_node[node.id] = _evaluate_node(node.id, observations.get(node.id), old, context)
+    return replace(facts, judgement=FleetHealth(verdicts=health_by_node, pools=views))
+
+
+@dataclass(frozen=True, slots=True)
+class _PoolContext:
+    quorum: Quorum
+    now: Instant
+    settings: HealthSettings
+    ages: Mapping[str, Seconds]
+
+
+class _Count(NamedTuple):
+    status: Status
+    streak: int
+    failures: int
+
+
+def _evaluate_node(
+    node_id: str, observation: Observation | None, old: NodeHealth | None, context: _PoolContext
+) -> NodeHealth:
+    if observation is None:
+        if old is not None and old.observed_at is None:
+            return old
+        return NodeHealth(
+            node_id=node_id, status=Status.UNKNOWN, since=context.now, reasons=("not probed yet",)
+        )
+    chain = reported_chain(observation, old)
+    if chain is not None and context.quorum.chain.pending:
+        return _while_electing(node_id, chain, old, context)
+    first = _is_first(old, observation, context.quorum)
+    if old is not None and old.observed_at is not None and observation.at <= old.observed_at and not first:
+        return _expire(old, context)
+    outcome = observation.outcome
+    if isinstance(outcome, Failure):
+        health = _after_failure(old, observation, outcome, context, first=first)
+    else:
+        health = _after_reading(old, observation, outcome, context, first=first)
+    return _expire(health, context)
+
+
+def _while_electing(node_id: str, chain: str, old: NodeHealth | None, context: _PoolContext) -> NodeHealth:
+    """Health while the chain election is pending: a serving node continues, and no other node starts."""
+    if old is not None and old.chain == chain:
+        return old
+    reasons = ("waiting for the first probes of the other nodes to elect the pool's chain",)
+    return NodeHealth(node_id=node_id, status=Status.UNKNOWN, since=context.now, reasons=reasons, chain=chain)
+
+
+def _is_first(old: NodeHealth | None, observation: Observation, quorum: Quorum) -> bool:
+    """True for a node's first observation, and for the first comparable one if it passed before there was a quorum."""
+    if old is None or old.observed_at is None:
+        return True
+    if old.failures or old.lag is not None or old.height is None or quorum.view.height is None:
+        return False
+    return old.status.is_healthy and isinstance(observation.outcome, Reading)
+
+
+def _after_failure(
+    old: NodeHealth | None, observation: Observation, failure: Failure, context: _PoolContext, *, first: bool
+) -> NodeHealth:
+    """Health after a failed probe; the values of the last reading are kept."""
+    findings = [down(str(failure.kind), plain(failure.text) or str(failure.kind))]
+    # A failed probe does not clear a wrong chain: in panic mode the node would serve as soon as it is back.
+    if (wrong_chain := context.quorum.chain.mismatch(reported_chain(observation, old))) is not None:
+        findings.append(wrong_chain)
+    immediate = observation.hangs or wrong_chain is not None
+    count = _count(old, Status.DOWN, context.settings, first=first, immediate=immediate)
+    return replace(
+        old or NodeHealth(node_id=observation.node_id, status=count.status, since=observation.at),
+        status=count.status,
+        since=_since(old, count.status, observation.at),
+        reasons=_reasons(count, Status.DOWN, findings, context.settings),
+        latency=None,
+        observed_at=observation.at,
+        streak=count.streak,
+        failures=count.failures,
+        rules=tuple(finding.rule for finding in findings),
+    )
+
+
+def _after_reading(
+    old: NodeHealth | None, observation: Observation, reading: Reading, context: _PoolContext, *, first: bool
+) -> NodeHealth:
+    at, quorum = observation.at, context.quorum
+    pool_height, leader = quorum.view.height, quorum.leader
+    if pool_height is not None and leader is not None:
+        pool_height = max(pool_height, leader.height)
+    findings: Sequence[Finding] = assess(reading, quorum.criteria, now=at, latency=observation.latency)
+    sample = sample_of(observation, old)
+    height = None if sample is None else sample.height
+    if reading.syncing and sample is not None and is_level_with_pool(sample, quorum):
+        findings = [finding for finding in findings if finding.rule != SYNCING]
+    chain = reported_chain(observation, old)
+    if (wrong_chain := quorum.chain.mismatch(chain)) is not None:
+        findings = [wrong_chain, *(finding for finding in findings if finding.rule != CHAIN)]
+    elif from_pool := pool_findings(sample, quorum):
+        findings = sorted((*from_pool, *findings), key=lambda finding: finding.severity is not Status.DOWN)
+    target = Status.DEGRADED if findings else Status.UP
+    if any(finding.severity is Status.DOWN for finding in findings):
+        target = Status.DOWN
+    # Keep the address that was probed when the node was last fit to serve.
+    address = observation.address if target is not Status.DOWN else None
+    immediate = any(finding.rule == CHAIN for finding in findings)
+    count = _count(old, target, context.settings, first=first, immediate=immediate)
+    return NodeHealth(
+        node_id=observation.node_id,
+        status=count.status,
+        since=_since(old, count.status, at),
+        reasons=_reasons(count, target, findings, context.settings),
+        height=height,
+        lag=None if height is None or pool_height is None else max(0, pool_height - height),
+        latency=observation.latency,
+        address=address or (old.address if old else None),
+        version=None if reading.version is None else short(reading.version),
+        peers=reading.peers,
+        observed_at=at,
+        streak=count.streak,
+        height_at=None if sample is None else sample.since,
+        failures=count.failures,
+        rules=tuple(dict.fromkeys(finding.rule for finding in findings)),
+        chain=chain,
+    )
+
+
+def restore_since(judgement: FleetHealth, saved: Mapping[str, tuple[Status, Instant]]) -> FleetHealth:
+    """Restore `since` after a restart for nodes whose status is unchanged. `saved` is (status, since) by node id."""
+    health_by_node = dict(judgement.verdicts)
+    for name, (status, since) in saved.items():
+        health = health_by_node.get(name)
+        if health is not None and health.status is status and since < health.since:
+            health_by_node[name] = replace(health, since=since)
+    return replace(judgement, verdicts=health_by_node)
+
+
+def _since(old: NodeHealth | None, status: Status, at: Instant) -> Instant:
+    return old.since if old is not None and old.status is status else at
+
+
+def _count(
+    old: NodeHealth | None, target: Status, settings: HealthSettings, *, first: bool, immediate: bool
+) -> _Count:
+    """Status, streak and failures after one more observation that indicates `target` (see the table above)."""
+    failures = (old.failures if old else 0) + 1 if target is Status.DOWN else 0
+    if failures and (immediate or (old is not None and _proves_down(old, first=first))):
+        return _Count(Status.DOWN, 0, max(failures, settings.fall))
+    if old is None or first:
+        return _Count(target, 0, failures)
+    if failures >= settings.fall:
+        return _Count(Status.DOWN, 0, failures)
+    if old.status is Status.UNKNOWN:
+        return _Count(Status.UNKNOWN if failures else target, failures, failures)
+    if target is old.status:
+        return _Count(target, 0, failures)
+    return _contradicted(old, target, failures, settings)
+
+
+def _proves_down(old: NodeHealth, *, first: bool) -> bool:
+    """True if one failure counts as `fall`: for a relapse during recovery, or the first comparison with the quorum."""
+    relapse = old.status is Status.DOWN and old.failures == 0
+    return relapse or (first and old.observed_at is not None)
+
+
+def _contradicted(old: NodeHealth, target: Status, failures: int, settings: HealthSettings) -> _Count:
+    """Count an observation that contradicts the status, before `fall` consecutive failures are reached."""
+    if old.status is Status.UP:
+        streak = old.streak + 1
+        if streak >= settings.fall:
+            return _Count(Status.DEGRADED, 0, failures)
+        return _Count(Status.UP, streak, failures)
+    if target is Status.DOWN:
+        return _Count(old.status, failures, failures)
+    streak = 1 if old.failures else old.streak + 1
+    return _Count(target, 0, 0) if streak >= settings.rise else _Count(old.status, streak, 0)
+
+
+def _reasons(
+    count: _Count, target: Status, findings: Sequence[Finding], settings: HealthSettings
+) -> tuple[str, ...]:
+    if target is count.status is Status.UP:
+        return ()
+    reasons = format_reasons(findings)
+    if target is count.status:
+        return reasons
+    if target is Status.DOWN:
+        return (f"{count.failures} of {settings.fall} failures: {reasons[0]}", *reasons[1:])
+    if count.status is Status.UP:
+        return (f"{count.streak} of {settings.fall} times: {reasons[0]}", *reasons[1:])
+    return (f"recovering: {count.streak} of {settings.rise} good probes", *reasons)
+
+
+def _expire(health: NodeHealth, context: _PoolContext) -> NodeHealth:
+    """Change the status to unknown if the observation is too old, keeping the last known values."""
+    if health.status is Status.UNKNOWN or health.observed_at is None:
+        return health
+    max_age = context.ages.get(health.node_id, context.settings.max_age)
+    limit = max_age * (DOWN_MAX_AGE_FACTOR if health.status is Status.DOWN else 1)
+    if context.now - health.observed_at <= limit:
+        return health
+    return replace(
+        health,
+        status=Status.UNKNOWN,
+        since=Instant(health.observed_at + limit),
+        reasons=(f"not probed for over {limit:g} s",),
+        latency=None,
+        streak=0,
+        rules=(),
+    )

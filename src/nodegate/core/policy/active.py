@@ -1,0 +1,89 @@
+"""Interface to the active policies. `gateway.daemon` implements it for one gateway, `gateway.cluster` for several."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from nodegate.common.documents import Document
+from nodegate.common.errors import NotFound
+from nodegate.core.policy.check import PolicyFinding
+from nodegate.core.policy.difference import Difference
+from nodegate.core.policy.document import LoadedPolicy
+
+
+class PolicyApplied(BaseModel):
+    """The result of applying a policy."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    kind: str
+    version: str
+    before: str = Field(description="the previous version; empty: there was none")
+    reload: str = Field(description="why HAProxy had to be reloaded; empty: no reload")
+    differences: tuple[Difference, ...]
+    warnings: tuple[PolicyFinding, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActivePolicy:
+    """An active policy and its pools. `own`: nodegate.toml names this document for them, overriding the kind's.
+    `operator` is as in `Policies`."""
+
+    kind: str
+    pools: tuple[str, ...]
+    own: bool
+    loaded: LoadedPolicy
+    operator: Document | None
+    version: str
+
+
+def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) -> ActivePolicy:
+    """The policy of `pool`, or of the kind if `pool` is None. Raises NotFound."""
+    for each in in_use:
+        if each.kind == kind and (pool is None or pool in each.pools):
+            return each
+    whose = f"kind {kind!r}" if pool is None else f"kind {kind!r} is called {pool!r} and"
+    raise NotFound(f"no pool of {whose} has a policy")
+
+
+class Policies(Protocol):
+    """The policies of all kinds. A kind's policy is that of its pools without their own document; if all pools have
+    one, it is the first pool's."""
+
+    @property
+    def faults(self) -> Sequence[str]:
+        """Errors in documents on disk; the last good versions stay active."""
+        ...
+
+    def in_use(self) -> Sequence[ActivePolicy]:
+        """Each policy with its pools, sorted by kind, with the kind's own policy first."""
+        ...
+
+    def kinds(self) -> Sequence[str]:
+        """The kinds that have an active policy."""
+        return tuple(sorted({each.kind for each in self.in_use()}))
+
+    def loaded(self, kind: str) -> LoadedPolicy:
+        """The effective policy. Raises NotFound."""
+        return of_kind(self.in_use(), kind).loaded
+
+    def operator(self, kind: str) -> Document | None:
+        """The operator's document; None while the shipped policy is active unchanged."""
+        return of_kind(self.in_use(), kind).operator
+
+    def version(self, kind: str) -> str:
+        """The digest of the active policy. Raises NotFound."""
+        return of_kind(self.in_use(), kind).version
+
+    async def put(self, kind: str, document: Document | None) -> PolicyApplied:
+        """Atomically activate a document (None: the shipped one) for the kind's pools that have none of their own.
+
+        Raises BadDocument with all its errors, Conflict if nodegate.toml names documents for all those pools, NotFound
+        if no pool of the kind has a policy, and Refused or Unavailable if HAProxy does not apply it. The previous
+        policy then stays active, on disk too.
+        """
+        ...

@@ -1,0 +1,76 @@
+"""Builds HAProxy's static config for the current pools, so that adding or removing nodes rarely changes it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from nodegate.common.model import Node, Routing, Traffic
+from nodegate.common.settings import Settings
+from nodegate.core.planner.providers import custom_header_names
+from nodegate.core.planner.sharing import SharedRoutes
+from nodegate.gateway.daemon.policies import Policies
+from nodegate.gateway.daemon.pools import crowded_pools, pools_of
+from nodegate.haproxy.config.firewall.sharing import Sharing
+from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.nodes.kinds import adapter_of, adapters
+from nodegate.nodes.kinds.policies import idempotent_methods
+from nodegate.nodes.registry.records.pools import upstream_paths
+
+
+class StaticConfigBuilder:
+    """Keeps each pool's part of the static config stable for as long as possible."""
+
+    def __init__(self, settings: Settings, driver: HaproxyDriver, policies: Policies) -> None:
+        self._settings, self._driver, self._policies = settings, driver, policies
+        self._paths: dict[str, str] = {}
+        self._headers: dict[str, frozenset[str]] = {}
+        self._metered: frozenset[str] = frozenset()
+        self._crowded: frozenset[str] = frozenset()
+
+    def learn(self, nodes: Sequence[Node]) -> None:
+        """Record the upstream paths, headers and metering that the current `nodes` need."""
+        self._paths = upstream_paths(nodes, self._paths)
+        self._headers = custom_header_names(nodes, self._paths, self._settings)
+        self._metered = frozenset(node.pool for node in nodes if node.provider is not None)
+
+    def desired(self, shared: SharedRoutes, sharing: Sharing, running: Routing | None = None) -> StaticConfig:
+        """The desired static config; `sharing` has HAProxy's peer settings. Which pools are too large for lanes is
+        decided only when HAProxy starts, or has to reload anyway."""
+        config = self._build(shared, sharing, self._crowded)
+        crowded = crowded_pools(shared.inventory)
+        if crowded == self._crowded or (running is not None and config.config_hash == running.config_hash):
+            return config
+        self._crowded = crowded
+        return self._build(shared, sharing, crowded)
+
+    def _build(self, shared: SharedRoutes, sharing: Sharing, crowded: frozenset[str]) -> StaticConfig:
+        """Build the static config, without lanes in `crowded` pools."""
+        pools = pools_of(self._settings, shared.inventory)
+        routed = {variant.pool for route in shared.routes or () for variant in route.variants}
+        traffic = {
+            pool: self._traffic(pool, kind, routed=pool in routed)
+            for pool, kind in pools.items()
+            if kind in adapters()
+        }
+        guarded = self._policies.guarded(pools, crowded)
+        plain = frozenset(
+            pool
+            for pool, each in traffic.items()
+            if (each.method_key is None or each.metered) and pool not in crowded and guarded.of(pool) is None
+        )
+        guarded = replace(guarded, plain=plain, sharing=sharing)
+        return self._driver.static_config(pools, traffic, guarded, shared.routes)
+
+    def _traffic(self, pool: str, kind: str, *, routed: bool) -> Traffic:
+        """The pool's traffic profile; `routed` means that services' routes lead to it."""
+        default = adapter_of(kind).traffic
+        return replace(
+            default,
+            idempotent=default.idempotent | idempotent_methods(kind),
+            upstream_path=self._paths.get(pool, ""),
+            headers=self._headers.get(pool, frozenset()),
+            metered=pool in self._metered,
+            tells_server=pool in self._headers and (routed or not self._driver.names_nodes(pool)),
+        )

@@ -1,0 +1,329 @@
+"""The reconciler: updates HAProxy from the registry and the latest probes. Level-triggered and idempotent.
+
+Each reconciliation starts from the full current state, so it finishes whatever a failed one left undone."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from time import process_time
+
+from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
+from nodegate.common.model import (
+    Failure,
+    FleetHealth,
+    Instant,
+    Intent,
+    Inventory,
+    Observation,
+    Running,
+    Seconds,
+    Snapshot,
+    Source,
+    Status,
+)
+from nodegate.context import GatewayContext
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health import evaluate_health, restore_since
+from nodegate.core.health.memory import with_memory_rules
+from nodegate.core.planner.diff import applied
+from nodegate.core.planner.features import heights_of_pools
+from nodegate.core.planner.lanes import main_lane
+from nodegate.core.planner.sharing import assign_route_pools
+from nodegate.core.planner.steps import assign_roles, plan_changes
+from nodegate.core.planner.tiers import Overflow, update_overflow
+from nodegate.gateway.daemon.chains import ChainMemory
+from nodegate.gateway.daemon.config_builder import StaticConfigBuilder
+from nodegate.gateway.daemon.policies import Policies
+from nodegate.gateway.daemon.pools import (
+    criteria_of_pools,
+    max_probe_interval,
+    observation_ages,
+    pools_of,
+    pools_with_affinity,
+    seen_pools,
+)
+from nodegate.gateway.daemon.quotas import Quotas
+from nodegate.haproxy.config.firewall.sharing import Sharing
+from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.monitoring.telemetry.events import Kind, event
+from nodegate.monitoring.telemetry.logs import LogEvent, log_reconciliation, record
+from nodegate.nodes.consul.budget import CpuBudget
+from nodegate.nodes.kinds import adapters
+from nodegate.nodes.probe.target import upstreams_of
+from nodegate.nodes.probe.worker import Prober
+from nodegate.nodes.registry.records.pools import enforce_pool_kinds
+
+log = logging.getLogger("nodegate.daemon")
+
+RECONCILE_INTERVAL = 1.0
+"""Seconds between idle reconciliations; servers that HAProxy itself marked down are noticed within this time."""
+MAX_CPU_SHARE = 0.25
+"""Long-run CPU share for reconciling: thousands of changing nodes cost at most a quarter of a core. After a quiet period
+several reconciliations may run back to back, as a new node needs."""
+MIN_SLEEP = 0.05
+MAX_SLEEP = Seconds(2.0)
+"""Maximum sleep after a reconciliation, however long it took."""
+REREAD_INTERVAL = 5.0
+"""Seconds between reads of an unchanged registry, which prove that it is still readable."""
+REGISTRY_RETRY_INTERVAL = 1.0
+
+
+@dataclass(eq=False, kw_only=True)
+class Reconciler:
+    """Runs the reconciliation loop. `snapshot` is the daemon's current state, which all other parts read.
+
+    `on_snapshot` receives each new snapshot and must be fast. `cached_inventory` returns a previous run's inventory, if
+    any. `sharing` returns HAProxy's peer settings, and `storage_faults` the current disk write errors."""
+
+    context: GatewayContext
+    driver: HaproxyDriver
+    policies: Policies
+    quotas: Quotas
+    chains: ChainMemory
+    sharing: Callable[[], Sharing] = Sharing
+    on_snapshot: Callable[[Snapshot], None] = lambda snapshot: None
+    cached_inventory: Callable[[], Inventory | None] = lambda: None
+    storage_faults: Callable[[], tuple[str, ...]] = lambda: ()
+
+    def __post_init__(self) -> None:
+        self._settings, self._clock = self.context.settings, self.context.clock
+        self._wake = asyncio.Event()
+        self.wake = self._wake.set  # requests an immediate reconciliation
+        self._outcomes: dict[str, bool] = {}
+        self._evaluated = FleetHealth()
+        self._restored_statuses: dict[str, tuple[Status, Instant]] = {}
+        self._kinds: dict[str, str] = {}
+        self._pool_kinds: dict[str, str] = {}
+        self._config_builder = StaticConfigBuilder(self._settings, self.driver, self.policies)
+        self._crowding: dict[str, Overflow] = {}
+        self._started_at = self._probing_since = self._clock.now()
+        self.prober = Prober(
+            self._settings.probe, self._clock, self._on_observation, upstreams=upstreams_of(self._settings),
+            max_interval=max_probe_interval(self._settings),
+        )  # fmt: skip
+        self.snapshot = self._published = Snapshot(at=self._started_at, started_at=self._started_at)
+
+    def resume(self, statuses: Mapping[str, tuple[Status, Instant]]) -> None:
+        """Restore each node's status, and its start time, from before the restart."""
+        self._restored_statuses = dict(statuses)
+
+    def haproxy_hangs(self, message: str) -> None:
+        """Publish immediately that HAProxy hangs, and request the reconciliation that restarts it."""
+        self.snapshot = replace(self.snapshot, haproxy_error=message)
+        self._publish()
+        self.wake()
+
+    async def read_registry(self) -> None:
+        """Read the registry at startup. Falls back to the cached inventory, else raises like `Registry.read`."""
+        try:
+            self._on_inventory(await self.context.registry.read())
+        except (Unavailable, Refused) as error:
+            if (cached_inventory := self.cached_inventory()) is None:
+                raise
+            self._on_inventory(cached_inventory)
+            self.snapshot = replace(self.snapshot, registry_error=str(error))
+
+    def static_config(self) -> StaticConfig:
+        inventory = self.snapshot.inventory or Inventory(nodes=(), index=0, read_at=self._started_at)
+        return self._config_builder.desired(
+            assign_route_pools(inventory, self.snapshot.judgement), self.sharing()
+        )
+
+    async def watch_registry(self) -> None:
+        """Keep the inventory current until cancelled. While the registry is unreadable, the last one stays in use."""
+        registry = self.context.registry
+        while True:
+            try:
+                inventory = await registry.read()
+                self._on_inventory(inventory)
+                async with asyncio.timeout(REREAD_INTERVAL):
+                    await registry.changed(inventory.index)
+            except TimeoutError:
+                continue
+            except NodegateError as error:
+                self.snapshot = replace(self.snapshot, registry_error=str(error))
+                await asyncio.sleep(REGISTRY_RETRY_INTERVAL)
+
+    async def reconcile_forever(self) -> None:
+        """Reconcile until cancelled: immediately after a change, otherwise every `RECONCILE_INTERVAL` seconds."""
+        clock, budget = self._clock, CpuBudget(share=MAX_CPU_SHARE, max_delay=MAX_SLEEP)
+        if not self.snapshot.ready:
+            self._probing_since = clock.now()  # starting HAProxy may have taken a long time
+        while True:
+            self._wake.clear()
+            used = process_time()
+            await self.reconcile()
+            budget.spend(Seconds(process_time() - used), clock.now())
+            await asyncio.sleep(max(MIN_SLEEP, budget.delay(clock.now())))
+            try:
+                async with asyncio.timeout(RECONCILE_INTERVAL):
+                    await self._wake.wait()
+            except TimeoutError:
+                continue
+
+    async def reconcile(self) -> None:
+        """Evaluate health, plan, apply, publish. HAProxy errors are recorded in the snapshot, not raised."""
+        before = self.snapshot
+        if before.inventory is None:
+            self._publish()
+            return
+        facts = self._evaluate(before.inventory, before.judgement)
+        await self.chains.save()  # before a node of a newly elected chain serves
+        known = replace(before, at=facts.now, observations=facts.observations, judgement=facts.judgement)
+        try:
+            after = await self._apply(known, facts)
+        except NodegateError as error:
+            after = replace(known, haproxy_error=str(error))
+        duration = Seconds(self._clock.now() - facts.now)
+        self.snapshot = replace(
+            after, passes=before.passes + 1, pass_duration=duration, registry_error=self.snapshot.registry_error,
+            inventory=self.snapshot.inventory, storage_faults=self.storage_faults(),
+            ready=before.ready or (after.haproxy_error is None and self._all_probed(after, facts.inventory)),
+        )  # fmt: skip
+        self.context.telemetry.in_flight.set(self.prober.stats().in_flight)
+        for lateness in self.prober.take_lateness():
+            self.context.telemetry.lateness.observe(max(0.0, lateness))
+        self.context.telemetry.record_reconciliation(self._published, self.snapshot)
+        self._publish()
+        if after.plan.changes and after.plan.changes != before.plan.changes:
+            self.wake()  # read back the result of the changes; a caller may be waiting for it
+
+    def _evaluate(self, inventory: Inventory, before: FleetHealth) -> ReconcileFacts:
+        """Collect the facts and evaluate node health. `before` is the previous reconciliation's result."""
+        settings, kinds = self._settings, pools_of(self._settings, inventory)
+        facts = ReconcileFacts(
+            now=self._clock.now(), settings=settings, inventory=inventory, judgement=self._evaluated,
+            observations=self.prober.observations, criteria=criteria_of_pools(settings, inventory),
+            ages=observation_ages(inventory, self.prober.throttled, settings),
+            affine=pools_with_affinity(settings, inventory),
+            chains=self.chains.recall(kinds), may_elect=self.chains.peers() is not None,
+        )  # fmt: skip
+        facts = evaluate_health(facts)
+        self.chains.learn(facts, kinds)
+        if self._restored_statuses:
+            facts = replace(facts, judgement=restore_since(facts.judgement, self._restored_statuses))
+            health_by_node = facts.judgement.verdicts
+            probed = {name for name, health in health_by_node.items() if health.observed_at is not None}
+            self._restored_statuses = {
+                name: each for name, each in self._restored_statuses.items() if name not in probed
+            }
+        self._evaluated = facts.judgement
+        return with_memory_rules(facts, before.verdicts)
+
+    async def _apply(self, known: Snapshot, facts: ReconcileFacts) -> Snapshot:
+        """Plan and apply the changes to HAProxy. Raises NodegateError if HAProxy is unreachable."""
+        driver, running = self.driver, await self._running()
+        for (_, name), server in running.routing.servers.items():
+            if server.marked_down:
+                self.prober.probe_soon(name)
+        granted = await self.quotas.update(facts.inventory, running, facts.now)
+        self.prober.set_throttled(granted.rests.keys())
+        facts = replace(facts, running=running.routing, main=main_lane(running.routing), granted=granted)
+        self._crowding = update_overflow(self._crowding, facts)
+        facts = assign_roles(facts, self._crowding)
+        shared = assign_route_pools(facts.inventory, facts.judgement)
+        static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
+        facts = replace(facts, inventory=shared.inventory)
+        plan = plan_changes(facts, static_config)
+        outcome = applied(running.routing, plan.changes)
+        refused = await driver.apply(plan, outcome, static_config)
+        websockets = await driver.streams.run(outcome, facts.judgement, facts.now)
+        await driver.set_heights(heights_of_pools(facts, static_config.lanes, outcome))
+        await driver.set_pools(seen_pools(facts))
+        if self.snapshot.registry_error is None:
+            await self._forget_removed(facts)
+        return replace(
+            known, judgement=facts.judgement, plan=plan, running=running, websockets=websockets,
+            usage=granted.usage, refused=refused, haproxy_error=None,
+        )  # fmt: skip
+
+    async def _running(self) -> Running:
+        """HAProxy's current routing; if HAProxy has died, it is restarted first."""
+        try:
+            return await self.driver.running()
+        except Unavailable:
+            if message := await self.driver.ensure():
+                record(log, logging.WARNING, LogEvent.HAPROXY, message)
+                self.context.telemetry.haproxy_starts.inc()
+                self.context.alerting.emit(
+                    event(self._clock.now(), Kind.HAPROXY_RESTARTED, "haproxy", message)
+                )
+            return await self.driver.running()
+
+    def _publish(self) -> None:
+        log_reconciliation(self._published, self.snapshot)
+        self._published = self.snapshot
+        self.on_snapshot(self.snapshot)
+
+    async def _forget_removed(self, facts: ReconcileFacts) -> None:
+        serving = {name for _, name in facts.running.servers}
+        for node in facts.inventory.nodes:
+            if node.intent is Intent.REMOVE and node.id not in serving and node.source is Source.REGISTRY:
+                try:
+                    await self.context.registry.delete(node.id, node.version)
+                except NotFound:
+                    continue
+                except NodegateError as error:
+                    log.info("%s cannot be forgotten yet: %s", node.id, error)
+                else:
+                    log.info("%s is removed", node.id)
+
+    def _on_inventory(self, inventory: Inventory) -> None:
+        before = self.snapshot
+        inventory, self._pool_kinds = enforce_pool_kinds(
+            inventory, self._settings, self._pool_kinds, adapters()
+        )
+        for fault in inventory.faults:
+            if before.inventory is None or fault not in before.inventory.faults:
+                log.warning("registry: %s", fault)
+        changed = before.inventory is None or before.inventory.nodes != inventory.nodes
+        self.snapshot = replace(before, inventory=inventory, registry_error=None)
+        if changed:
+            forgotten = self.prober.update(inventory)
+            if forgotten:
+                # Health results for a node's previous address do not apply to the new one.
+                health_by_node = {
+                    name: one for name, one in self._evaluated.verdicts.items() if name not in forgotten
+                }
+                self._evaluated = replace(self._evaluated, verdicts=health_by_node)
+            self._kinds = {node.id: node.kind for node in inventory.nodes}
+            self._config_builder.learn(inventory.nodes)
+            self._outcomes = {name: good for name, good in self._outcomes.items() if name in self._kinds}
+        if before.inventory is None or not only_adds(before.inventory, inventory):
+            self.wake()
+
+    def _on_observation(self, observation: Observation) -> None:
+        """Request a reconciliation when a node's probes start failing or succeeding, or disagree with its health."""
+        self.quotas.observed(observation)
+        self.context.telemetry.record_probe(observation, self._kinds.get(observation.node_id, "unknown"))
+        good = not isinstance(observation.outcome, Failure)
+        health = self.snapshot.judgement.verdicts.get(observation.node_id)
+        settled = {Status.UP, Status.DEGRADED} if good else {Status.DOWN}
+        if (
+            self._outcomes.get(observation.node_id) is not good
+            or health is None
+            or health.status not in settled
+        ):
+            self._outcomes[observation.node_id] = good
+            self.wake()
+
+    def _all_probed(self, snapshot: Snapshot, inventory: Inventory) -> bool:
+        """Return True after the first round of probes; until then "no healthy node" only means "not probed yet"."""
+        if not inventory.nodes and any(source.read_at is None for source in inventory.sources):
+            # A new gateway must not take clients from its peers before it knows its nodes.
+            return False
+        probe = self._settings.probe
+        deadline = self._probing_since + probe.interval + probe.timeout
+        return snapshot.at > deadline or all(node.id in snapshot.observations for node in inventory.nodes)
+
+
+def only_adds(before: Inventory, after: Inventory) -> bool:
+    """True if only nodes were added. They need no reconciliation until their first probe result requests one."""
+    present = {node.id: node for node in after.nodes}
+    if after.routes != before.routes:
+        return False
+    return all((now := present.get(node.id)) is node or now == node for node in before.nodes)

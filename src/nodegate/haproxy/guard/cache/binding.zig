@@ -1,0 +1,270 @@
+//! The cache's HAProxy binding: native converters, and the Lua functions that `binding.lua` calls.
+
+const std = @import("std");
+const cache = @import("lookup.zig");
+const api = @import("../lua.zig");
+const haproxy = @import("../haproxy.zig");
+const dispatch = @import("dispatch.zig");
+const pools = @import("../pools.zig");
+const decisions = @import("../decision.zig");
+const policies = @import("../policy.zig");
+const Lua = api.Lua;
+const Sample = haproxy.Sample;
+const append = @import("keys.zig").append;
+const toString = api.toString;
+
+threadlocal var out: [cache.max_output_bytes]u8 = undefined;
+
+fn now() i64 {
+    var time: std.c.timespec = undefined;
+    _ = std.c.clock_gettime(.MONOTONIC, &time);
+    return time.sec * 1000 + @divFloor(time.nsec, 1_000_000);
+}
+
+fn execute(writer: *std.Io.Writer, kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
+    var operation: dispatch.Operation = .{ .now = now(), .out = writer, .kind = kind };
+    return operation.execute();
+}
+
+/// Run an operation with a short output.
+fn executeShort(kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
+    var writer: std.Io.Writer = .fixed(&out);
+    return execute(&writer, kind);
+}
+
+/// Run an operation whose output must fit into an HAProxy buffer.
+fn executeLookup(policy: *const policies.Policy, kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
+    var writer: std.Io.Writer = .fixed(out[0..cache.outputLimit(policy)]);
+    return execute(&writer, kind);
+}
+
+fn policyOf(pool: ?[]const u8) ?*const policies.Policy {
+    const loaded = pools.policyOf(pool orelse return null) orelse return null;
+    return &loaded.policy;
+}
+
+/// True if the pool has just received the block or transaction with this hash. Called during validation.
+pub fn isNew(pool: []const u8, hash: []const u8) bool {
+    const store = cache.lock();
+    defer cache.unlock();
+    return store.isNew(pool, hash);
+}
+
+// ---- Native converters
+
+var fetches: struct { body: *const haproxy.Fetch, headers: *const haproxy.Fetch, target: *const haproxy.Fetch, server: *const haproxy.Fetch, response_body: *const haproxy.Fetch, response_headers: *const haproxy.Fetch } = undefined;
+threadlocal var input_copy: [cache.max_output_bytes]u8 = undefined;
+
+pub fn register() !void {
+    fetches = .{
+        .body = try haproxy.findFetch("req.body"),
+        .headers = try haproxy.findFetch("req.hdrs"),
+        .target = try haproxy.findFetch("pathq"),
+        .server = try haproxy.findFetch("srv_name"),
+        .response_body = try haproxy.findFetch("res.body"),
+        .response_headers = try haproxy.findFetch("res.hdrs"),
+    };
+    try haproxy.addConverter("nodegate_answer", lookup, 0);
+    try haproxy.addConverter("nodegate_divide", split, 0);
+    try haproxy.addConverter("nodegate_keep", storeResponse, 0);
+    try haproxy.addConverter("nodegate_server_with", serverWith, 0);
+    try haproxy.addConverter("lua.nodegate_logged", logged, 0);
+}
+
+/// Copy the sample's string, which the next fetch may overwrite.
+fn copySample(sample: *const Sample) ?[]const u8 {
+    const found = sample.bytes();
+    if (found.len > input_copy.len) return null;
+    @memcpy(input_copy[0..found.len], found);
+    return input_copy[0..found.len];
+}
+
+/// Converter: POOL|DECISION to the action for the current request; no sample if the cache does not apply.
+fn lookup(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    return convert(sample, .lookup);
+}
+
+/// Converter: POOL|DECISION to the cached calls of the current batch, if it should be split.
+fn split(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    return convert(sample, .split);
+}
+
+const Mode = enum { lookup, split };
+
+fn convert(sample: *Sample, kind: Mode) c_int {
+    const input = copySample(sample) orelse return 0;
+    const last_server = if (haproxy.last_server.of(sample)) sample.value.number else 0;
+    const body = if (fetches.body.of(sample)) sample.bytes() else "";
+    const headers = if (fetches.headers.of(sample)) sample.bytes() else "";
+    const target = if (fetches.target.of(sample)) sample.bytes() else "";
+    const found = lookupRequest(kind, input, last_server, target, headers, body);
+    haproxy.setString(sample, found);
+    return @intFromBool(found.len > 0);
+}
+
+fn lookupRequest(kind: Mode, input: []const u8, last_server: i64, target: []const u8, headers: []const u8, body: []const u8) []const u8 {
+    var each = std.mem.splitScalar(u8, input, '|');
+    const pool, const decision = .{ each.first(), each.rest() };
+    if (decisions.extract(decision, .account).len == 0) return "";
+    var digits: [20]u8 = undefined;
+    const policy = policyOf(pool) orelse return "";
+    const requester: cache.Requester = .{
+        .last_server = std.fmt.bufPrint(&digits, "{d}", .{last_server}) catch return "",
+        .client = decisions.extract(decision, .client),
+        .pool = pool,
+        .method = if (policy.form == .rest) decisions.extract(decision, .method) else "",
+        .path = target,
+        .headers = headers,
+    };
+    return switch (kind) {
+        .lookup => executeLookup(policy, .{ .lookup = .{ .policy = policy, .requester = requester, .body = body } }),
+        .split => executeLookup(policy, .{ .split = .{ .policy = policy, .requester = requester, .body = body, .mixed = decisions.isMixed(decision) } }),
+    };
+}
+
+/// Record a client that sends a transaction.
+pub fn addWriter(pool: []const u8, client: []const u8) void {
+    _ = executeShort(.{ .add_writer = .{ .pool = pool, .client = client } });
+}
+
+/// Converter: ACTION and DECISION, concatenated, to the decision for the access log, where cached responses cost nothing.
+fn logged(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    haproxy.setString(sample, withoutCost(copySample(sample) orelse return 0));
+    return 1;
+}
+
+fn withoutCost(input: []const u8) []const u8 {
+    if (input.len < 5) return "";
+    const action, const decision = .{ std.mem.trimEnd(u8, input[0..5], "-"), input[5..] };
+    // The cost is the last log field.
+    const call = decisions.extract(decision, .call);
+    const end = @intFromPtr(call.ptr) - @intFromPtr(decision.ptr) + call.len;
+    const colon = std.mem.lastIndexOfScalar(u8, decision[0..end], ':') orelse return decision;
+    var writer: std.Io.Writer = .fixed(&out);
+    append(&writer, &.{ decision[0 .. colon + 1], "0,\"cache\":\"", action, "\"", decision[end..] }) catch return decision;
+    return writer.buffered();
+}
+
+/// Converter: cache the current response. The input is SERVER_ID|MISS_LINE.
+fn storeResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const input = copySample(sample) orelse return 0;
+    const body = if (fetches.response_body.of(sample)) sample.bytes() else "";
+    const headers = if (fetches.response_headers.of(sample)) sample.bytes() else "";
+    const server = if (fetches.server.of(sample)) sample.bytes() else "";
+    storeFrom(input, server, headers, body);
+    return 0;
+}
+
+fn storeFrom(input: []const u8, server: []const u8, headers: []const u8, body: []const u8) void {
+    const separator = std.mem.findScalar(u8, input, '|') orelse return;
+    const line = input[separator + 1 ..];
+    const policy = policyOf(cache.poolOf(line)) orelse return;
+    _ = executeShort(.{ .store_response = .{ .policy = policy, .node = .{ .id = input[0..separator], .server = server }, .miss_line = line, .headers = headers, .body = body } });
+}
+
+/// Converter: POOL|AFFINITY|DECISION to the server of a node that has the newest block that the request needs or its
+/// client has seen; no sample if normal balancing applies.
+fn serverWith(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const input = copySample(sample) orelse return 0;
+    const found = serverFor(input, if (haproxy.last_server.of(sample)) sample.value.number else 0);
+    haproxy.setString(sample, found);
+    return @intFromBool(found.len > 0);
+}
+
+fn serverFor(input: []const u8, last_server: i64) []const u8 {
+    var each = std.mem.splitScalar(u8, input, '|');
+    const pool, const affinity = .{ each.first(), each.next() orelse return "" };
+    const decision = each.rest();
+    return executeShort(.{ .server_with = .{ .pool = pool, .routing = .{
+        .newest = decisions.newestOf(decision),
+        .client = decisions.extract(decision, .client),
+        .affinity = affinity,
+        .last_server = @intCast(@max(0, last_server)),
+    } } });
+}
+
+// ---- Lua
+
+/// server_with(INPUT, LAST_SERVER): same as the converter.
+fn luaServerWith(lua: *Lua) callconv(.c) c_int {
+    const found = serverFor(toString(lua, 1), api.toInteger(lua, 2));
+    return if (found.len > 0) api.pushString(lua, found) else 0;
+}
+
+/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): same as the converter.
+fn luaLookup(lua: *Lua) callconv(.c) c_int {
+    return luaConvert(lua, .lookup);
+}
+
+/// split(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): same as the converter.
+fn luaSplit(lua: *Lua) callconv(.c) c_int {
+    return luaConvert(lua, .split);
+}
+
+fn luaConvert(lua: *Lua, kind: Mode) c_int {
+    const found = lookupRequest(kind, toString(lua, 1), api.toInteger(lua, 2), toString(lua, 3), toString(lua, 4), toString(lua, 5));
+    return if (found.len > 0) api.pushString(lua, found) else 0;
+}
+
+/// logged(ACTION .. DECISION): same as the converter.
+fn luaLogged(lua: *Lua) callconv(.c) c_int {
+    return api.pushString(lua, withoutCost(toString(lua, 1)));
+}
+
+/// store(INPUT, SERVER, HEADERS, BODY): same as the converter.
+fn luaStore(lua: *Lua) callconv(.c) c_int {
+    storeFrom(toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
+    return 0;
+}
+
+/// wait(MISS_LINE, LEADER_GONE): the next action for a request that waits for a leader.
+fn luaWait(lua: *Lua) callconv(.c) c_int {
+    const policy = policyOf(cache.poolOf(toString(lua, 1))) orelse return 0;
+    return api.pushString(lua, executeLookup(policy, .{ .poll = .{ .policy = policy, .miss_line = toString(lua, 1), .leader_gone = api.toBoolean(lua, 2) } }));
+}
+
+/// ended(MISS_LINE, DISCONNECTED): the request ended without a cacheable response.
+fn luaEnded(lua: *Lua) callconv(.c) c_int {
+    _ = executeShort(.{ .end = .{ .miss_line = toString(lua, 1), .disconnected = api.toBoolean(lua, 2) } });
+    return 0;
+}
+
+fn toHeight(lua: *Lua, index: c_int) u64 {
+    return @intCast(@max(0, api.toInteger(lua, index)));
+}
+
+/// update_pool(POOL, GENERATION, HEIGHT, MAX_LEAD, BLOCK_MS, IN_SYNC, STICKY, PAID): see `PoolState` in `store.zig`.
+fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
+    const generation: u64 = @bitCast(api.toInteger(lua, 2));
+    const in_sync = api.toInteger(lua, 6) != 0;
+    _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{ .generation = generation, .height = toHeight(lua, 3), .max_lead = toHeight(lua, 4), .block_ms = api.toInteger(lua, 5), .in_sync = in_sync, .sticky = api.toInteger(lua, 7) != 0, .paid = api.toInteger(lua, 8) != 0 } } });
+    return 0;
+}
+
+/// announce(POOL, HEIGHT, ID, SERVER, HASHES): subscribers are about to receive this block, which that server has.
+/// HASHES is the 12-digit hash prefixes of the block and its transactions.
+fn luaAnnounce(lua: *Lua) callconv(.c) c_int {
+    _ = executeShort(.{ .announce = .{ .pool = toString(lua, 1), .height = toHeight(lua, 2), .node = .{ .id = toString(lua, 3), .server = toString(lua, 4) }, .hashes = toString(lua, 5) } });
+    return 0;
+}
+
+/// list(): one line per entry, `POOL METHOD BYTES`.
+fn luaList(lua: *Lua) callconv(.c) c_int {
+    var lines: std.Io.Writer.Allocating = .init(std.heap.c_allocator);
+    defer lines.deinit();
+    return api.pushString(lua, execute(&lines.writer, .list));
+}
+
+/// purge(METHOD, TEXT): remove matching entries and return their number.
+fn luaPurge(lua: *Lua) callconv(.c) c_int {
+    return api.pushString(lua, executeShort(.{ .purge = .{ .method = toString(lua, 1), .text = toString(lua, 2) } }));
+}
+
+pub const functions = .{
+    .{ "lookup", luaLookup },          .{ "store", luaStore },
+    .{ "split", luaSplit },          .{ "wait", luaWait },
+    .{ "ended", luaEnded },            .{ "update_pool", luaUpdatePool },
+    .{ "announce", luaAnnounce },              .{ "list", luaList },
+    .{ "purge", luaPurge },          .{ "logged", luaLogged },
+    .{ "server_with", luaServerWith },
+};

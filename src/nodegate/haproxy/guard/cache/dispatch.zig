@@ -1,0 +1,132 @@
+//! Cache operations, each run under panic protection so that a panic aborts only that one, and their C API for tests.
+
+const std = @import("std");
+const storage = @import("store.zig");
+const cache = @import("lookup.zig");
+const guard = @import("../guard.zig");
+const policies = @import("../policy.zig");
+const Writer = std.Io.Writer;
+
+pub const Operation = struct {
+    now: i64 = 0,
+    out: *Writer,
+    kind: union(enum) {
+        lookup: struct { policy: *const policies.Policy, requester: cache.Requester, body: []const u8 },
+        split: struct { policy: *const policies.Policy, requester: cache.Requester, body: []const u8, mixed: bool },
+        poll: struct { policy: *const policies.Policy, miss_line: []const u8, leader_gone: bool },
+        store_response: struct { policy: *const policies.Policy, node: storage.Node, miss_line: []const u8, headers: []const u8, body: []const u8 },
+        end: struct { miss_line: []const u8, disconnected: bool },
+        update_pool: struct { pool: []const u8, state: storage.PoolState },
+        add_writer: struct { pool: []const u8, client: []const u8 },
+        announce: struct { pool: []const u8, height: u64, node: storage.Node, hashes: []const u8 = "" },
+        server_with: struct { pool: []const u8, routing: storage.Routing },
+        purge: struct { method: []const u8, text: []const u8 },
+        list,
+    },
+
+    fn run(context: *anyopaque) callconv(.c) void {
+        const self: *Operation = @ptrCast(@alignCast(context));
+        self.dispatch() catch {
+            self.out.end = 0;
+        };
+    }
+
+    fn dispatch(self: *Operation) !void {
+        switch (self.kind) {
+            .lookup => |args| try self.cacheFor(args.policy).lookup(args.requester, args.body, self.out),
+            .split => |args| try self.cacheFor(args.policy).split(args.requester, args.body, args.mixed, self.out),
+            .poll => |args| try self.cacheFor(args.policy).poll(args.miss_line, args.leader_gone, self.out),
+            .store_response => |args| self.cacheFor(args.policy).storeResponse(args.node, args.miss_line, args.headers, args.body),
+            .end => |args| cache.finish(args.miss_line, args.disconnected),
+            else => {
+                const store = cache.lock();
+                defer cache.unlock();
+                switch (self.kind) {
+                    .update_pool => |args| try store.updatePool(args.pool, args.state, self.now),
+                    .add_writer => |args| try store.addWriter(args.pool, args.client, self.now),
+                    .announce => |args| {
+                        try store.announce(args.pool, args.height, args.node, self.now);
+                        try store.addNewHashes(args.pool, args.hashes);
+                    },
+                    .server_with => |args| try self.out.writeAll(store.serverWith(args.pool, args.routing, self.now) orelse ""),
+                    .purge => |args| try self.out.print("{d}", .{store.purge(args.method, args.text)}),
+                    .list => {
+                        var entries = store.iterator();
+                        while (entries.next()) |entry| try self.out.print("{s} {s} {d}\n", .{ entry.pool(), entry.method(), entry.data.len });
+                    },
+                    else => unreachable,
+                }
+            },
+        }
+    }
+
+    fn cacheFor(self: *const Operation, policy: *const policies.Policy) cache.Cache {
+        return .{ .policy = policy, .scratch = guard.threadScratch(), .now = self.now };
+    }
+
+    /// Run the operation and return its output; empty after a panic.
+    pub fn execute(self: *Operation) []const u8 {
+        return if (guard.protected(run, self)) self.out.buffered() else "";
+    }
+};
+
+fn executeInto(out: [*]u8, capacity: usize, now: i64, kind: @FieldType(Operation, "kind")) usize {
+    var text: Writer = .fixed(out[0..capacity]);
+    var operation: Operation = .{ .now = now, .out = &text, .kind = kind };
+    return operation.execute().len;
+}
+
+/// `requester` has the fields of `Requester`, separated by `|`.
+export fn answers_ask(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, now: i64, out: [*]u8, capacity: usize) usize {
+    const parsed = cache.parseFields(cache.Requester, requester.slice()) orelse return 0;
+    return executeInto(out, capacity, now, .{ .lookup = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice() } });
+}
+
+export fn answers_divide(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, mixed: bool, now: i64, out: [*]u8, capacity: usize) usize {
+    const parsed = cache.parseFields(cache.Requester, requester.slice()) orelse return 0;
+    return executeInto(out, capacity, now, .{ .split = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice(), .mixed = mixed } });
+}
+
+export fn answers_write(pool: guard.String, client: guard.String, now: i64) void {
+    var none: [0]u8 = undefined;
+    _ = executeInto(&none, 0, now, .{ .add_writer = .{ .pool = pool.slice(), .client = client.slice() } });
+}
+
+export fn answers_again(loaded: *const guard.LoadedPolicy, miss_line: guard.String, leader_gone: bool, now: i64, out: [*]u8, capacity: usize) usize {
+    return executeInto(out, capacity, now, .{ .poll = .{ .policy = &loaded.policy, .miss_line = miss_line.slice(), .leader_gone = leader_gone } });
+}
+
+export fn answers_keep(loaded: *const guard.LoadedPolicy, node: guard.String, server: guard.String, miss_line: guard.String, headers: guard.String, body: guard.String, now: i64) void {
+    var none: [0]u8 = undefined;
+    _ = executeInto(&none, 0, now, .{ .store_response = .{ .policy = &loaded.policy, .node = .{ .id = node.slice(), .server = server.slice() }, .miss_line = miss_line.slice(), .headers = headers.slice(), .body = body.slice() } });
+}
+
+export fn answers_end(miss_line: guard.String, disconnected: bool) void {
+    var none: [0]u8 = undefined;
+    _ = executeInto(&none, 0, 0, .{ .end = .{ .miss_line = miss_line.slice(), .disconnected = disconnected } });
+}
+
+export fn answers_see(pool: guard.String, state: *const storage.PoolState, now: i64) void {
+    var none: [0]u8 = undefined;
+    _ = executeInto(&none, 0, now, .{ .update_pool = .{ .pool = pool.slice(), .state = state.* } });
+}
+
+/// Record that subscribers receive block `height` from this node.
+export fn answers_announce(pool: guard.String, height: u64, node: guard.String, server: guard.String, now: i64) void {
+    var none: [0]u8 = undefined;
+    _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .height = height, .node = .{ .id = node.slice(), .server = server.slice() } } });
+}
+
+/// The server of a node that has the block `newest`; see `Store.serverWith`.
+export fn answers_server_with(pool: guard.String, newest: u64, client: guard.String, affinity: guard.String, last_server: u64, now: i64, out: [*]u8, capacity: usize) usize {
+    return executeInto(out, capacity, now, .{ .server_with = .{ .pool = pool.slice(), .routing = .{ .newest = newest, .client = client.slice(), .affinity = affinity.slice(), .last_server = last_server } } });
+}
+
+export fn answers_forget(method: guard.String, text: guard.String, out: [*]u8, capacity: usize) usize {
+    return executeInto(out, capacity, 0, .{ .purge = .{ .method = method.slice(), .text = text.slice() } });
+}
+
+/// The number of panics not yet reported.
+export fn guard_faults() u64 {
+    return guard.panics.load(.monotonic);
+}

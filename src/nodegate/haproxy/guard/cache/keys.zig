@@ -1,0 +1,169 @@
+//! Cache keys: normalises calls by stripping ids and whitespace, so that equal calls from different clients share an entry.
+
+const std = @import("std");
+const json = @import("../json.zig");
+const policies = @import("../policy.zig");
+const find = @import("../headers.zig").find;
+const rawText = @import("../compare.zig").rawText;
+const Value = json.Value;
+const Writer = std.Io.Writer;
+const eql = std.mem.eql;
+
+/// Maximum calls in a cacheable request.
+pub const max_calls = 256;
+const max_call_bytes = 2048;
+
+/// `id` is as sent. `key` is the method, a newline and the normalised arguments.
+pub const Call = struct { method: *const policies.Method, id: []const u8 = "", key: []const u8 };
+
+const Uncacheable = error{ Uncacheable, WriteFailed };
+
+/// A parsed JSON document.
+pub const Document = struct {
+    values: []const Value,
+
+    pub fn parse(scratch: *json.Scratch, text: []const u8, depth: u32, max_values: u32) ?Document {
+        var reason: json.Reason = .{};
+        var scanner: json.Scanner = .{ .text = text, .scratch = scratch, .reason = &reason, .depth = depth, .max_values = max_values };
+        return .{ .values = scanner.parse() catch return null };
+    }
+
+    pub fn firstChild(self: Document, container: *const Value) usize {
+        return (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value) + 1;
+    }
+
+    pub fn field(self: Document, object: *const Value, name: []const u8) ?*const Value {
+        var at = self.firstChild(object);
+        for (0..object.count) |_| {
+            if (eql(u8, self.values[at].name, name)) return &self.values[at];
+            at = self.values[at].next;
+        }
+        return null;
+    }
+};
+
+/// Append short strings; faster than `Writer.writeAll`.
+pub fn append(out: *Writer, strings: []const []const u8) error{WriteFailed}!void {
+    for (strings) |text| {
+        if (text.len > out.buffer.len - out.end) return error.WriteFailed;
+        @memcpy(out.buffer[out.end..][0..text.len], text);
+        out.end += text.len;
+    }
+}
+
+/// Write JSON without whitespace. Control characters are rejected because HAProxy would encode them differently.
+pub fn compact(out: *Writer, text: []const u8) Uncacheable!void {
+    var start: usize = 0;
+    var quoted = false;
+    var at: usize = 0;
+    while (at < text.len) : (at += 1) switch (text[at]) {
+        '"' => quoted = !quoted,
+        '\\' => at += 1,
+        0x7f => return error.Uncacheable,
+        ' ', '\t', '\n', '\r' => if (!quoted) {
+            try append(out, &.{text[start..at]});
+            start = at + 1;
+        },
+        else => {},
+    };
+    try append(out, &.{text[start..]});
+}
+
+/// An iterator over the calls of a validated body.
+pub const Calls = struct {
+    policy: *const policies.Policy,
+    document: Document,
+    out: Writer,
+    at: usize,
+    remaining: usize,
+
+    /// Keys are written to `buffer`. Returns null if there are too many calls.
+    pub fn of(policy: *const policies.Policy, scratch: *json.Scratch, body: []const u8, buffer: []u8) ?Calls {
+        const document = Document.parse(scratch, body, policy.depth, policy.values) orelse return null;
+        const root = &document.values[0];
+        const is_batch = root.kind == .array;
+        const items = if (is_batch) root.count else 1;
+        return if (items > max_calls) null else .{ .policy = policy, .document = document, .out = .fixed(buffer), .at = @intFromBool(is_batch), .remaining = items };
+    }
+
+    /// Yields an error for an uncacheable call.
+    pub fn next(self: *Calls) ?Uncacheable!Call {
+        if (self.remaining == 0) return null;
+        const item = &self.document.values[self.at];
+        const values = self.document.values[self.at..item.next];
+        self.at = item.next;
+        self.remaining -= 1;
+        // Escapes could disguise one call as another. Pending state changes independently of the head.
+        for (values) |*value| if (value.kind == .escaped or value.is("pending")) return error.Uncacheable;
+        return normalize(self.policy, self.document, item, &self.out);
+    }
+};
+
+/// All calls of a body, or null if any is uncacheable.
+pub fn fromBody(policy: *const policies.Policy, scratch: *json.Scratch, body: []const u8, calls: *[max_calls]Call, buffer: []u8) ?[]Call {
+    var iterator = Calls.of(policy, scratch, body, buffer) orelse return null;
+    var count: usize = 0;
+    while (iterator.next()) |call| : (count += 1) calls[count] = call catch return null;
+    return calls[0..count];
+}
+
+fn normalize(policy: *const policies.Policy, document: Document, item: *const Value, out: *Writer) Uncacheable!Call {
+    if (item.kind != .object) return error.Uncacheable;
+    const start = out.end;
+    const name = document.field(item, if (policy.form == .command) "command" else "method") orelse return error.Uncacheable;
+    if (name.kind != .string) return error.Uncacheable;
+    const method = policy.by_name.get(name.text) orelse &policy.unlisted.?;
+    try append(out, &.{ name.text, "\n" });
+    var call: Call = .{ .method = method, .key = "" };
+    if (policy.form == .command) {
+        try compact(out, item.text);
+    } else {
+        const id = document.field(item, "id") orelse return error.Uncacheable;
+        const params = document.field(item, "params");
+        // An extra field could be meaningful to a node.
+        if (document.field(item, "jsonrpc") == null or item.count != @as(u32, if (params == null) 3 else 4)) return error.Uncacheable;
+        if (std.mem.findScalar(u8, rawText(id), 0x7f) != null) return error.Uncacheable;
+        // Absent, null and empty params share a key.
+        if (params) |value| if (value.kind != .null and (value.kind != .array or value.count > 0)) try compact(out, value.text);
+    }
+    call.key = out.buffered()[start..];
+    if (call.key.len > max_call_bytes) return error.Uncacheable;
+    if (policy.form == .jsonrpc) {
+        // Copy the id, because parsing the response overwrites the parsed request.
+        const end = out.end;
+        try append(out, &.{rawText(document.field(item, "id").?)});
+        call.id = out.buffered()[end..];
+    }
+    return call;
+}
+
+/// The key of a REST call: method name, target, and the headers that affect the response.
+pub fn fromRest(policy: *const policies.Policy, name: []const u8, target: []const u8, headers: []const u8, buffer: []u8) ?Call {
+    var out: Writer = .fixed(buffer);
+    const method = policy.by_name.get(name) orelse return null;
+    out.print("{s}\n{s}", .{ name, target }) catch return null;
+    var lines = std.mem.tokenizeAny(u8, headers, "\r\n");
+    while (lines.next()) |line| {
+        // Services may put the host into links, and choose the format by Accept.
+        if (std.mem.startsWith(u8, line, "host: ") or std.mem.startsWith(u8, line, "accept: ")) out.print(" {s}", .{line}) catch return null;
+    }
+    return .{ .method = method, .key = out.buffered() };
+}
+
+/// True if the request headers rule out a shared response, for example because they carry credentials.
+pub fn bypassesCache(form: policies.Form, headers: []const u8) bool {
+    var rest = headers;
+    while (find(rest, 0, '\n')) |end| : (rest = rest[end + 1 ..]) {
+        const line = rest[0..end];
+        const bypass = switch (rest[0]) {
+            'a' => std.mem.startsWith(u8, line, "authorization:"),
+            'c' => (std.mem.startsWith(u8, line, "cache-control:") and std.ascii.findIgnoreCase(line, "no-cache") != null) or
+                (form == .rest and std.mem.startsWith(u8, line, "cookie:")),
+            'r' => form == .rest and std.mem.startsWith(u8, line, "range:"),
+            'i' => form == .rest and std.mem.startsWith(u8, line, "if-"),
+            else => false,
+        };
+        if (bypass) return true;
+    }
+    return false;
+}

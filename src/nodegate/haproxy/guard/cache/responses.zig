@@ -1,0 +1,112 @@
+//! Response matching: finds each call's result in a node's response, and decides whether it may be cached.
+
+const std = @import("std");
+const json = @import("../json.zig");
+const policies = @import("../policy.zig");
+const keys = @import("keys.zig");
+const find = @import("../headers.zig").find;
+const rawText = @import("../compare.zig").rawText;
+const containsIgnoreCase = @import("../compare.zig").containsIgnoreCase;
+const Call = keys.Call;
+const Document = keys.Document;
+const Value = json.Value;
+const eql = std.mem.eql;
+
+/// IRI returns an unknown transaction as a string that starts with this many nines.
+const unknown_transaction_nines = 2673;
+
+/// A node's response to the calls of one request.
+pub const Response = struct {
+    policy: *const policies.Policy,
+    document: Document,
+    calls: []const Call,
+
+    /// Returns null for truncated or invalid JSON, or beyond the limits on depth and number of values.
+    pub fn parse(policy: *const policies.Policy, scratch: *json.Scratch, text: []const u8, calls: []const Call) ?Response {
+        return .{ .policy = policy, .document = Document.parse(scratch, text, 64, 20_000) orelse return null, .calls = calls };
+    }
+
+    /// The response item for `call`; null if it is missing or ambiguous.
+    pub fn match(self: *const Response, call: *const Call, is_batch: bool) ?*const Value {
+        const root = &self.document.values[0];
+        if (self.policy.form != .jsonrpc) return root;
+        if (!is_batch) return if (self.hasIdOf(root, call)) root else null;
+        if (root.kind != .array) return null;
+        var found: ?*const Value = null;
+        var at: usize = 1;
+        for (0..root.count) |_| {
+            const item = &self.document.values[at];
+            at = item.next;
+            if (!self.hasIdOf(item, call)) continue;
+            if (found != null) return null;
+            found = item;
+        }
+        for (self.calls) |*other| if (other != call and eql(u8, other.id, call.id)) return null;
+        return found;
+    }
+
+    fn hasIdOf(self: *const Response, item: *const Value, call: *const Call) bool {
+        const id = (if (item.kind == .object) self.document.field(item, "id") else null) orelse return false;
+        return eql(u8, rawText(id), call.id);
+    }
+
+    /// The block height that a response item reports.
+    pub fn height(self: *const Response, item: *const Value, call: *const Call) ?u64 {
+        const name = call.method.height orelse return null;
+        for (self.document.values[self.document.firstChild(item) - 1 .. item.next]) |*value| {
+            if (!eql(u8, value.name, name)) continue;
+            if (value.kind == .integer) return std.math.cast(u64, value.number);
+            if (value.kind != .string) return null;
+            return std.fmt.parseInt(u64, value.text, if (std.mem.startsWith(u8, value.text, "0x")) 0 else 10) catch null;
+        }
+        return null;
+    }
+
+    /// The part of a successful response to cache: everything except the JSON-RPC envelope.
+    pub fn cacheableResult(self: *const Response, item: *const Value, buffer: []u8) ?[]const u8 {
+        const value = self.successfulResult(item) orelse return null;
+        var out: std.Io.Writer = .fixed(buffer);
+        keys.compact(&out, rawText(value)) catch return null;
+        return out.buffered();
+    }
+
+    fn successfulResult(self: *const Response, item: *const Value) ?*const Value {
+        const document = self.document;
+        switch (self.policy.form) {
+            .jsonrpc => {
+                const version = document.field(item, "jsonrpc") orelse return null;
+                const result = document.field(item, "result") orelse return null;
+                return if (version.is("2.0") and item.count == 3 and result.kind != .null) result else null;
+            },
+            .command => {
+                if (item.kind != .object or document.field(item, "error") != null or document.field(item, "exception") != null) return null;
+                for (document.values) |*value| if (value.kind == .string and value.text.len >= unknown_transaction_nines) {
+                    if (std.mem.allEqual(u8, value.text[0..unknown_transaction_nines], '9')) return null;
+                };
+                return item;
+            },
+            .rest => return if (item.kind == .array or (item.kind == .object and document.field(item, "error") == null)) item else null,
+        }
+    }
+};
+
+/// True if the response headers allow caching. The body must be uncompressed. A REST response must also be JSON and
+/// have no meaningful headers, since headers are not cached.
+pub fn hasCacheableHeaders(form: policies.Form, headers: []const u8) bool {
+    const harmless = [_][]const u8{ "content-length", "transfer-encoding", "connection", "date", "keep-alive", "server", "access-control-allow-origin" };
+    const harmless_vary = [_][]const u8{ "", "origin", "accept", "accept-encoding", "accept-encoding, origin" };
+    var is_json = form != .rest;
+    var start: usize = 0;
+    while (find(headers, start, '\n')) |end| : (start = end + 1) {
+        const line = headers[start..end];
+        if (line.len < 2) break;
+        const colon = find(line, 0, ':') orelse return false;
+        const name, const value = .{ line[0..colon], std.mem.trim(u8, line[colon + 1 ..], " \t\r") };
+        if (json.eqlIgnoreCase(name, "content-encoding")) return false;
+        if (form != .rest or containsIgnoreCase(&harmless, name)) continue;
+        if (json.eqlIgnoreCase(name, "vary") and containsIgnoreCase(&harmless_vary, value)) continue;
+        if (!json.eqlIgnoreCase(name, "content-type") or !std.ascii.startsWithIgnoreCase(value, "application/json")) return false;
+        is_json = true;
+    }
+    return is_json;
+}

@@ -1,0 +1,320 @@
+"""The guard's decision on one request: a typed value (`Decision`), and its text format. Pure.
+
+The text has five lines, with fixed offsets so that HAProxy's rules can extract fields cheaply:
+
+1. The `Outcome` and the account's limits. An allowed request continues with the other `DecisionField`s, a refusal
+   with `|rule|status|method|code|reason` (`RefusalField`).
+2. The id of a JSON-RPC call as the client wrote it, `[` for a batch, `NO_ID`, or nothing.
+3. The call's fields in the access log: a JSON object without its braces.
+4. The client's address.
+5. The account that is charged: POLICY|CLIENT, POLICY|key:NAME, or nothing for trusted clients.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, replace
+from enum import Enum, IntEnum, StrEnum
+from typing import NamedTuple, Self
+
+NO_ID = "*"
+"""Stands for the id of a notification: a call without an id, which expects no response."""
+
+
+class Outcome(StrEnum):
+    """The first two letters of a decision."""
+
+    ALLOWED = "ok"  # allowed, in the pool's main lane
+    OTHER_LANE = "ol"  # allowed, in another lane
+    FAN_OUT = "os"  # allowed, but one node may not be enough, or it expects no response
+    # Allowed, but its method is rate limited, it has a key or headers that no node gets, or no pool serves it.
+    EXTRA_RULES = "oa"
+    REFUSED = "no"
+    PREFLIGHT = "pf"  # a browser's OPTIONS, to which the gateway responds itself
+    UPGRADE = "up"  # a WebSocket that the policy allows
+    SPLIT = "sp"  # a batch whose calls cannot all go to a node together
+    SINGLE = "s1"  # a batch whose calls go one by one, because the client's key is limited to some methods
+    LARGE = "lg"  # the body is incomplete: the relay has to read it first
+
+
+class Span(NamedTuple):
+    start: int
+    length: int
+
+
+class DecisionField(Enum):
+    """The fields of the first line; numbers are zero-padded. Only allowed requests have more than the first three."""
+
+    CONCURRENT = Span(2, 10)  # the account's limit on concurrent requests
+    BUDGET_10S = Span(12, 10)  # cost units
+    BUDGET_1M = Span(22, 10)
+    IDEMPOTENT = Span(32, 1)  # 1 if the call may be retried
+    CACHED_FOR = Span(33, 1)  # `CachedFor`
+    RATE_LIMITED = Span(34, 1)  # 1 if the method has its own rate limits
+    OTHER_LANE = Span(35, 1)  # 1 for all lanes but `read`
+    NEWEST_BLOCK = Span(36, 16)  # the newest block needed, if some nodes may lack it; else 0, or `ANY_BLOCK`
+    COST = Span(52, 10)
+    TIMEOUT = Span(62, 7)  # ms
+    BATCH_SIZE = Span(69, 4)  # calls in the batch
+    CLIENT_10S = Span(73, 10)  # calls per client; 0: no limit
+    CLIENT_1M = Span(83, 10)
+    ALL_10S = Span(93, 10)  # calls of all clients
+    ALL_1M = Span(103, 10)
+    NODES = Span(113, 1)  # how many nodes get the call at once
+    KEY = Span(114, 0)  # POLICY/METHOD, to the end of the line
+
+    def of(self, line: str) -> str:
+        start, length = self.value
+        return line[start : start + length] if length else line[start:]
+
+
+ANY_BLOCK = 10**16 - 1
+"""Instead of a block number: the call names its subject by hash, so it may be in any block."""
+
+
+class CachedFor(StrEnum):
+    """How long a cached response stays valid."""
+
+    NOTHING = "0"  # not cached
+    HEAD = "h"  # until the pool's head moves
+    CHAIN = "c"  # until the pool gets another chain
+    CALLS = "b"  # each call of the batch has its own cache entry
+    SOME = "p"  # only some calls of the batch are cacheable
+
+
+class RefusalField(IntEnum):
+    """The `|`-separated fields of a refusal's first line, counted from 1. The first is `no` with the limits."""
+
+    RULE = 2
+    STATUS = 3
+    METHOD = 4  # `-` if unknown, or unsafe to log
+    CODE = 5  # JSON-RPC's
+    REASON = 6  # the rest of the line
+
+
+class AccountLimits(NamedTuple):
+    """An account's limits: concurrent requests, and cost units per window."""
+
+    concurrent: int
+    budget_10s: int
+    budget_1m: int
+
+
+class MethodRates(NamedTuple):
+    """A method's rate limits in calls per window, for one client and for all together; 0 is no limit."""
+
+    client_10s: int = 0
+    client_1m: int = 0
+    all_10s: int = 0
+    all_1m: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AllowedCall:
+    """How to handle a request that may go to a node. `DecisionField` describes the fields."""
+
+    idempotent: bool
+    cached_for: CachedFor = CachedFor.NOTHING
+    rate_limited: bool = False
+    other_lane: bool = False
+    newest_block: int = 0
+    timeout_ms: int
+    batch_size: int = 1
+    rates: MethodRates = MethodRates()  # noqa: RUF009 -- immutable
+    nodes: int = 1
+    rate_key: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Refusal:
+    """Why a request is refused. `status` is HTTP's, `code` JSON-RPC's; `method` is None if unknown or unsafe to log."""
+
+    rule: str
+    status: int
+    method: str | None = None
+    code: int
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallSummary:
+    """The call as the access log records it; `-` stands for unknown."""
+
+    method: str = "-"
+    class_: str = "-"
+    lane: str = "-"
+    cost: int = 0
+
+
+_LIMITS = (DecisionField.CONCURRENT, DecisionField.BUDGET_10S, DecisionField.BUDGET_1M)
+_RATES = (DecisionField.CLIENT_10S, DecisionField.CLIENT_1M, DecisionField.ALL_10S, DecisionField.ALL_1M)
+_ALLOWING = frozenset({Outcome.ALLOWED, Outcome.OTHER_LANE, Outcome.FAN_OUT, Outcome.EXTRA_RULES})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Decision:
+    """The guard's decision on one request. `allowed` is set if it may go to a node, `refusal` if it is refused, and
+    neither for other outcomes. `key` is the name of the API key, or `-`. The module describes the other fields."""
+
+    outcome: Outcome
+    limits: AccountLimits
+    allowed: AllowedCall | None = None
+    refusal: Refusal | None = None
+    id: str = ""
+    call: CallSummary = CallSummary()
+    key: str = "-"
+    client: str = ""
+    account: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        line, call_id, log_fields, client, account = text.split("\n")
+        outcome, call = Outcome(line[:2]), json.loads("{" + log_fields + "}")
+        return cls(
+            outcome=outcome,
+            limits=AccountLimits(*(int(field.of(line)) for field in _LIMITS)),
+            allowed=_parse_allowed(line) if outcome in _ALLOWING else None,
+            refusal=_parse_refusal(line) if outcome is Outcome.REFUSED else None,
+            id=call_id,
+            call=CallSummary(
+                method=call["method"], class_=call["class"], lane=call["lane"], cost=call["cost"]
+            ),
+            key=call["key"],
+            client=client,
+            account=account,
+        )
+
+    def serialize(self) -> str:
+        """The decision as the guard writes it, which is what HAProxy's rules read."""
+        call = self.call
+        logged = {
+            "key": self.key,
+            "method": call.method,
+            "class": call.class_,
+            "lane": call.lane,
+            "cost": call.cost,
+        }
+        log_fields = json.dumps(logged, ensure_ascii=False, separators=(",", ":"))[1:-1]
+        return "\n".join((_first_line(self), self.id, log_fields, self.client, self.account))
+
+    @property
+    def is_batch(self) -> bool:
+        return self.id == "["
+
+    def refused(self, refusal: Refusal) -> Self:
+        return replace(self, outcome=Outcome.REFUSED, allowed=None, refusal=refusal)
+
+    def admitted(self, *, rates_counted: bool) -> Self:
+        """For the requests into which a call with `Outcome.FAN_OUT` fans out. They bypass the cache, and are not
+        counted against the method's rate limits if the call was."""
+        decision = replace(self, outcome=Outcome.EXTRA_RULES).uncached()
+        return decision._without_rates() if rates_counted else decision
+
+    def uncached(self) -> Self:
+        """Bypass the response cache, as a body must of which HAProxy holds only the beginning."""
+        return replace(self, allowed=self.allowed and replace(self.allowed, cached_for=CachedFor.NOTHING))
+
+    def without_cost(self) -> Self:
+        """For a retry, or a further request, on behalf of a call that has already been charged."""
+        return replace(self._without_rates(), call=replace(self.call, cost=0))
+
+    def in_lane(self, lane: str) -> Self:
+        """Route the request to `lane`, which is not the pool's main lane."""
+        allowed = self.allowed and replace(self.allowed, other_lane=True)
+        return replace(self, allowed=allowed, call=replace(self.call, lane=lane))
+
+    def _without_rates(self) -> Self:
+        return replace(self, allowed=self.allowed and replace(self.allowed, rate_limited=False))
+
+
+def _parse_allowed(line: str) -> AllowedCall:
+    return AllowedCall(
+        idempotent=DecisionField.IDEMPOTENT.of(line) == "1",
+        cached_for=CachedFor(DecisionField.CACHED_FOR.of(line)),
+        rate_limited=DecisionField.RATE_LIMITED.of(line) == "1",
+        other_lane=DecisionField.OTHER_LANE.of(line) == "1",
+        newest_block=int(DecisionField.NEWEST_BLOCK.of(line)),
+        timeout_ms=int(DecisionField.TIMEOUT.of(line)),
+        batch_size=int(DecisionField.BATCH_SIZE.of(line)),
+        rates=MethodRates(*(int(field.of(line)) for field in _RATES)),
+        nodes=int(DecisionField.NODES.of(line)),
+        rate_key=DecisionField.KEY.of(line),
+    )
+
+
+def _parse_refusal(line: str) -> Refusal:
+    _, rule, status, method, code, reason = line.split("|", RefusalField.REASON - 1)
+    return Refusal(
+        rule=rule, status=int(status), method=None if method == "-" else method, code=int(code), reason=reason
+    )
+
+
+def _first_line(decision: Decision) -> str:
+    values: dict[DecisionField, int | str] = dict(zip(_LIMITS, decision.limits, strict=True))
+    if allowed := decision.allowed:
+        values |= {
+            DecisionField.IDEMPOTENT: int(allowed.idempotent),
+            DecisionField.CACHED_FOR: allowed.cached_for,
+            DecisionField.RATE_LIMITED: int(allowed.rate_limited),
+            DecisionField.OTHER_LANE: int(allowed.other_lane),
+            DecisionField.NEWEST_BLOCK: allowed.newest_block,
+            DecisionField.COST: decision.call.cost,
+            DecisionField.TIMEOUT: allowed.timeout_ms,
+            DecisionField.BATCH_SIZE: allowed.batch_size,
+            **dict(zip(_RATES, allowed.rates, strict=True)),
+            DecisionField.NODES: allowed.nodes,
+            DecisionField.KEY: allowed.rate_key,
+        }
+    line = decision.outcome + "".join(str(value).zfill(field.value.length) for field, value in values.items())
+    if refusal := decision.refusal:
+        line += f"|{refusal.rule}|{refusal.status}|{refusal.method or '-'}|{refusal.code}|{refusal.reason}"
+    return line
+
+
+def internal_call_line(method: str, *, timeout: int) -> str:
+    """The first line for one of the gateway's own calls, which is free and may be retried. `timeout` is in ms."""
+    allowed = AllowedCall(idempotent=True, timeout_ms=timeout, rate_key=f"/{method}")
+    unlimited = AccountLimits(*(10**field.value.length - 1 for field in _LIMITS))
+    return _first_line(Decision(outcome=Outcome.ALLOWED, limits=unlimited, allowed=allowed))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchCall:
+    """One call of a body, with the guard's decision on it alone. Adjacent calls of one `group` may go to a node together.
+
+    Parsing a thousand decisions would block the event loop, so the other properties read only the field they need."""
+
+    text: bytes
+    group: int
+    serialized: str
+
+    @property
+    def decision(self) -> Decision:
+        return Decision.parse(self.serialized)
+
+    @property
+    def id(self) -> str:
+        return self.serialized.split("\n", 2)[1]
+
+    @property
+    def is_read_only(self) -> bool:
+        """True if it may run concurrently with other calls: it is idempotent, or refused."""
+        return self.serialized[:2] not in _ALLOWING or DecisionField.IDEMPOTENT.of(self.serialized) == "1"
+
+    @property
+    def is_cacheable(self) -> bool:
+        return (
+            self.serialized[:2] in _ALLOWING
+            and DecisionField.CACHED_FOR.of(self.serialized) != CachedFor.NOTHING
+        )
+
+
+def parse_batch(text: str, body: bytes) -> tuple[BatchCall, ...]:
+    """Parse the guard's output for the calls of `body`: for each one, `GROUP|START|LENGTH` and a decision."""
+    lines = text.split("\n")[:-1]
+    calls = []
+    for index in range(0, len(lines), 6):
+        group, start, length = map(int, lines[index].split("|"))
+        serialized = "\n".join(lines[index + 1 : index + 6])
+        calls.append(BatchCall(text=body[start : start + length], group=group, serialized=serialized))
+    return tuple(calls)

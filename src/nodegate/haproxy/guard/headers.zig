@@ -1,0 +1,88 @@
+//! Request headers as HAProxy serialises them: `name: value` lines with lower-case names and "\r\n", then an empty line.
+
+const std = @import("std");
+
+extern "c" fn memchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
+
+/// Index of `char` at or after `start`. For short strings libc's memchr takes half the time of `std.mem`.
+pub fn find(text: []const u8, start: usize, char: u8) ?usize {
+    const rest = text[start..];
+    const found = memchr(rest.ptr, char, rest.len) orelse return null;
+    return @intFromPtr(found) - @intFromPtr(text.ptr);
+}
+
+pub const Headers = struct {
+    block: []const u8 = "",
+    /// For each first letter, the span of the lines that start with it. Most lookups are for absent headers.
+    spans: [32][2]u32 = @splat(.{ 0, 0 }),
+    /// Some header must not reach nodes because it describes the client or a proxy in between. X-Forwarded-For does not
+    /// count: it is always rewritten.
+    needs_stripping: bool = false,
+
+    pub fn parse(self: *Headers, block: []const u8) void {
+        self.block = block;
+        var at: usize = 0;
+        while (find(block, at, '\n')) |end| : (at = end + 1) {
+            const span = &self.spans[block[at] % 32];
+            if (span[1] == 0) span[0] = @intCast(at);
+            span[1] = @intCast(end + 1);
+            if (isStripped(block[at..end])) self.needs_stripping = true;
+        }
+    }
+
+    fn isStripped(line: []const u8) bool {
+        if (line.len == 0) return false;
+        return switch (line[0]) {
+            'x' => startsWith(line, "x-real-ip:") or (startsWith(line, "x-forwarded-") and !startsWith(line, "x-forwarded-for:")),
+            'f' => startsWith(line, "forwarded:"),
+            'c' => startsWith(line, "cookie:"),
+            'u' => startsWith(line, "upgrade:"),
+            else => false,
+        };
+    }
+
+    fn lines(self: *const Headers, letter: u8) Lines {
+        const start, const end = self.spans[letter % 32];
+        return .{ .rest = self.block[start..end] };
+    }
+
+    pub fn has(self: *const Headers, name: []const u8) bool {
+        var found = self.values(name);
+        return found.next() != null;
+    }
+
+    /// The values of one header.
+    pub fn values(self: *const Headers, name: []const u8) Values {
+        return .{ .lines = self.lines(name[0]), .name = name };
+    }
+};
+
+const Lines = struct {
+    rest: []const u8,
+
+    fn next(self: *Lines) ?[]const u8 {
+        const end = find(self.rest, 0, '\n') orelse return null;
+        defer self.rest = self.rest[end + 1 ..];
+        return self.rest[0..end];
+    }
+};
+
+pub const Values = struct {
+    lines: Lines,
+    name: []const u8,
+
+    pub fn next(self: *Values) ?[]const u8 {
+        while (self.lines.next()) |line| {
+            if (!startsWith(line, self.name) or !startsWith(line[self.name.len..], ": ")) continue;
+            return std.mem.trimEnd(u8, line[self.name.len + 2 ..], "\r");
+        }
+        return null;
+    }
+};
+
+/// Compares bytewise, because most strings differ in their first bytes.
+fn startsWith(text: []const u8, prefix: []const u8) bool {
+    if (text.len < prefix.len) return false;
+    for (prefix, text[0..prefix.len]) |expected, char| if (expected != char) return false;
+    return true;
+}

@@ -1,0 +1,474 @@
+//! Request validation: checks the request line and headers (`target.zig`), then the body, and writes a decision in the
+//! format of `decision.zig`.
+
+const std = @import("std");
+const access = @import("access.zig");
+const arguments = @import("arguments.zig");
+const batches = @import("batches.zig");
+const blocks = @import("blocks.zig");
+const compare = @import("compare.zig");
+const json = @import("json.zig");
+const policies = @import("policy.zig");
+const Client = @import("client.zig").Client;
+const Address = @import("client.zig").Address;
+const Headers = @import("headers.zig").Headers;
+const target = @import("target.zig");
+const Output = @import("decision.zig").Output;
+const Value = json.Value;
+const Error = json.Error;
+const Policy = policies.Policy;
+const Method = policies.Method;
+const Path = policies.Path;
+const eql = std.mem.eql;
+
+pub const Heights = blocks.Heights;
+
+const default_lane = "read";
+/// Lanes whose requests need further HAProxy rules to select a backend.
+const special_lanes = [_][]const u8{ "subscriptions", "issuer" };
+const max_id_bytes = 1024;
+
+/// `headers` has the format that `Headers` parses. `size` is the body size known so far, and `body` may be only the
+/// part received; `size` is null if the body is known to be complete. `peer` is the connection's address. Without it
+/// the client is not identified, except by API key if `check_key` is set.
+pub const Request = struct {
+    verb: []const u8 = "",
+    target: []const u8 = "",
+    headers: []const u8 = "",
+    body: []const u8,
+    size: ?u64 = null,
+    peer: ?Address = null,
+    check_key: bool = false,
+    pool: []const u8 = "",
+    /// Callback: has this pool just received the block or transaction with this hash?
+    is_new: ?*const fn ([]const u8, []const u8) bool = null,
+    /// Callback for write requests, with the pool and the client.
+    on_write: ?*const fn ([]const u8, []const u8) void = null,
+};
+
+/// `needs_relay`: the call may need more than one node, or is a notification.
+pub const Call = struct {
+    method: *const Method,
+    cost: i64,
+    uncached: bool = false,
+    blocks: blocks.Blocks = .{},
+    needs_relay: bool = false,
+
+    /// True if it may be sent to a node in a batch with other calls.
+    pub fn isBatchable(self: Call) bool {
+        return self.method.batch and !self.needs_relay;
+    }
+};
+
+/// Placeholder id of a notification, which expects no response.
+const no_id = "*";
+
+/// The combined requirements of a request's calls.
+pub const Totals = struct {
+    lead: ?Call = null,
+    cost: i64 = 0,
+    idempotent: bool = true,
+    ms: i64 = 0,
+    all_cached: bool = true,
+    any_cached: bool = false,
+    blocks: blocks.Blocks = .{},
+    needs_relay: bool = false,
+    count: i64 = 0,
+};
+
+pub const Validator = struct {
+    policy: *const Policy,
+    scratch: *json.Scratch,
+    heights: Heights = .{},
+    out: Output,
+    reason: json.Reason = .{},
+    method_name: ?[]const u8 = null,
+    values: []const Value = &.{},
+    /// The input that `values` are slices of.
+    text: []const u8 = "",
+    /// The call's id as sent, `[` for a batch, or empty.
+    id: []const u8 = "",
+    /// Offset of the current decision in `out`.
+    start: usize = 0,
+    client: Client = .{},
+    peer: ?Address = null,
+    /// The body is in HAProxy and has no Content-Length, so later rules check for trailers.
+    may_have_trailers: bool = false,
+    headers: Headers = .{},
+    group: batches.Group = .{},
+    pool: []const u8 = "",
+    is_new: ?*const fn ([]const u8, []const u8) bool = null,
+    on_write: ?*const fn ([]const u8, []const u8) void = null,
+
+    pub fn refuse(self: *Validator, rule: []const u8, detail: []const u8) Error {
+        return self.reason.refuse(rule, if (detail.len == 0) .none else .{ .text = detail });
+    }
+
+    pub fn refuseWithLimit(self: *Validator, rule: []const u8, limit: i64) Error {
+        return self.reason.refuse(rule, .{ .number = @intCast(limit) });
+    }
+
+    /// Validate a request and write the decision.
+    pub fn validateRequest(self: *Validator, request: Request) void {
+        self.checkRequest(request) catch self.writeRefusal();
+    }
+
+    pub fn validateBody(self: *Validator, text: []const u8) void {
+        self.checkBody(text) catch self.writeRefusal();
+    }
+
+    pub fn identify(self: *Validator, request: Request) Error!void {
+        self.peer = request.peer;
+        if (request.peer == null and !request.check_key) return;
+        return self.client.identify(self.policy, request.peer, &self.headers, eql(u8, request.verb, "OPTIONS"), &self.reason);
+    }
+
+    fn checkRequest(self: *Validator, request: Request) Error!void {
+        const policy = self.policy;
+        self.headers.parse(request.headers);
+        try self.identify(request);
+        const posted = switch (try target.validate(self, request)) {
+            .decided => return,
+            .body => null,
+            .method => |method| method,
+        };
+        const size = @max(request.size orelse 0, request.body.len);
+        if (size > policy.body_bytes) return self.refuseWithLimit("body-size", policy.body_bytes);
+        const unsized = !self.headers.has("content-length") and (size > 0 or self.headers.has("transfer-encoding"));
+        self.may_have_trailers = unsized and request.size != null;
+        const is_inspected = if (posted) |method| policy.denied.len > 0 or method.without_pow != null else true;
+        // Only the relay can bound a body without a length. gRPC calls never have one, and are streamed.
+        const needs_counting = unsized and (is_inspected or !target.isGrpc(&self.headers));
+        if (needs_counting and size > policy.unsized_bytes) return self.refuse("length-required", "");
+        // A chunked body's size is unknown until it ends. It is certainly complete if HAProxy's buffer is not full.
+        if ((is_inspected or needs_counting) and request.size != null) {
+            const buffered = request.headers.len + request.target.len + request.body.len;
+            if (size > request.body.len or (buffered > policy.room and unsized)) return self.writeOutcome("lg");
+        }
+        const method = posted orelse return self.checkBody(request.body);
+        if (compare.matchesAnyGlob(policy.denied, request.body, false)) return self.refuse("body-pattern", "");
+        const effective = try self.blockSubmissionMethod(method, request);
+        return self.allowSingle(.{ .method = effective, .cost = effective.cost });
+    }
+
+    pub fn writeRefusal(self: *Validator) void {
+        const template = self.policy.refusal(self.reason.rule) orelse self.policy.refusal("policy").?;
+        const out = &self.out;
+        out.used = self.start;
+        self.writePrefix("no");
+        out.put("|");
+        out.put(template.rule);
+        out.put("|");
+        out.number(template.status);
+        out.put("|");
+        out.put(self.method_name orelse "-");
+        out.put("|");
+        out.number(template.code);
+        out.put("|");
+        var parts = std.mem.splitSequence(u8, template.say, "{}");
+        out.put(parts.first());
+        while (parts.next()) |part| {
+            switch (self.reason.detail) {
+                .none => {},
+                .number => |value| out.number(@intCast(value)),
+                .text => |value| out.put(value),
+                .argument => |names| {
+                    out.put(names[0]);
+                    out.put(": ");
+                    out.put(names[1]);
+                },
+            }
+            out.put(part);
+        }
+        self.writeTail(self.method_name orelse "-", "-", "-", 0);
+    }
+
+    /// Write the outcome and the account's limits.
+    fn writePrefix(self: *Validator, outcome: []const u8) void {
+        self.out.put(outcome);
+        const limits = if (self.client.trusted) &policies.trusted else if (self.client.key) |key| &key.numbers else &self.policy.client.numbers;
+        self.out.put(&limits.digits);
+    }
+
+    /// Write the remaining lines: id, log fields, client and account.
+    fn writeTail(self: *Validator, method: []const u8, class: []const u8, lane: []const u8, cost: i64) void {
+        const out = &self.out;
+        const client = &self.client;
+        const key = if (client.key) |key| key.name else "-";
+        for ([_][]const u8{ "\n", self.id, "\n\"key\":\"", key, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane, "\",\"cost\":" }) |part| out.put(part);
+        out.number(cost);
+        out.put("\n");
+        out.put(client.address.slice());
+        out.put("\n");
+        if (client.trusted or client.address.length == 0) return;
+        for ([_][]const u8{ self.policy.name, if (client.key != null) "|key:" else "|", if (client.key != null) key else client.account.slice() }) |part| out.put(part);
+    }
+
+    /// Write a decision that neither refuses the request nor forwards it unchanged.
+    pub fn writeOutcome(self: *Validator, outcome: []const u8) void {
+        self.writePrefix(outcome);
+        self.writeTail("-", "-", "-", 0);
+    }
+
+    // ---- Access to parsed values
+
+    pub fn firstChild(self: *const Validator, container: *const Value) usize {
+        return (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value) + 1;
+    }
+
+    pub inline fn field(self: *const Validator, object: *const Value, name: []const u8) ?*const Value {
+        var at = self.firstChild(object);
+        for (0..object.count) |_| {
+            if (eql(u8, self.values[at].name, name)) return &self.values[at];
+            at = self.values[at].next;
+        }
+        return null;
+    }
+
+    pub fn lookup(self: *Validator, root: ?*const Value, path: Path) Error!?*const Value {
+        var value = root orelse return null;
+        for (path.parts) |part| switch (value.kind) {
+            .array => {
+                const index = part.index orelse return null;
+                if (index >= value.count) return null;
+                var at = self.firstChild(value);
+                for (0..index) |_| at = self.values[at].next;
+                value = &self.values[at];
+            },
+            .object => value = self.field(value, part.name) orelse {
+                var at = self.firstChild(value);
+                for (0..value.count) |_| {
+                    if (json.eqlIgnoreCase(self.values[at].name, part.name)) return self.refuse("arg-case", path.label);
+                    at = self.values[at].next;
+                }
+                return null;
+            },
+            else => return null,
+        };
+        return if (value.kind == .null) null else value;
+    }
+
+    // ---- The body
+
+    fn resolveMethod(self: *Validator, found: ?*const Value) Error!*const Method {
+        self.method_name = null;
+        const value = found orelse return self.refuse("method-missing", "");
+        if (value.kind == .escaped) return self.refuse("json-escape", "");
+        if (value.kind != .string) return self.refuse("method-missing", "");
+        if (compare.isPlainName(value.text)) self.method_name = value.text;
+        const detail = self.method_name orelse "asked for";
+        const method = self.policy.by_name.get(value.text) orelse unlisted: {
+            if (!self.policy.allow or self.policy.hasMethodIgnoreCase(value.text)) return self.refuse("method-unknown", detail);
+            break :unlisted &self.policy.unlisted.?;
+        };
+        try self.checkAccess(method, detail);
+        return method;
+    }
+
+    /// Refuse a method that this client may not call. `name` appears in the error message.
+    pub fn checkAccess(self: *Validator, method: *const Method, name: []const u8) Error!void {
+        if (method.deny) return self.refuse("method-denied", name);
+        if (method.restricted and !access.allowsRestricted(self)) return self.refuse("method-restricted", name);
+    }
+
+    pub fn add(self: *Validator, totals: *Totals, call: Call) void {
+        const method = call.method;
+        totals.count += 1;
+        totals.cost += call.cost;
+        totals.idempotent = totals.idempotent and method.idem;
+        const cached = method.cached_for[0] != '0' and !call.uncached;
+        totals.all_cached = totals.all_cached and cached;
+        totals.any_cached = totals.any_cached or cached;
+        totals.ms = @max(totals.ms, method.ms);
+        totals.needs_relay = totals.needs_relay or call.needs_relay;
+        totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
+        if (call.blocks.lane) |lane| if (totals.blocks.lane == null or !eql(u8, totals.blocks.lane.?, self.policy.archive_lane)) {
+            totals.blocks.lane = lane;
+        };
+        const lead = totals.lead orelse call;
+        const outranks = method.rank > lead.method.rank or (method.rank == lead.method.rank and call.cost > lead.cost);
+        totals.lead = if (outranks) call else lead;
+    }
+
+    pub fn writeAllowed(self: *Validator, totals: *const Totals) Error!void {
+        const method = totals.lead.?.method;
+        if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome("s1");
+        if (totals.cost > self.policy.cost) return if (totals.count > 1) self.writeOutcome("sp") else self.refuseWithLimit("cost", self.policy.cost);
+        if (self.client.isMethodBlocked(method.name)) return self.refuse("key-method", method.name);
+        const lane = totals.blocks.lane orelse method.lane;
+        const out = &self.out;
+        const rated = method.rates.any;
+        const other_lane = !eql(u8, lane, default_lane);
+        const special = for (special_lanes) |name| {
+            if (eql(u8, lane, name)) break true;
+        } else false;
+        self.writePrefix(if (totals.needs_relay) "os" else if (rated or special or self.client.key != null or self.headers.needs_stripping or self.may_have_trailers) "oa" else if (other_lane) "ol" else "ok");
+        out.put(if (totals.idempotent) "1" else "0");
+        out.put(if (!totals.any_cached) "0" else if (!totals.all_cached) "p" else if (totals.count == 1) method.cached_for[0..1] else "b");
+        out.put(if (rated) "1" else "0");
+        out.put(if (other_lane) "1" else "0");
+        out.fixed(16, totals.blocks.newest);
+        out.fixed(10, totals.cost);
+        out.fixed(7, totals.ms);
+        out.fixed(4, totals.count);
+        out.put(&method.rates.digits);
+        out.fixed(1, method.nodes);
+        out.put(self.policy.name);
+        out.put("/");
+        out.put(method.name);
+        self.writeTail(method.name, method.class, lane, totals.cost);
+        if (self.on_write) |notify| if (!totals.all_cached and eql(u8, method.class, "write")) notify(self.pool, self.client.address.slice());
+    }
+
+    fn checkFieldCase(self: *Validator, value: *const Value) Error!void {
+        var at = self.firstChild(value);
+        for (0..value.count) |_| {
+            const name = self.values[at].name;
+            at = self.values[at].next;
+            inline for (.{ "jsonrpc", "id", "method", "params" }) |known| {
+                if (json.eqlIgnoreCase(name, known) and !eql(u8, name, known)) return self.refuse("rpc-member", "");
+            }
+        }
+    }
+
+    /// The source of a call's id; empty if it has none that can be echoed.
+    pub fn idOf(self: *const Validator, call: *const Value) []const u8 {
+        if (call.kind != .object) return "";
+        const id = self.field(call, "id") orelse return if (self.isNotification(call)) no_id else "";
+        return switch (id.kind) {
+            .string => if (id.text.len > max_id_bytes) "" else compare.rawText(id),
+            .true, .false, .array, .object => "",
+            else => id.text,
+        };
+    }
+
+    fn isNotification(self: *const Validator, call: *const Value) bool {
+        const version = self.field(call, "jsonrpc") orelse return false;
+        const method = self.field(call, "method") orelse return false;
+        return version.is("2.0") and method.kind == .string;
+    }
+
+    /// True if the response will be too large for HAProxy to fill its gaps from other nodes.
+    fn exceedsGapLimit(self: *Validator, method: *const Method, root: *const Value) Error!bool {
+        for (method.gaps) |list| if (try self.lookup(root, list.path)) |value| {
+            if (value.kind == .array and value.count > list.units) return true;
+        };
+        return false;
+    }
+
+    /// True if nodes may reject the block range as too long.
+    fn needsRangeSplit(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
+        const range = if (method.range) |*range| range else return false;
+        return try arguments.rangeLength(self, method, root) > range.split orelse return false;
+    }
+
+    pub fn parseCall(self: *Validator, value: *const Value) Error!Call {
+        self.method_name = null;
+        if (value.kind != .object) return self.refuse("json-shape", "");
+        try self.checkFieldCase(value);
+        const version = self.field(value, "jsonrpc");
+        if (version == null or !version.?.is("2.0")) return self.refuse("rpc-version", "");
+        const id = self.idOf(value);
+        if (id.len == 0) return self.refuse("rpc-id", "");
+        const is_notification = eql(u8, id, no_id);
+        const method = try self.resolveMethod(self.field(value, "method"));
+        var params = self.field(value, "params");
+        if (params) |found| switch (found.kind) {
+            .null => params = null,
+            .array => {},
+            .object => if (!self.policy.named) return self.refuse("rpc-params", ""),
+            else => return self.refuse("rpc-params", ""),
+        };
+        return .{
+            .method = method,
+            .cost = try arguments.price(self, method, params, ""),
+            .uncached = is_notification or try blocks.namesOtherBlock(self, method, params),
+            .blocks = try blocks.blocksNeeded(self, method, params),
+            .needs_relay = is_notification or method.nodes > 1 or try self.needsRangeSplit(method, params),
+        };
+    }
+
+    /// Refuse integers that nodes parse with different precision, except in ids, which are never used in arithmetic.
+    fn refuseLargeIntegers(self: *Validator, large: u32) Error!void {
+        if (large == 0) return;
+        var remaining = large;
+        const root = &self.values[0];
+        var at: usize = if (root.kind == .array) 1 else 0;
+        for (0..if (root.kind == .array) root.count else 1) |_| {
+            const item = &self.values[at];
+            if (item.kind == .object) if (self.field(item, "id")) |id| {
+                remaining -= @intFromBool(id.kind == .large);
+            };
+            at = item.next;
+        }
+        if (remaining != 0) return self.reason.refuse("json-number", .none);
+    }
+
+    fn checkBody(self: *Validator, text: []const u8) Error!void {
+        const policy = self.policy;
+        if (text.len > policy.body_bytes) return self.refuseWithLimit("body-size", policy.body_bytes);
+        if (text.len == 0) return self.refuse("body-empty", "");
+        const large = try self.parse(text);
+        if (compare.matchesAnyGlob(policy.denied, text, false)) return self.refuse("body-pattern", "");
+        const root = &self.values[0];
+        if (policy.form == .jsonrpc) {
+            self.id = if (root.kind != .array) self.idOf(root) else if (root.count > 0) "[" else "";
+            try self.refuseLargeIntegers(large);
+            if (root.kind == .array) return batches.validateBatch(self, root);
+            return self.allowSingle(try self.parseCall(root));
+        }
+        if (large > 0) return self.refuse("json-number", "");
+        return self.allowSingle(try self.parseCommand(root));
+    }
+
+    pub fn parseCommand(self: *Validator, root: *const Value) Error!Call {
+        if (root.kind != .object) return self.refuse("json-shape", "");
+        const method = try self.resolveMethod(self.field(root, "command"));
+        var at = self.firstChild(root);
+        for (0..root.count) |_| {
+            if (self.values[at].kind == .null) return self.refuse("arg-null", method.name); // nodes fail on it with status 500
+            at = self.values[at].next;
+        }
+        const cost = try arguments.price(self, method, root, "command");
+        return .{
+            .method = method,
+            .cost = cost,
+            .uncached = try blocks.namesOtherBlock(self, method, root),
+            .needs_relay = try self.exceedsGapLimit(method, root),
+        };
+    }
+
+    pub fn allowSingle(self: *Validator, call: Call) Error!void {
+        var totals: Totals = .{};
+        self.add(&totals, call);
+        return self.writeAllowed(&totals);
+    }
+
+    pub fn parse(self: *Validator, text: []const u8) Error!u32 {
+        var scanner: json.Scanner = .{ .text = text, .scratch = self.scratch, .reason = &self.reason, .depth = self.policy.depth, .max_values = self.policy.values };
+        self.values = try scanner.parse();
+        self.text = scanner.text;
+        return scanner.large;
+    }
+
+    /// A block submitted with a missing or zero nonce makes the node do proof of work, so it counts as another method.
+    fn blockSubmissionMethod(self: *Validator, posted: *const Method, request: Request) Error!*const Method {
+        const other = posted.without_pow orelse return posted;
+        if (!json.eqlIgnoreCase(target.mediaType(&self.headers) orelse "", "application/json")) {
+            for (request.body[request.body.len - @min(8, request.body.len) ..]) |char| if (char != 0) return posted;
+        } else {
+            _ = try self.parse(request.body);
+            const root = &self.values[0];
+            if (root.kind == .object) if (self.field(root, "nonce")) |nonce| if (nonce.kind == .string) {
+                const digits = std.mem.trimStart(u8, nonce.text, "0");
+                for (digits) |char| {
+                    if (!std.ascii.isDigit(char)) break;
+                } else if (digits.len > 0) return posted;
+            };
+        }
+        const method = self.policy.by_name.get(other).?;
+        self.method_name = method.name;
+        try self.checkAccess(method, method.name);
+        return method;
+    }
+};

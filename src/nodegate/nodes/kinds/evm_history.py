@@ -1,0 +1,197 @@
+"""History detection for EVM nodes: archive state, oldest blocks, receipts and logs, and trace support.
+
+Recent clients report this in `eth_capabilities`. Others are probed for their earliest block, a balance in old blocks,
+and the trace of a nonexistent transaction. This runs once an hour, and is skipped for what the node's options declare."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from nodegate.common.model import Scalar
+from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, boolean, whole_number
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
+
+ARCHIVE, DEBUG, TRACE, FIRST_BLOCK = "archive", "debug", "trace", "first_block"
+FIRST_RECEIPT = "first_receipt"
+OPTIONS: Final[Mapping[str, OptionValidator]] = {
+    ARCHIVE: boolean,
+    DEBUG: boolean,
+    TRACE: boolean,
+    FIRST_BLOCK: whole_number,
+    FIRST_RECEIPT: whole_number,
+}
+"""`archive`: the node has the state of every block; `debug` and `trace`: it supports the trace methods with that prefix;
+`first_block`: its oldest block, apart from genesis; `first_receipt`: its oldest block with receipts and logs."""
+
+PROBE_DEPTHS: Final = (200, 1_000, 11_000, 110_000)
+"""Depths in blocks at which state is probed: slightly more than geth (128), Besu (512), reth (10,064) and Erigon
+(100,000) retain by default. Younger chains have no old state."""
+
+_PROBED, _PRUNED_DEPTH, UNSETTLED = "asked_past", "lost_state", "unsettled"
+"""Learned options, the last two in blocks from the head; never part of a node's record."""
+
+_RETENTION_OPTIONS: Final = {FIRST_BLOCK: "kept_blocks", FIRST_RECEIPT: "kept_receipts"}
+"""Learned options for the retention window, in blocks, of a node that prunes continuously."""
+
+_ZERO_ADDRESS, _ZERO_HASH = "0x" + "0" * 40, "0x" + "0" * 64
+_LATEST_STATE: Final = Call(method="eth_getBalance", params=(_ZERO_ADDRESS, "latest"))
+_EARLIEST: Final = Call(method="eth_getBlockByNumber", params=("earliest", False))
+_CAPABILITIES: Final = Call(method="eth_capabilities")
+_FINALIZED: Final = Call(method="eth_getBlockByNumber", params=("finalized", False))
+_TRACES: Final = {
+    DEBUG: Call(method="debug_traceTransaction", params=(_ZERO_HASH,)),
+    TRACE: Call(method="trace_transaction", params=(_ZERO_HASH,)),
+}
+_TRANSIENT_ERROR: Final = re.compile(
+    r"error (429|-32005) |limit|capacity|too many|quota|time(d )?out|busy", re.IGNORECASE
+)
+"""Transient errors, which reveal nothing about a node's history."""
+_UNSUPPORTED_ERROR: Final = re.compile(
+    r"error (-3260[014]|403) |method|support|enabled|allow|plan\b", re.IGNORECASE
+)
+"""Errors for an unsupported method, as opposed to an unknown transaction."""
+
+
+def is_known(options: Mapping[str, Scalar]) -> bool:
+    """Return True if these options, learned ones included, make history probing unnecessary."""
+    return _PROBED in options or options.keys() >= OPTIONS.keys() - {FIRST_RECEIPT}
+
+
+def probe_history(
+    options: Mapping[str, Scalar], height: int, *, batches: bool
+) -> Conversation[dict[str, Scalar]]:
+    """Probe a node at `height` and return the conclusive results as options. All calls are optional. With `batches`
+    they are sent as one batch, and singly only if the node refuses that."""
+    calls = _calls(options, height)
+    if not calls:
+        return {}
+    replies = None
+    if batches:
+        (response,) = yield (replace(batch(calls), optional=True),)
+        replies = parse_batch(calls, response)
+    if replies is None:
+        responses = yield tuple(replace(single(call), optional=True) for call in calls)
+        replies = tuple(map(parse_single, calls, responses))
+    return _learned(options, height, dict(zip(calls, replies, strict=True)))
+
+
+def _learned(options: Mapping[str, Scalar], height: int, replies: Mapping[Call, Reply]) -> dict[str, Scalar]:
+    found: dict[str, Scalar] = {_PROBED: True}
+    for name, call in _TRACES.items():
+        if call in replies and _is_conclusive(replies[call]):
+            found[name] = _UNSUPPORTED_ERROR.search(replies[call].error or "") is None
+    if (first := _number_of(replies.get(_EARLIEST))) is not None:
+        found[FIRST_BLOCK] = first
+    if (final := _number_of(replies.get(_FINALIZED))) is not None:
+        found[UNSETTLED] = max(0, height - final)
+    capabilities = _parse_capabilities(replies.get(_CAPABILITIES), height)
+    if _LATEST_STATE in replies and ARCHIVE not in capabilities and _has_state(replies[_LATEST_STATE]):
+        old = {block: replies[call] for block, call in _old_states(height).items() if call in replies}
+        pruned_depths = [
+            height - block for block, reply in old.items() if not _has_state(reply) and _is_conclusive(reply)
+        ]
+        if pruned_depths:
+            found |= {ARCHIVE: False, _PRUNED_DEPTH: min(pruned_depths)}
+        elif all(map(_has_state, old.values())):
+            found[ARCHIVE] = True
+    return found | {name: value for name, value in capabilities.items() if name not in options}
+
+
+def _parse_capabilities(reply: Reply | None, height: int) -> dict[str, Scalar]:
+    """Convert the `eth_capabilities` result of a node at `height` to options; empty if it is unsupported."""
+    parts = reply.result if reply is not None and isinstance(reply.result, dict) else {}
+    found: dict[str, Scalar] = {}
+    if (state := _first_of(parts, height, "state")) is not None:
+        found |= (
+            {ARCHIVE: True} if state == 0 else {ARCHIVE: False, _PRUNED_DEPTH: max(1, height - state + 1)}
+        )
+    for option, names in {FIRST_BLOCK: ("blocks",), FIRST_RECEIPT: ("tx", "receipts", "logs")}.items():
+        if (first := _first_of(parts, height, *names)) is not None:
+            found[option] = first
+            if kept := [window for name in names if (window := _window(parts[name])) is not None]:
+                found[_RETENTION_OPTIONS[option]] = min(kept)
+    return found
+
+
+def _first_of(parts: Mapping[str, Any], height: int, *names: str) -> int | None:
+    """The first block for which the node has all these resources; None if it does not report that."""
+    first = 0
+    for name in names:
+        part = parts.get(name)
+        if not isinstance(part, dict):
+            return None
+        oldest = height if part.get("disabled") is True else optional_quantity(part.get("oldestBlock"))
+        if oldest is None and (window := _window(part)) is not None:
+            oldest = max(0, height - window)
+        if oldest is None:
+            return None
+        first = max(first, oldest)
+    return first
+
+
+def _window(part: Mapping[str, Any]) -> int | None:
+    """The retention window in blocks; None if the node does not prune, or not by block count."""
+    strategy = part.get("deleteStrategy")
+    return optional_quantity(strategy.get("retentionBlocks")) if isinstance(strategy, dict) else None
+
+
+def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
+    """The height up to which state is certainly pruned; None if unknown."""
+    archive, lost = options.get(ARCHIVE), options.get(_PRUNED_DEPTH, PROBE_DEPTHS[0])
+    if not isinstance(archive, bool) or not isinstance(lost, int):
+        return None
+    return 0 if archive else max(0, height - lost)
+
+
+def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
+    """The enabled features; None while any is unknown."""
+    names = (ARCHIVE, DEBUG, TRACE)
+    return tuple(name for name in names if options[name] is True) if options.keys() >= set(names) else None
+
+
+def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None:
+    """The oldest block of a node at `height`, or the oldest with receipts and logs; None if unknown."""
+    oldest, kept = count(options, option), count(options, _RETENTION_OPTIONS[option])
+    return oldest if oldest is None or kept is None else max(oldest, height - kept)
+
+
+def count(options: Mapping[str, Scalar], name: str) -> int | None:
+    """The integer value of an option; None if unknown."""
+    value = options.get(name)
+    return value if isinstance(value, int) else None
+
+
+def _calls(options: Mapping[str, Scalar], height: int) -> tuple[Call, ...]:
+    if height <= PROBE_DEPTHS[0]:
+        return ()
+    states = () if ARCHIVE in options else (_LATEST_STATE, *_old_states(height).values())
+    blocks = () if FIRST_BLOCK in options else (_EARLIEST,)
+    always = (_CAPABILITIES, _FINALIZED)
+    return (*always, *states, *blocks, *(call for name, call in _TRACES.items() if name not in options))
+
+
+def _old_states(height: int) -> dict[int, Call]:
+    """State calls by block: block 1, and each probe depth that the chain has reached."""
+    blocks = (1, *(height - depth for depth in PROBE_DEPTHS if height - depth > 1))
+    return {block: Call(method=_LATEST_STATE.method, params=(_ZERO_ADDRESS, hex(block))) for block in blocks}
+
+
+def _is_conclusive(reply: Reply) -> bool:
+    """Return True if the reply is the node's actual result, not a transport error or a rate limit."""
+    return reply.error is None or (
+        reply.error.startswith("error ") and _TRANSIENT_ERROR.search(reply.error) is None
+    )
+
+
+def _has_state(reply: Reply) -> bool:
+    return optional_quantity(reply.result) is not None
+
+
+def _number_of(reply: Reply | None) -> int | None:
+    """The number of the returned block; None if there is none."""
+    block = None if reply is None else reply.result
+    return optional_quantity(block.get("number")) if isinstance(block, dict) else None

@@ -1,0 +1,291 @@
+"""Parsers for lists of nodes or URLs: JSON and YAML, bare or wrapped in an object; CSV with a header row; and the
+`server` lines of HAProxy and nginx configurations."""
+
+from __future__ import annotations
+
+import csv
+import json
+import re
+import shlex
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from itertools import chain
+from typing import Any
+
+import yaml
+
+from nodegate.common.addresses import bracketed
+from nodegate.common.documents.lines import explain_json_error, field_spans, skip_separators, spans
+from nodegate.common.errors import BadDocument
+from nodegate.common.model import Intent
+from nodegate.nodes.registry.records.lists.fields import Entry, Listing, fields_of, url_of
+from nodegate.nodes.registry.records.strictjson import strict_json
+
+try:
+    from yaml import CSafeLoader as _Fastest
+except ImportError:  # built without libyaml
+    from yaml import SafeLoader as _Fastest  # type: ignore[assignment]
+
+_LIST_KEYS = ("nodes", "data", "result", "results", "items", "servers")
+"""Keys under which an object may hold the list; the first is nodegate's own."""
+
+MAX_ALIAS_VALUES = 1_000_000
+"""Limits what YAML aliases may add: a few lines of them can expand beyond the available memory."""
+
+
+def read_json(text: str, file: str) -> Listing:
+    """Raises BadDocument."""
+    try:
+        data = strict_json(text)
+    except json.JSONDecodeError as error:
+        raise BadDocument.at(
+            file, f"not valid JSON: {explain_json_error(error)}", line=error.lineno
+        ) from error
+    except ValueError as error:
+        raise BadDocument.at(file, f"not valid JSON: {error}") from error
+
+    def lines(name: str | None) -> list[int]:
+        begin = skip_separators(text, 0)
+        if name is not None:
+            begin = field_spans(text, begin)[name][0]
+        return [text.count("\n", 0, start) + 1 for start, _ in spans(text, begin)]
+
+    return _listing(data, file, lines)
+
+
+def read_yaml(text: str, file: str) -> Listing:
+    """Raises BadDocument."""
+    try:
+        loader = _Loader(text)
+        root = loader.get_single_node()
+        if root is None:
+            return Listing(())
+        if _count_values(root, {}) > MAX_ALIAS_VALUES + len(text):
+            raise ValueError("its aliases expand to too many values")
+        data = loader.construct_document(root)
+    except yaml.MarkedYAMLError as error:
+        line = None if error.problem_mark is None else error.problem_mark.line + 1
+        raise BadDocument.at(file, f"not valid YAML: {error.problem}", line=line) from error
+    except (yaml.YAMLError, RecursionError, ValueError) as error:
+        raise BadDocument.at(
+            file, f"not valid YAML: {' '.join(str(error).split()) or 'nested too deeply'}"
+        ) from error
+
+    def lines(name: str | None) -> list[int]:
+        found = root if name is None else next(value for key, value in root.value if key.value == name)
+        return [item.start_mark.line + 1 for item in found.value]
+
+    return _listing(data, file, lines)
+
+
+def _count_values(node: yaml.Node, known: dict[int, int]) -> int:
+    """Count the values below a YAML node, with aliases expanded."""
+    if id(node) not in known:
+        known[id(node)] = 1  # for a node that contains itself
+        parts = chain.from_iterable(node.value) if isinstance(node, yaml.MappingNode) else node.value
+        if isinstance(node, yaml.CollectionNode):
+            known[id(node)] += sum(_count_values(part, known) for part in parts)
+    return known[id(node)]
+
+
+def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) -> Listing:
+    """Extract the list from `data`. `lines` returns the items' line numbers for a key (None: a top-level list)."""
+    name: str | None = None
+    ignored: tuple[str, ...] = ()
+    if isinstance(data, dict):
+        name = next((name for name in _LIST_KEYS if isinstance(data.get(name), list)), None)
+        if name is None and "nodes" not in data and "url" in fields_of(data)[0]:
+            return Listing([Entry(data, 1)])
+        if name is None:
+            raise BadDocument.at(file, "should be a list" if "nodes" in data else "is missing", key="nodes")
+        ignored = tuple(str(other) for other in data if other != name)
+        data = data[name]
+    if not isinstance(data, list):
+        raise BadDocument.at(file, 'write a list of nodes, or one object: {"nodes": [{"url": …, "kind": …}]}')
+    entries = []
+    for number, (value, line) in enumerate(zip(data, lines(name), strict=True)):
+        if not isinstance(value, dict | str):
+            raise BadDocument.at(
+                file,
+                f"should be a node or its URL, not {json.dumps(value, default=str)[:80]}",
+                line=line,
+                key=f"nodes[{number}]",
+            )
+        entries.append(Entry(value, line))
+    return Listing(entries, ignored)
+
+
+class _Loader(_Fastest):
+    """Resolves scalars as YAML 1.2 does (in 1.1, `no` is false and 1:30 a number), and rejects duplicate keys."""
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:
+        """Reject duplicate keys, of which PyYAML would keep the last."""
+        names = [key.value for key, _ in node.value]
+        for number, (key, _) in enumerate(node.value):
+            if isinstance(key, yaml.ScalarNode) and key.value in names[:number]:
+                raise yaml.constructor.ConstructorError(
+                    None, None, f"the key {key.value!r} appears twice", key.start_mark
+                )
+        return super().construct_mapping(node, deep)
+
+
+_Loader.yaml_implicit_resolvers = {}
+for _tag, _words, _first in (
+    ("bool", r"true|True|TRUE|false|False|FALSE", "tTfF"),
+    ("int", r"-?(?:0|[1-9][0-9]*)", "-0123456789"),
+    ("float", r"-?[0-9]+\.[0-9]+", "-0123456789"),
+    ("null", r"~|null|Null|NULL|", ["~", "n", "N", ""]),
+    ("merge", r"<<", "<"),
+):
+    _Loader.add_implicit_resolver(f"tag:yaml.org,2002:{_tag}", re.compile(rf"^(?:{_words})$"), list(_first))
+
+
+DELIMITERS = (",", ";", "\t", "|")
+
+
+def read_table(text: str, file: str) -> Listing:
+    """Parse CSV. Raises BadDocument unless a header names an address column."""
+    lines = text.split("\n")
+    delimiter, header = _header(lines)
+    rows = [(number, cells) for number, cells in _rows(lines, delimiter, file) if any(cells)]
+    if header is None:
+        if rows and all("://" in cells[0] and not any(cells[1:]) for _, cells in rows):
+            return Listing([Entry(cells[0], number) for number, cells in rows])
+        raise BadDocument.at(
+            file, "there is no header: name the columns in the first line, such as url,kind,weight", line=1
+        )
+    names, entries = None, []
+    for number, cells in rows:
+        if number == header:
+            names = cells
+        elif names is not None:
+            if len(cells) > len(names) and any(cells[len(names) :]):
+                raise BadDocument.at(
+                    file,
+                    f"{len(cells)} values, and the header in line {header} names {len(names)}",
+                    line=number,
+                )
+            entries.append(
+                Entry({name: cell for name, cell in zip(names, cells, strict=False) if name}, number)
+            )
+    return Listing(entries)
+
+
+def has_header(text: str) -> bool:
+    return _header(text.split("\n"))[1] is not None
+
+
+def _header(lines: list[str]) -> tuple[str, int | None]:
+    """Find the delimiter and the header's line number; there may be title lines above it."""
+    for number, line in enumerate(lines[:20], start=1):
+        for delimiter in DELIMITERS:
+            cells = [cell.strip('" ') for cell in line.split(delimiter)]
+            # A name is a header when a value below it would be taken as the node's address.
+            if "url" in fields_of(dict.fromkeys(cells, "192.0.2.1:1"))[0]:
+                return delimiter, number
+    return ",", None
+
+
+def _rows(lines: list[str], delimiter: str, file: str) -> Iterator[tuple[int, list[str]]]:
+    """Each row with the number of its first line."""
+    reader = csv.reader(
+        (f"{line}\n" for line in lines), delimiter=delimiter, skipinitialspace=True, strict=True
+    )
+    number = 1
+    try:
+        for cells in reader:
+            yield number, [cell.strip() for cell in cells]
+            number = reader.line_num + 1
+    except csv.Error as error:
+        raise BadDocument.at(file, f"not a table: {error}", line=number) from error
+
+
+_NGINX = re.compile(r"\bserver\s+([^;{}\n]+);")
+_HAPROXY = re.compile(r"\s*(default-server|server|backend|listen|frontend|defaults|peers|ring)\s")
+
+BACKUP_TIER = 2
+"""The tier for servers marked `backup`."""
+
+
+def has_servers(text: str) -> bool:
+    return any(re.match(r"\s*server\s+\S+\s+\S", line) for line in text.split("\n")) or bool(
+        _NGINX.search(text)
+    )
+
+
+def read_servers(text: str, file: str) -> Listing:
+    """Parse all `server` lines; parameters without a node field go into `ignored`. Raises BadDocument."""
+    return _nginx(text) if _NGINX.search(text) else _haproxy(text, file)
+
+
+def _nginx(text: str) -> Listing:
+    entries: list[Entry] = []
+    ignored: dict[str, None] = {}
+    for number, line in enumerate(text.split("\n"), start=1):
+        for found in _NGINX.finditer(line.partition("#")[0]):
+            address, *words = found[1].split()
+            params = dict(word.partition("=")[::2] for word in words)
+            value: dict[str, object] = {"url": f"http://{address}"}
+            if "weight" in params:
+                value["weight"] = params.pop("weight")
+            if "max_conns" in params:
+                value["maxconn"] = params.pop("max_conns")
+            if params.pop("down", None) is not None:
+                value["intent"] = Intent.DRAIN.value
+            if params.pop("backup", None) is not None:
+                value["tier"] = BACKUP_TIER
+            ignored |= dict.fromkeys(params)
+            entries.append(Entry(value, number))
+    return Listing(entries, ignored)
+
+
+def _haproxy(text: str, file: str) -> Listing:
+    entries: list[Entry] = []
+    ignored: dict[str, None] = {}
+    section = ""
+    shared: list[str] = []  # `default-server` parameters of this section and of `defaults`
+    defaults: list[str] = []
+    for number, line in enumerate(text.split("\n"), start=1):
+        if not _HAPROXY.match(f"{line} "):
+            continue
+        try:
+            first, *words = shlex.split(line, comments=True)
+        except ValueError as error:
+            raise BadDocument.at(file, f"not a valid HAProxy line: {error}", line=number) from error
+        if first == "default-server":
+            shared += words
+        elif first != "server":
+            defaults = shared if section == "defaults" else defaults
+            section, shared = first, [] if first == "defaults" else list(defaults)
+        elif len(words) > 1 and section not in {"peers", "ring"}:
+            value, more = _server(words[1], [*shared, *words[2:]])
+            ignored |= dict.fromkeys(more)
+            entries.append(Entry({"id": words[0], **value}, number))
+    return Listing(entries, ignored)
+
+
+def _server(address: str, words: Iterable[str]) -> tuple[dict[str, object], list[str]]:
+    """Parse a server's address and parameters into node fields and ignored keywords."""
+    value: dict[str, object] = {}
+    ignored: list[str] = []
+    secure = False
+    remaining = iter(words)
+    for word in remaining:
+        if word in {"weight", "maxconn"}:
+            value[word] = next(remaining, "")
+        elif word == "ssl":
+            secure = True
+        elif word == "verify":
+            value["tls_verify"] = next(remaining, "") != "none"
+        elif word == "disabled":
+            value["intent"] = Intent.DRAIN.value
+        elif word == "backup":
+            value["tier"] = BACKUP_TIER
+        elif re.fullmatch(r"[a-z][a-z-]*", word):
+            ignored.append(word)
+    return {"url": url_of(_bracketed(address), secure=secure), **value}, ignored
+
+
+def _bracketed(address: str) -> str:
+    """Normalise an HAProxy address, in which the port follows the last colon even without brackets."""
+    host, colon, port = re.sub(r"^(?:ipv[46]|tcp[46]?)@", "", address).rpartition(":")
+    return f"{bracketed(host)}:{port}" if colon else address

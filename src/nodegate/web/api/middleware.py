@@ -1,0 +1,187 @@
+"""ASGI middleware of the admin API: checks host, token, size and content type, and handles X-Forwarded-* headers.
+
+No framework code runs for an unauthorized caller. CORS headers are omitted on purpose: web pages should not call the API."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from starlette.datastructures import Headers, MutableHeaders
+from starlette.responses import Response
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from nodegate.common.addresses import is_address, is_loopback, split_host_port, within
+from nodegate.common.errors import Unsafe
+from nodegate.context import RoleOf
+from nodegate.core.access import Role, api_right
+from nodegate.web.api.errors import SECURITY_HEADERS, error_response
+
+MAX_BODY_BYTES = 65_536
+"""Body size limit; a node's record has a few hundred bytes."""
+
+MAX_BODY_BYTES_BY_PATH = {"/api/v1/nodes/import": 32_000_000}
+"""Higher limits by path, for lists of up to 100,000 nodes."""
+
+PUBLIC_PATHS = frozenset({"/healthz", "/readyz", "/api/docs", "/api/openapi.json"})
+"""Paths without a token: health checks, and the documentation, which reveals nothing about the fleet."""
+
+
+class AdminMiddleware:
+    """Refuses requests with 421, 401, 403, 415 or 413, and adds the security headers to every response.
+
+    `mounts` are applications with their own login, such as the dashboard, by first path segment. Only the Host is
+    checked for them, and only they accept WebSockets."""
+
+    def __init__(
+        self, app: ASGIApp, *, role_of: RoleOf, admin: str, mounts: Mapping[str, ASGIApp] | None = None
+    ) -> None:
+        self._app = app
+        self._role_of = role_of
+        self._listener = _host_of(admin)
+        self._mounts = dict(mounts or {})
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "lifespan":
+            await self._app(scope, receive, send)
+            return
+        mount = self._mounts.get(scope["path"].split("/", 2)[1]) if scope["path"].startswith("/") else None
+        if scope["type"] != "http":
+            known = self._is_own_host(Headers(scope=scope).get("host", ""))
+            await (mount if mount is not None and known else _refuse_websocket)(scope, receive, send)
+            return
+
+        headers, send = Headers(scope=scope), with_headers(send, SECURITY_HEADERS)
+        if mount is not None and self._is_own_host(headers.get("host", "")):
+            await mount(scope, receive, send)
+            return
+        refusal = self._refusal(scope, headers)
+        if refusal is None and _sends_body(headers):
+            limit = MAX_BODY_BYTES_BY_PATH.get(scope["path"], MAX_BODY_BYTES)
+            buffered = await buffer_body(receive, limit)
+            refusal = body_too_large(limit) if buffered is None else None
+            receive = buffered or receive
+        await (refusal or self._app)(scope, receive, send)
+
+    def _refusal(self, scope: Scope, headers: Headers) -> Response | None:
+        if not self._is_own_host(headers.get("host", "")):
+            return error_response(
+                421,
+                "this Host is not served here; use an IP address, localhost, or the name in gateway.admin",
+            )
+        if scope["path"] not in PUBLIC_PATHS:
+            role = self._role(headers.get("authorization", ""))
+            if role is None:
+                return error_response(
+                    401,
+                    "send the admin token as `Authorization: Bearer TOKEN`; it is in the file `token` of the state directory",
+                    headers={"WWW-Authenticate": 'Bearer realm="nodegate"'},
+                )
+            if not role.may(api_right(scope["path"])):
+                return error_response(
+                    403, f"this token is for {role.value} only; `nodegate token` prints the admin token"
+                )
+        if _sends_body(headers) and not _is_json(headers.get("content-type", "")):
+            return error_response(415, "send JSON, with `Content-Type: application/json`")
+        return None
+
+    def _role(self, authorization: str) -> Role | None:
+        scheme, _, token = authorization.partition(" ")
+        return self._role_of(token.strip()) if scheme.lower() == "bearer" else None
+
+    def _is_own_host(self, host: str) -> bool:
+        """Prevent DNS rebinding: reject a name that an attacker points at the loopback. On a listener that other
+        machines can reach, any name may be legitimate, and the token is the protection."""
+        name = _host_of(host)
+        return name in {"localhost", self._listener} or is_address(name) or not is_loopback(self._listener)
+
+
+def with_headers(send: Send, defaults: Mapping[str, str], fixed: Mapping[str, str] | None = None) -> Send:
+    """Wrap `send` to set the `fixed` headers on each response, and the `defaults` where they are missing."""
+
+    async def sending(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            headers = MutableHeaders(scope=message)
+            for name, value in defaults.items():
+                headers.setdefault(name, value)
+            headers.update(fixed or {})
+        await send(message)
+
+    return sending
+
+
+async def _refuse_websocket(scope: Scope, receive: Receive, send: Send) -> None:
+    """Refuse a WebSocket: closing before the accept results in a 403."""
+    await send({"type": "websocket.close", "code": 1008})
+
+
+def _host_of(host_port: str) -> str:
+    """`HOST:PORT`, `[IPV6]:PORT` or either without port → the host, lower-cased, without brackets."""
+    host_port = host_port.strip().lower()
+    if host_port.startswith("["):
+        return host_port[1:].partition("]")[0]
+    return host_port.partition(":")[0].removesuffix(".")
+
+
+def body_too_large(limit: int) -> Response:
+    """The response to a body over `limit` bytes, the rest of which is not read."""
+    return error_response(413, f"the body is over {limit} bytes", headers={"Connection": "close"})
+
+
+def _sends_body(headers: Headers) -> bool:
+    return headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
+
+
+def _is_json(content_type: str) -> bool:
+    kind = content_type.partition(";")[0].strip().lower()
+    return kind == "application/json" or (kind.startswith("application/") and kind.endswith("+json"))
+
+
+async def buffer_body(receive: Receive, limit: int) -> Receive | None:
+    """Buffer the body and return a `receive` that replays it once, then passes on later messages (the disconnect).
+    Returns None as soon as the body exceeds `limit` bytes; respond with `body_too_large` then."""
+    body, more = bytearray(), True
+    while more:
+        message = await receive()
+        body += message.get("body", b"")
+        if len(body) > limit:
+            return None
+        more = message.get("more_body", False)
+    pending: list[Message] = [{"type": "http.request", "body": bytes(body), "more_body": False}]
+
+    async def replayed() -> Message:
+        return pending.pop() if pending else await receive()
+
+    return replayed
+
+
+def as_forwarded(scope: Scope, proxies: Sequence[str]) -> Scope:
+    """The scope with the forwarded client address and scheme, if the peer is in one of the networks `proxies`."""
+    peer = (scope.get("client") or ("", 0))[0].removeprefix("::ffff:")  # an IPv4 client of an IPv6 socket
+    if not (is_address(peer) and within(peer, proxies)):
+        return scope
+    headers = Headers(scope=scope)
+    protocol = headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
+    scheme = {"https": "https", "wss": "https", "http": "http", "ws": "http"}.get(protocol, scope["scheme"])
+    return {**scope, "client": (client_of(peer, headers, proxies), 0), "scheme": scheme}
+
+
+def client_of(peer: str, headers: Headers, proxies: Sequence[str]) -> str:
+    """The client's IP address: the `peer`, or the last entry in X-Forwarded-For that is not a trusted proxy. Entries
+    before that may be forged by the client and are ignored."""
+    hops = [hop.strip() for line in headers.getlist("x-forwarded-for") for hop in line.split(",")]
+    while hops and is_address(peer) and within(peer, proxies):
+        hop = _without_port(hops.pop())
+        if not is_address(hop):
+            break
+        peer = hop
+    return peer
+
+
+def _without_port(hop: str) -> str:
+    """Some proxies write the client's port, too."""
+    if is_address(hop):
+        return hop
+    try:
+        return split_host_port(hop)[0]
+    except Unsafe:
+        return hop

@@ -1,0 +1,190 @@
+"""Kind `evm`: which nodes have old state and traces, by the words of real ones."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import pytest
+
+from nodegate.common.model import Answer, Node, Question, Reading, Scalar, Seconds
+from nodegate.nodes.kinds import evm_history
+from nodegate.nodes.kinds.evm import Evm
+
+evm = Evm()
+HEAD = 500_000
+FIRST = 15_537
+NO_TRACES = {"error": {"code": -32601, "message": "the method does not exist/is not available"}}
+NOT_FOUND = {"error": {"code": -32000, "message": "transaction not found"}}
+Past = Callable[[str, int], Mapping[str, Any]]
+
+
+def replied(question: Question, past: Past) -> Answer:
+    calls = json.loads(question.body)
+
+    def reply(call: dict[str, Any]) -> dict[str, Any]:
+        block = call["params"][1] if call["method"] == "eth_getBalance" else "latest"
+        height = HEAD if block == "latest" else int(block, 16)
+        found = past(call["method"], height)
+        if call["method"] == "eth_chainId":
+            found = {"result": "0x1"}
+        if call["method"] == "eth_getBlockByNumber":
+            number = {"latest": HEAD, "finalized": HEAD - 70}.get(call["params"][0], FIRST)
+            found = {"result": {"number": hex(number), "timestamp": "0x65f0c3a0"}}
+        return {"jsonrpc": "2.0", "id": call["id"], **found}
+
+    body = [reply(call) for call in calls] if isinstance(calls, list) else reply(calls)
+    return Answer(status=200, body=json.dumps(body).encode(), duration=Seconds(0.01))
+
+
+def probed(
+    past: Past, refused: Callable[[Question], Answer | None] = lambda _: None, **options: Scalar
+) -> tuple[Reading, Node, list[Question]]:
+    """The reading, the node with what was learned, and what it was asked about the past. What is `refused` as a whole has
+    an answer of its own."""
+    node = Node(id="n", url="http://192.0.2.1:8545", kind="evm", options=options)
+    answers: tuple[Answer, ...] = ()
+    asked: list[Question] = []
+    while questions := evm.ask(node, answers):
+        asked += [question for question in questions if question.optional]
+        answers += tuple(refused(question) or replied(question, past) for question in questions)
+    learned = {**evm.learned(node, answers), **options}
+    return evm.read(node, answers), Node(id="n", url=node.url, kind="evm", options=learned), asked
+
+
+def with_state_since(first: int, error: Mapping[str, Any], traces: Mapping[str, Any] = NO_TRACES) -> Past:
+    def reply(method: str, height: int) -> Mapping[str, Any]:
+        if method != "eth_getBalance":
+            return traces
+        return {"result": "0x0"} if height >= first else {"error": error}
+
+    return reply
+
+
+@pytest.mark.parametrize(
+    ("kept", "code", "words", "lost"),
+    [
+        (128, -32000, "missing trie node 0x1a (path ) state 0x1a is not available", 200),
+        (128, -32000, "historical state 1a is not available", 200),
+        (10_064, -32000, "state at block #1 is pruned", 11_000),
+        (100_000, -32000, "old data not available due to pruning", 110_000),
+        (128, -32002, "No state available for block 1", 200),
+        (64, -32603, "Internal error", 200),
+    ],
+)
+def test_a_pruned_node_is_known_by_its_refusals(kept: int, code: int, words: str, lost: int) -> None:
+    reading, node, asked = probed(with_state_since(HEAD - kept, {"code": code, "message": words}))
+    assert (reading.pruned, reading.first_block, reading.features) == (HEAD - lost, FIRST, ())
+    assert len(asked) == 1, "all in one batch"
+    again, _, asked = probed(with_state_since(0, {}), **node.options)
+    assert (again, asked) == (reading, []), "it is asked once"
+
+
+def test_an_archive_node_with_traces_is_known_by_its_answers() -> None:
+    reading, _, _ = probed(with_state_since(0, {}, NOT_FOUND))
+    assert (reading.pruned, reading.features) == (0, ("archive", "debug", "trace"))
+
+
+def test_a_node_that_refuses_the_batch_is_asked_one_by_one() -> None:
+    def refused(question: Question) -> Answer | None:
+        is_refused = question.optional and question.body.startswith(b"[")
+        return Answer(status=403, body=b"no traces here", duration=Seconds(0.01)) if is_refused else None
+
+    reading, _, asked = probed(with_state_since(0, {}, NOT_FOUND), refused)
+    assert (reading.pruned, reading.features, len(asked)) == (0, ("archive", "debug", "trace"), 1 + 11)
+
+
+@pytest.mark.parametrize("code", [429, -32005])
+def test_a_node_that_has_no_time_says_nothing_of_its_past(code: int) -> None:
+    busy = {"code": code, "message": "slow down"}
+    reading, _, _ = probed(with_state_since(HEAD, busy, {"error": busy}))
+    assert (reading.pruned, reading.features) == (None, None)
+
+
+def test_what_the_operator_says_is_not_asked() -> None:
+    reading, _, asked = probed(with_state_since(0, {}), archive=False, debug=True, trace=False, first_block=7)
+    assert (reading.pruned, reading.features, asked) == (HEAD - 200, ("debug",), [])
+
+
+KEPT = {"type": "window", "retentionBlocks": 90_000}
+
+
+@pytest.mark.parametrize(
+    ("state", "receipts", "pruned", "first_receipt"),
+    [
+        ({"oldestBlock": "0x0"}, {"oldestBlock": "0x0"}, 0, 0),
+        ({"oldestBlock": hex(HEAD - 64)}, {"oldestBlock": hex(HEAD - 90_000)}, HEAD - 65, HEAD - 90_000),
+        (
+            {"deleteStrategy": {**KEPT, "retentionBlocks": 64}},
+            {"deleteStrategy": KEPT},
+            HEAD - 65,
+            HEAD - 90_000,
+        ),
+        ({"disabled": False, "deleteStrategy": None}, {"disabled": True}, HEAD - 200, HEAD),
+        ({}, {"disabled": False}, HEAD - 200, None),
+    ],
+)
+def test_a_node_is_believed_that_tells_what_it_has(
+    state: dict[str, Any], receipts: dict[str, Any], pruned: int, first_receipt: int | None
+) -> None:
+    everything = {"disabled": False, "oldestBlock": "0x7"}
+    told = {
+        "state": state,
+        "blocks": everything,
+        "tx": {"oldestBlock": "0x0"},
+        "receipts": receipts,
+        "logs": receipts,
+    }
+    probed_state = with_state_since(HEAD - 128, {"code": -32000, "message": "pruned"})
+
+    def reply(method: str, height: int) -> Mapping[str, Any]:
+        return {"result": told} if method == "eth_capabilities" else probed_state(method, height)
+
+    reading, node, _ = probed(reply)
+    assert (reading.pruned, reading.first_block, reading.first_receipt) == (pruned, 7, first_receipt)
+    assert (reading.unsettled, reading.features) == (70, () if pruned else ("archive",))
+    again, _, asked = probed(reply, **node.options)
+    assert (again, asked) == (reading, [])
+
+
+def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
+    """The answer of geth 1.17.11 at block 398, moved to another height."""
+    recent = {
+        "disabled": False,
+        "oldestBlock": hex(HEAD - 127),
+        "deleteStrategy": {"type": "window", "retentionBlocks": "0x80"},
+    }
+    year = {
+        "disabled": False,
+        "oldestBlock": "0x0",
+        "deleteStrategy": {"type": "window", "retentionBlocks": "0x23dbb0"},
+    }
+    all_of_them = {"disabled": False, "oldestBlock": "0x0"}
+    told = {
+        "head": {"number": hex(HEAD), "hash": "0x37862fe5996d59db4cdcaa4472c4aadc0220dcd9d321f0ef594125da1471b438"},
+        "state": recent, "tx": year, "logs": year, "receipts": all_of_them, "blocks": all_of_them, "stateproofs": recent,
+    }  # fmt: skip
+
+    def reply(method: str, height: int) -> Mapping[str, Any]:
+        return {"result": told} if method == "eth_capabilities" else with_state_since(0, {})(method, height)
+
+    reading, _, _ = probed(reply)
+    first_receipt = max(0, HEAD - 0x23DBB0)
+    assert (reading.pruned, reading.first_block, reading.first_receipt) == (HEAD - 128, 0, first_receipt)
+
+
+def test_a_node_that_takes_no_batches_is_asked_for_its_past_one_by_one() -> None:
+    reading, _, asked = probed(with_state_since(0, {}, NOT_FOUND), batch=False)
+    assert (reading.pruned, reading.features) == (0, ("archive", "debug", "trace"))
+    assert not any(question.body.startswith(b"[") for question in asked)
+
+
+def test_young_chains_have_no_old_state_to_ask_for() -> None:
+    calls = {depth: len(evm_history._old_states(depth)) for depth in (201, 1_002, 11_002, 110_002)}
+    assert calls == {201: 1, 1_002: 3, 11_002: 4, 110_002: 5}
+
+
+@pytest.mark.parametrize(("height", "asks"), [(200, False), (201, True)])
+def test_a_chain_is_asked_for_its_past_once_it_has_one(height: int, asks: bool) -> None:
+    assert bool(evm_history._calls({}, height)) is asks
