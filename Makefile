@@ -11,10 +11,10 @@ SOURCES := scripts/build_guard.py $(wildcard src/nodegate/haproxy/guard/*.zig sr
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo test check bench dist fuzz image clean format
+.PHONY: help demo test test-extended test-all check bench dist fuzz image clean format
 
 help: ## show this list
-	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
 
 .venv/.ready-run: $(INPUTS)
 	@scripts/setup run
@@ -32,11 +32,19 @@ $(LIBRARY): $(SOURCES)
 demo: .venv/.ready-run $(LIBRARY) ## five simulated nodes behind a gateway, and what happens to them
 	@$(VENV)/nodegate demo
 
-# With PYTHONDONTWRITEBYTECODE set, each of the many processes of the tests would compile nodegate anew.
-test: .venv/.ready-dev $(LIBRARY) ## all tests
-	@PYTHONDONTWRITEBYTECODE= $(VENV)/pytest -n 4 --dist worksteal $(ARGS)
+# With PYTHONDONTWRITEBYTECODE set, each of the many processes of the tests would compile nodegate again.
+PYTEST := PYTHONDONTWRITEBYTECODE= $(VENV)/pytest -n 4 --dist worksteal
 
-check: .venv/.ready-check ## types, style, import law
+test: .venv/.ready-check $(LIBRARY) ## the quick suite: no root, no system packages
+	@$(PYTEST) --suite quick $(ARGS)
+
+test-extended: .venv/.ready-dev $(LIBRARY) ## the other tests: browsers, hosts, clouds; installs Debian packages
+	@$(PYTEST) --suite extended $(ARGS)
+
+test-all: .venv/.ready-dev $(LIBRARY) ## both suites
+	@$(PYTEST) $(ARGS)
+
+check: .venv/.ready-check ## types, style, import contracts
 	@$(VENV)/ruff format --check .
 	@$(VENV)/ruff check .
 	@$(VENV)/mypy

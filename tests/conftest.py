@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -15,6 +16,7 @@ from nodegate.haproxy.guard import library
 from support.haproxies import ON_BOTH, VERSIONS, haproxy
 from support.hostimage import CACHE
 from support.order import long_first
+from support.suites import SUITES, suite_of
 
 RECURSION_LIMIT = sys.getrecursionlimit()
 
@@ -29,6 +31,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--haproxy", choices=VERSIONS, help="the HAProxy of all tests that do not choose their own"
     )
+    parser.addoption("--suite", choices=SUITES, help="only the files of this suite; see support/suites.py")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    suite, tests = config.getoption("suite"), Path(__file__).parent
+    if suite is None or not collection_path.match("test_*.py"):
+        return None
+    return suite_of(collection_path.relative_to(tests).as_posix()) != suite or None
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

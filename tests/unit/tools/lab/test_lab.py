@@ -49,8 +49,7 @@ async def test_a_transaction_given_to_one_node_is_known_to_all(lab: Lab, connect
 
     async def confirmed() -> bool:
         return bool(
-            (await two.ask(command="getInclusionStates", transactions=found["hashes"]))[1]["states"]
-            == [True]
+            (await two.ask(command="getInclusionStates", transactions=found["hashes"]))[1]["states"] == [True]
         )
 
     await until(confirmed)

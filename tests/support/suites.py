@@ -1,0 +1,36 @@
+"""Which test files belong to `make test`, and which only to `make test-all`.
+
+The quick suite is for everybody: it needs no root, no system packages and no npm packages, and takes at most six minutes on two
+cores. Each file is in exactly one suite.
+"""
+
+from __future__ import annotations
+
+from fnmatch import fnmatch
+
+SUITES = ("quick", "extended")
+
+QUICK_SCENARIOS = (
+    "beacon", "cache", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
+    "policy_restricted", "ready", "status",
+)  # fmt: skip
+"""The scenarios of the quick suite, all with real HAProxy. Other scenarios are extended."""
+
+EXTENDED = (
+    # Consul, from Debian.
+    "contract/test_*consul*.py", "released/test_released.py", "unit/nodes/consul/*", "unit/nodes/registry/consul/*",
+    # Programs from Debian or conda-forge that check what nodegate renders.
+    "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
+    "unit/test_chart.py",
+    "guard/test_fuzz.py",  # libFuzzer
+)  # fmt: skip
+"""Patterns of the other files that are extended, relative to `tests`."""
+
+
+def suite_of(file: str) -> str:
+    """The suite of a test file, given by its path relative to `tests`."""
+    if file.startswith("scenarios/"):
+        is_quick = file.removeprefix("scenarios/test_").removesuffix(".py") in QUICK_SCENARIOS
+    else:
+        is_quick = not any(fnmatch(file, pattern) for pattern in EXTENDED)
+    return "quick" if is_quick else "extended"
