@@ -105,12 +105,12 @@ class Ironic:
     def _register(self) -> None:
         """Put the region into the catalogue: the cloud's Neutron, this Ironic, and no Nova."""
         with cloud_of(self._cloud["rc"]["admin"]) as admin:
-            admin.map_id.create_region(id=self._folder.name)
-            network = admin.map_id.find_service("neutron")
-            baremetal = admin.map_id.find_service("ironic") or admin.map_id.create_service(
+            admin.identity.create_region(id=self._folder.name)
+            network = admin.identity.find_service("neutron")
+            baremetal = admin.identity.find_service("ironic") or admin.identity.create_service(
                 name="ironic", type="baremetal"
             )
-            keystone = admin.map_id.find_service("keystone")
+            keystone = admin.identity.find_service("keystone")
             urls = [
                 (network, f"http://127.0.0.1:{self._cloud['neutron_port']}"),
                 (baremetal, f"http://127.0.0.1:{self._port}"),
@@ -118,6 +118,6 @@ class Ironic:
             ]
             for service, url in urls:
                 for interface in ("public", "internal", "admin"):
-                    admin.map_id.create_endpoint(
+                    admin.identity.create_endpoint(
                         service_id=service.id, interface=interface, url=url, region_id=self._folder.name
                     )

@@ -30,6 +30,8 @@ from typing import Any
 
 import pytest
 
+from nodegate.haproxy.guard.decision import Outcome
+from nodegate.relay.requests.dispatch import Guards
 from released import life
 from released.surface import ASKS, surface
 from support import free_port, until
@@ -58,6 +60,15 @@ def test_nothing_that_was_promised_is_gone_and_nobody_is_asked_for_more(release:
 def unpack(archive: Path, gateway: Gateway) -> None:
     with tarfile.open(archive) as files:
         files.extractall(gateway.state, filter="data")
+
+
+def test_the_relay_reads_the_compiled_policies_of_the_running_release(tmp_path: Path) -> None:
+    """During an upgrade the relay is replaced before HAProxy gets the new policies."""
+    with tarfile.open(RELEASES[-1] / "alone.tar.xz") as files:
+        files.extractall(tmp_path, filter="data")
+    guard = Guards(tmp_path / "haproxy/maps/guard.map").for_policy("iri")
+    assert guard.validate_body(b'{"command":"getNodeInfo"}').outcome is Outcome.ALLOWED
+    assert guard.validate_body(b'{"command":"getTips"}').outcome is Outcome.REFUSED
 
 
 def lost(before: Any, now: Any, place: str = "") -> list[str]:

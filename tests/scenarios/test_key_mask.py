@@ -168,5 +168,5 @@ async def test_a_password_is_masked_in_batches_over_websocket_and_in_the_cache()
             async with client.ws_connect(gateway.url) as socket:
                 await socket.send_json(failing)
                 texts.append(await socket.receive_str(timeout=PATIENCE))
-    masked = f"{MASK.decode()} {'*' * 26}=="
+    masked = f"{MASK.decode()} {'*' * 28}"
     assert [text.count(masked) for text in texts] == [1, 1, 1, 250, 1]

@@ -32,10 +32,12 @@ class Tenant:
     def __init__(self, facts: Facts) -> None:
         name = f"tenant-{uuid4().hex[:6]}"
         with cloud_of(facts["rc"]["admin"]) as admin:
-            self.project = admin.map_id.create_project(name=name, domain_id="default")
-            user = admin.map_id.create_user(name=name, password="secret", default_project_id=self.project.id)
-            admin.map_id.assign_project_role_to_user(
-                self.project.id, user.id, admin.map_id.find_role("member").id
+            self.project = admin.identity.create_project(name=name, domain_id="default")
+            user = admin.identity.create_user(
+                name=name, password="secret", default_project_id=self.project.id
+            )
+            admin.identity.assign_project_role_to_user(
+                self.project.id, user.id, admin.identity.find_role("member").id
             )
         self.facts = facts | {
             "rc": facts["rc"] | {name: facts["rc"]["demo"] | {"OS_USERNAME": name, "OS_PROJECT_NAME": name}}

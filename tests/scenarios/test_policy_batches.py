@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
-from support import until
+from nodegate.relay import server
+from support import PATIENCE, until
 from support.dataplane_support import Request, Response, http
 from support.policy_rig import BEHIND, PolicyRig
 
@@ -184,3 +186,21 @@ async def test_nodes_that_take_no_batches_get_the_calls_one_by_one() -> None:
         assert by_id(await ask(rig, call(1, number), call(2, chain))) == {1: number, 2: chain}
         asked = [json.loads(request.body) for request in served.requests]
         assert sorted(one["method"] for one in asked) == sorted([number, number, chain])
+
+
+async def test_a_relay_that_is_stopped_finishes_the_batch_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "DRAIN_TIMEOUT", PATIENCE)
+    async with PolicyRig(kind="evm") as rig:
+        served = await rig.serve(answer=node)
+        served.gate.clear()
+        batch = asyncio.create_task(ask(rig, call(1, **WRITE), call(2)))
+        await until(lambda: served.requests, what="the first part is at the node")
+        idle, writer = await asyncio.open_unix_connection(rig.driver.paths.subscriptions_socket)
+        writer.write(b"GET / HTTP/1.1\r\nHost: relay\r\n\r\n")
+        await idle.readline()
+        stopping = asyncio.create_task(rig.stop_relay())
+        await idle.read()  # a relay that stops closes its idle connections first
+        writer.close()
+        served.gate.set()
+        assert by_id(await batch) == {1: WRITE["method"], 2: "eth_blockNumber"}
+        await stopping

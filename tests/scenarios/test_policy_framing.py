@@ -12,7 +12,7 @@ from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES
 from support import PATIENCE
 from support.dataplane_support import Response, http
 from support.haproxies import VERSIONS, haproxy
-from support.policy_rig import PolicyRig, own_service, rule
+from support.policy_rig import PolicyRig, rule, running_relay
 
 pytestmark = pytest.mark.scenario
 
@@ -24,7 +24,7 @@ TRAILER = b"content-encoding: gzip\r\n"
 async def beacon(request: pytest.FixtureRequest) -> AsyncIterator[PolicyRig]:
     program = haproxy(request.param)
     settings = {"haproxy": str(program)} if program else {}
-    async with PolicyRig(kind="beacon", gateway=settings) as rig, own_service(rig.state):
+    async with PolicyRig(kind="beacon", gateway=settings) as rig, running_relay(rig.state):
         yield rig
 
 
@@ -59,7 +59,7 @@ async def test_trailers_and_chunked_bodies_over_the_limit_reach_no_node(beacon: 
 
 
 async def test_max_bytes_holds_for_a_chunked_body_that_the_guard_does_not_read() -> None:
-    async with PolicyRig("[body]\nmax_bytes = 200000\n", kind="beacon") as rig, own_service(rig.state):
+    async with PolicyRig("[body]\nmax_bytes = 200000\n", kind="beacon") as rig, running_relay(rig.state):
         node = await rig.serve()
         refused = await post_chunked(rig, b" " * 200_001)
         assert (refused.status, rule(refused), node.requests) == (413, "body-size", [])

@@ -15,7 +15,7 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from support import until
 from support.dataplane_support import WEBSOCKET, Client, Node, Request, Response, Rig, call, http, server
-from support.policy_rig import VERSION, own_service, rule
+from support.policy_rig import VERSION, rule, running_relay
 
 pytestmark = pytest.mark.scenario
 
@@ -86,7 +86,7 @@ def rpc(method: str, id_: int = 1) -> dict[str, object]:
 
 @pytest.fixture
 async def rig(tmp_path: Path) -> AsyncIterator[tuple[TwoOfEach, dict[str, Node]]]:
-    async with TwoOfEach(tmp_path) as rig, own_service(rig.state):
+    async with TwoOfEach(tmp_path) as rig, running_relay(rig.state):
         nodes = {}
         for pool, kind in KINDS.items():
             nodes[pool] = node = await rig.node(pool, _answer if kind == "evm" else None)

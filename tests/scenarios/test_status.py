@@ -31,7 +31,7 @@ async def test_two_dead_nodes_of_five_are_not_well_and_a_healed_fleet_is() -> No
         async with Gateway(nodes, toml=AFFINE) as gateway:
             await gateway.until_serving(*ids(nodes))
             said = await gateway.cli("status")
-            assert (said.code, "nodegate   ok" in said.out) == (0, True)
+            assert (said.code, said.out.split()[:2]) == (0, ["nodegate", "ok,"])
             assert await readyz(gateway) == (200, "ready")
             for node in nodes[:2]:
                 await lab.fault(node.id, "refuse")

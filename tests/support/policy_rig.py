@@ -30,8 +30,8 @@ VERSION = {"X-IOTA-API-Version": "1"}
 
 
 @asynccontextmanager
-async def own_service(state: Path) -> AsyncIterator[None]:
-    """The service beside the HAProxy of `state`, which takes batches apart."""
+async def running_relay(state: Path) -> AsyncIterator[None]:
+    """The relay for the HAProxy of `state`, in this process."""
     paths, stop = Paths(directory=state / "haproxy"), asyncio.Event()
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(paths.new_subscriptions_socket))
@@ -64,12 +64,15 @@ class PolicyRig(Rig):
         finally:
             os.sched_setaffinity(0, processors)
         if self.kind in {"evm", "rebased"}:
-            await self._service.enter_async_context(own_service(self.state))
+            await self._service.enter_async_context(running_relay(self.state))
         return self
 
     async def __aexit__(self, *details: object) -> None:
-        await self._service.aclose()
+        await self.stop_relay()
         await super().__aexit__(*details)
+
+    async def stop_relay(self) -> None:
+        await self._service.aclose()
 
     def new_driver(self) -> HaproxyDriver:
         self.driver = HaproxyDriver(self.settings, self.state)

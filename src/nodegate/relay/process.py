@@ -58,6 +58,13 @@ class RelayProcess:
         self._is_deferred = False  # for the first client
         self._child: int | None = None
 
+    async def upgrade(self) -> None:
+        """Replace a running relay of another version. This must precede HAProxy's new policies, which the old relay's guard may
+        reject. If it fails, `run` tries again and reports why."""
+        if (state := await self.state()) is not None and _is_outdated(state):
+            with suppress(Unavailable):
+                await self._start(lazily=False)
+
     async def run(self, restarted: Callable[[str], None] = lambda _: None) -> None:
         """Replace a dead or hung relay, calling `restarted` with the reason. Raises Unavailable if it cannot start."""
         async with self._session(None) as session:
@@ -65,7 +72,7 @@ class RelayProcess:
             state = None if hang else await self.state()
             if hang:
                 restarted(hang)
-            if state is None or (state["version"], state.get("module")) != (__version__, MODULE):
+            if state is None or _is_outdated(state):
                 await self._start(lazily=not hang)
             while True:
                 await asyncio.sleep(CHECK_INTERVAL)
@@ -163,6 +170,10 @@ class RelayProcess:
             self._log.replace(self._log.with_suffix(".log.1"))  # it may show why the last relay ended
         command = [sys.executable, "-m", MODULE, str(self._paths.directory)]
         return spawn_detached(command, stdin=listener.fileno(), log=self._log)
+
+
+def _is_outdated(state: Any) -> bool:
+    return (state["version"], state.get("module")) != (__version__, MODULE)
 
 
 async def _probe(session: aiohttp.ClientSession) -> None:

@@ -63,6 +63,9 @@ MAX_PARSED_BYTES = 2**20
 PING_INTERVAL = 30.0
 """Seconds. A client that misses a pong is disconnected."""
 
+DRAIN_TIMEOUT = 3.0
+"""Seconds that in-flight requests get to finish when the relay is stopped or replaced."""
+
 TAKEOVER_CHECK_INTERVAL = 0.2
 """Seconds between checks whether another relay has taken over the socket."""
 
@@ -138,8 +141,8 @@ class Server:
         """Expire unused filters, and close connections that HAProxy would now refuse. Runs until cancelled."""
         await asyncio.gather(keep_running(self._calls.expire), keep_running(self._admission.run))
 
-    async def close(self) -> None:
-        """Ask all clients to reconnect, and shut down."""
+    async def disconnect(self) -> None:
+        """End gRPC streams and WebSockets, asking their clients to reconnect."""
         self._grpc.close()
         connections = list(self._connections.values())
         for count_closed, connection in enumerate(connections, 1):
@@ -152,6 +155,10 @@ class Server:
             async with asyncio.timeout(CLOSE_TIMEOUT):
                 while self._connections:  # noqa: ASYNC110 -- any of thousands may be the last to close
                     await asyncio.sleep(0.05)
+
+    async def close(self) -> None:
+        """Shut down. Requests that are still in flight fail."""
+        await self.disconnect()
         for follower in self._followers.values():
             await follower.close()
         await self._admission.close()
@@ -283,8 +290,10 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     listening.close()
     for job in jobs:
         job.cancel()
+    await server.disconnect()
+    http.pre_shutdown()  # closes idle connections
+    await http.shutdown(DRAIN_TIMEOUT)
     await server.close()
-    await http.shutdown(1)
 
 
 async def _until_replaced(paths: Paths, stop: asyncio.Event) -> None:

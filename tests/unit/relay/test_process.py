@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import socket
+import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -52,6 +54,40 @@ async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -
             assert not alive(second)
     finally:
         await service.stop()
+        await remove_folder(paths.directory)
+
+
+OLD_RELAY = """
+import os, sys
+from aiohttp import web
+
+async def state(request):
+    return web.json_response({"version": sys.argv[3], "pid": os.getpid(), "pools": {}})
+
+app = web.Application()
+app.router.add_get("/", state)
+web.run_app(app, path=sys.argv[4])
+"""
+
+
+async def test_a_relay_under_the_old_module_name_is_replaced_and_can_be_stopped() -> None:
+    paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
+    relay = RelayProcess(paths, lambda: False)
+    arguments = ("nodegate.gateway.subscriptions", paths.directory, __version__, paths.subscriptions_socket)
+    old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD_RELAY, *arguments)
+    try:
+        assert (await until(relay.state))["pid"] == old.pid
+        await relay.upgrade()
+        state = await relay.state()
+        assert (state["module"], state["pid"] == old.pid) == ("nodegate.relay", False)
+        await relay.upgrade()
+        assert (await relay.state())["pid"] == state["pid"]
+        await relay.stop()
+        assert not alive(state["pid"])
+        await until(lambda: old.returncode is not None, what="the old relay has ended")
+    finally:
+        await relay.stop()
+        await old.wait()
         await remove_folder(paths.directory)
 
 

@@ -44,7 +44,7 @@ class Node:
     """One full node as the registry declares it.
 
     `url` is the node's API endpoint (scheme, host, port, path). `weight` uses HAProxy's scale, 0 to 256. A higher
-    `tier` serves only when lower ones have too few nodes. `maxconn` limits concurrent requests (None: no limit).
+    `tier` serves only when lower ones have too few nodes. `maxconn` limits concurrent requests (None: the pool's limit).
     `options` are specific to the kind (see `nodegate.nodes.kinds`). `version` is the compare-and-set token: the
     registry's index at the record's last change, 0 if the record is not stored. `address` pins the IP address for
     probes and traffic (None: resolve the name in `url`); it is set for third-party nodes, whose owners could later

@@ -205,7 +205,8 @@ class Method(Section):
     token: bool = False  # needs a bearer token (JWT), and goes to the node that issued it (REST)
     history: bool = False
     """On "not found", retry on the least-pruned nodes before returning the result."""
-    feature: Feature | None = None  # what a node must offer to get these requests; None: any node does
+    feature: Feature | None = None
+    """Prefer nodes that offer this. Nodes with unknown features count as offering it, and so do all if none does."""
 
     subscription: bool = False
     """Handled by the gateway itself, which manages subscriptions and filters (EVM JSON-RPC)."""

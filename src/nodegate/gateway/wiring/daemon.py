@@ -238,6 +238,7 @@ class Daemon:
         await self.reconciler.read_registry()
         if self.cluster is not None:
             await self.driver.share_aliases(self.cluster.secret)
+        await self.relay.upgrade()
         config = self.reconciler.static_config()
         timeout = 0.0 if self.settings.gateway.start_haproxy else HAPROXY_START_TIMEOUT
         deadline = asyncio.get_running_loop().time() + timeout

@@ -22,10 +22,12 @@ from nodegate.common.model import (
     Usage,
     quotas_of,
 )
+from nodegate.core.health.formats import format_heights
 from nodegate.core.views.formats import plural, span
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts, is_new, nodes_with_health
 from nodegate.monitoring.alerting.states import Signal, parts, pools, services
 from nodegate.monitoring.telemetry.events import Event, Kind
+from nodegate.nodes.kinds import adapter_of
 
 NODE_STATES: Mapping[str, str] = {
     "node-down": "down",
@@ -105,7 +107,9 @@ def _lag(state: _NodeState) -> Measured:
     lag, reading = state.verdict.lag, state.reading
     if reading is not None and reading.claimed_tip is not None and reading.height is not None:
         lag = max(reading.claimed_tip - reading.height, lag or 0)
-    return None if lag is None else (lag, f"is {lag:,} heights behind")
+    if lag is None:
+        return None
+    return lag, f"is {format_heights(lag, adapter_of(state.node.kind).criteria.unit)} behind"
 
 
 def _neighbours(state: _NodeState) -> Measured:

@@ -28,7 +28,7 @@ MAX_BACKLOG_BYTES = 2**20
 """Limit for queued notifications. A client beyond it is dropped as a slow consumer."""
 
 SEND_TIMEOUT = 60.0
-"""Seconds for which a client may read nothing while there is something to read."""
+"""Seconds for which a client's write buffer may stay full."""
 
 SLOW_CONSUMER = "notifications are not read fast enough"
 NO_MEMORY = "the memory budget for this client is exhausted"

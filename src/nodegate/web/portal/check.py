@@ -14,6 +14,7 @@ from nodegate.common.model import Failure, FailureKind, Node, Observation, PoolV
 from nodegate.common.ports import Adapter
 from nodegate.context import GatewayContext
 from nodegate.core.health import Finding, assess, criteria_of
+from nodegate.core.health.formats import format_heights
 from nodegate.core.health.rules import SYNCING, down
 from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.nodes.probe.addresses import resolve
@@ -172,7 +173,7 @@ class NodeChecker:
             return tuple(finding for finding in findings if finding.rule != SYNCING)
         lagging = any(finding.rule == "lag" and finding.severity is Status.DOWN for finding in findings)
         if behind > allowed and not lagging:
-            findings += (down("lag", f"{behind:,} behind the height of the other nodes in this fleet"),)
+            findings += (down("lag", f"{format_heights(behind, criteria.unit)} behind the other nodes"),)
         return findings
 
 

@@ -252,7 +252,7 @@ async def test_nodes_that_come_and_go_never_reload_and_a_reload_decides_anew_who
         return [one.why for one in bed.control.snapshot.plan.changes if one.kind is ChangeKind.RELOAD]
 
     await bed.registry.put_all([node(f"n{number}") for number in range(MAX_NODES_WITH_LANES)])
-    shape = bed.data.shape()
+    shape = bed.data.static_config()
     bed.data.routing = Routing(config_hash=shape.config_hash, maps=shape.maps)
     await bed.registry.put(node("one-more"))
     assert not await reloads()

@@ -122,7 +122,7 @@ async def test_hundreds_of_services_at_once_are_all_seen(agent: ConsulAgent, wat
 async def test_services_that_go_one_after_the_other_are_all_kept_with_their_checks_by_every_gateway(
     agent: ConsulAgent, watch: CatalogWatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("GROUP_WINDOW", "LONGEST"):  # a busy machine may take longer from one to the next
+    for name in ("GROUP_WINDOW", "MAX_GROUP_WAIT"):  # a busy machine may take longer from one to the next
         monkeypatch.setattr(damper, name, Seconds(PATIENCE))
     count = 30
     for number in range(count):
