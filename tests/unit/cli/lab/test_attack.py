@@ -48,9 +48,7 @@ def test_what_got_through_and_who_was_harmed_is_told_together() -> None:
 
 
 def test_harm_of_an_earlier_attack_is_not_blamed_on_this_one() -> None:
-    text = text_of(
-        AttackCounters(sent=1, by_status={403: 1}), during=HARMED, already=frozenset({"reads"})
-    )
+    text = text_of(AttackCounters(sent=1, by_status={403: 1}), during=HARMED, already=frozenset({"reads"}))
     assert text == "inconclusive: reads had not recovered from the previous attack"
 
 
