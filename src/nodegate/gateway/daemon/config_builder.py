@@ -19,7 +19,7 @@ from nodegate.nodes.kinds.policies import idempotent_methods
 from nodegate.nodes.registry.records.pools import upstream_paths
 
 
-class StaticConfigBuilder:
+class DesiredConfigBuilder:
     """Keeps each pool's part of the static config stable for as long as possible."""
 
     def __init__(self, settings: Settings, driver: HaproxyDriver, policies: Policies) -> None:

@@ -35,7 +35,7 @@ from nodegate.core.planner.sharing import assign_route_pools
 from nodegate.core.planner.steps import assign_roles, plan_changes
 from nodegate.core.planner.tiers import Overflow, update_overflow
 from nodegate.gateway.daemon.chains import ChainMemory
-from nodegate.gateway.daemon.config_builder import StaticConfigBuilder
+from nodegate.gateway.daemon.config_builder import DesiredConfigBuilder
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.pools import (
     criteria_of_pools,
@@ -98,7 +98,7 @@ class Reconciler:
         self._restored_statuses: dict[str, tuple[Status, Instant]] = {}
         self._kinds: dict[str, str] = {}
         self._pool_kinds: dict[str, str] = {}
-        self._config_builder = StaticConfigBuilder(self._settings, self.driver, self.policies)
+        self._config_builder = DesiredConfigBuilder(self._settings, self.driver, self.policies)
         self._crowding: dict[str, Overflow] = {}
         self._started_at = self._probing_since = self._clock.now()
         self.prober = Prober(

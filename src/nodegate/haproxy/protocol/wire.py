@@ -138,10 +138,10 @@ def map_lines(entries: Mapping[str, str]) -> tuple[str, ...]:
 
 def set_heights(pool: str, heights: Heights) -> str:
     """Send a pool's heights to the guard. The head must be known."""
-    return f"nodegate heights {command_word(pool)} {format_heights(heights)}"
+    return f"nodegate heights {command_word(pool)} {encode_heights(heights)}"
 
 
-def format_heights(heights: Heights) -> str:
+def encode_heights(heights: Heights) -> str:
     """`HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL`; the pairs are the history of state, blocks and receipts."""
     final = -1 if heights.final is None else heights.final
     return "|".join(map(str, (heights.head, *heights.state, *heights.blocks, *heights.receipts, final)))

@@ -21,7 +21,7 @@ SOCKET_BUFFER_BYTES = 16_384
 
 MAX_FRAME_HEADER_BYTES = 14
 
-MAX_PARSED_BYTES = 2**20
+MAX_READ_AHEAD_BYTES = 2**20
 """More than aiohttp reads ahead of the message that is being handled."""
 
 MAX_BACKLOG_BYTES = 2**20
@@ -92,7 +92,7 @@ class Channel(asyncio.Protocol):
 
     def handled(self, size: int) -> None:
         """A message of `size` bytes has left aiohttp's buffers. The sizes of its frames' headers are not known, hence the limits."""
-        self._unhandled = min(max(0, self._unhandled - size - MAX_FRAME_HEADER_BYTES), MAX_PARSED_BYTES)
+        self._unhandled = min(max(0, self._unhandled - size - MAX_FRAME_HEADER_BYTES), MAX_READ_AHEAD_BYTES)
         self._reserve_inbound()
 
     def _reserve_inbound(self) -> bool:

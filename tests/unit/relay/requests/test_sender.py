@@ -7,7 +7,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.config.relay.headers import CLIENT, CLIENT_KEY, CONNECTION, HEIGHTS, ID, ROUTE
-from nodegate.haproxy.protocol.wire import format_heights
+from nodegate.haproxy.protocol.wire import encode_heights
 from nodegate.relay.requests.sender import call_headers, heights_of
 
 
@@ -36,7 +36,7 @@ def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection(
     ],
 )
 def test_heights_are_read_as_haproxy_was_told(heights: Heights) -> None:
-    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: format_heights(heights)})) == heights
+    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: encode_heights(heights)})) == heights
 
 
 def test_the_guard_says_when_it_knows_no_height() -> None:
