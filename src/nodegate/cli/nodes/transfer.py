@@ -191,7 +191,7 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
 
         text = with_kinds_in(text, name)
     found = read_list(text, name, form=form, kind=kind, pool=pool)
-    left = [f"left out, as a node has no such field: {', '.join(found.ignored)}"] if found.ignored else []
+    left = [f"left out, as no field of a node fits: {', '.join(found.ignored)}"] if found.ignored else []
     if found.unusable:
         left.append(f"left out, as they are not complete http or https URLs: {', '.join(found.unusable)}")
     return found.nodes, left, found.document

@@ -97,6 +97,11 @@ def checked_key(text: str) -> str:
     return text
 
 
+def is_secret_header(name: str, value: str) -> bool:
+    words = value.split()
+    return bool(words and _SENSITIVE_NAME.search(name)) or any(map(looks_secret, words))
+
+
 def checked_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """Validate a node's headers, which must use `{key}` for secrets. Errors never quote a value."""
     for name, value in headers.items():
@@ -104,7 +109,7 @@ def checked_headers(headers: Mapping[str, str]) -> dict[str, str]:
             raise ValueError(f"{name[:80]!r} is not a header that can be set per node")
         if _VALUE.fullmatch(value) is None:
             raise ValueError(f"the value of {name} must be plain text, with single spaces at most")
-        if KEY not in value and (_SENSITIVE_NAME.search(name) or any(map(looks_secret, value.split()))):
+        if KEY not in value and is_secret_header(name, value):
             raise ValueError(f"write {KEY} in place of the secret in {name}, and say in `key` where that is")
     return dict(headers)
 

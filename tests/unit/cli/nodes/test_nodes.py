@@ -532,7 +532,7 @@ def test_a_dry_run_says_what_would_come_and_what_is_left_out(
         ["eu-1", "http://192.0.2.1:14265", "main", "iri", "updated", "weight"],
         ["eu-2", "http://192.0.2.2:14265", "main", "iri", "added", "-"],
     ]
-    assert done.err == "left out, as a node has no such field: Stadt\n1 added, 1 updated\n"
+    assert done.err == "left out, as no field of a node fits: Stadt\n1 added, 1 updated\n"
     shown = json.loads(command("nodes", "import", str(file), "--kind", "iri", "--dry-run", "--json").out)
     assert [row["outcome"] for row in shown["nodes"]] == ["differs", "added"]
     assert daemon.registry.nodes["eu-1"].weight == 5

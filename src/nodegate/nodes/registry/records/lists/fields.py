@@ -14,6 +14,9 @@ from nodegate.common.settings import NAME, ProviderSettings, provider_value
 from nodegate.common.settings.nodes import KEY
 from nodegate.nodes.registry.records.node import NodeDocument
 
+BACKUP_TIER = 2
+"""The tier for servers marked as a backup or fallback."""
+
 _APIS = ("uri", "node", "node_url", "endpoint", "api", "api_url", "rpc", "rpc_url", "service")
 _ALIASES: Mapping[str, Sequence[str]] = {
     "url": (*_APIS, "address", "host"),
@@ -34,8 +37,8 @@ def fields_of(
     """Map an entry to NodeDocument's fields, without validation; also return the names that have no field."""
     if isinstance(entry, str):
         return {"url": url_of(entry.strip())}, ()
-    labels = {_normalise_name(name): str(name) for name in entry}
-    values = ((_normalise_name(name), _value(_normalise_name(name), value)) for name, value in entry.items())
+    labels = {normalise_name(name): str(name) for name in entry}
+    values = ((normalise_name(name), _value(normalise_name(name), value)) for name, value in entry.items())
     given = {name: value for name, value in values if value not in (None, "")}
     if "reasons" in given:  # a row of `nodes list --json`, where the address is the one that was seen last
         given["address"] = given.pop("pinned_address", "")
@@ -52,7 +55,8 @@ def fields_of(
     secure = any(_is_true(given.pop(name, "")) for name in ("ssl", "tls", "scheme", "protocol"))
     if isinstance(url := fields.get("url"), str):
         fields["url"] = url_of(url, secure=secure)
-    if _is_true(given.pop("disabled", "")):
+    disabled, enabled = given.pop("disabled", False), given.pop("enabled", True)
+    if disabled is True or enabled is False:
         fields["intent"] = Intent.DRAIN.value
     return fields, tuple(labels[name] for name, value in given.items() if value != "")
 
@@ -63,13 +67,13 @@ def split_by_url(entry: Mapping[str, object] | str) -> tuple[list[Mapping[str, o
         return [entry], []
     urls, names = ("url", *_ALIASES["url"]), ("id", *_ALIASES["id"])
     name = next(
-        (name for name, value in entry.items() if _normalise_name(name) in urls and _is_list(value)), None
+        (name for name, value in entry.items() if normalise_name(name) in urls and _is_list(value)), None
     )
     if name is None:
         return [entry], []
     # The name is the chain's, and nodes cannot share one.
     common = {
-        f"{other} of the chain" if _normalise_name(other) in names else other: value
+        f"{other} of the chain" if normalise_name(other) in names else other: value
         for other, value in entry.items()
         if other != name
     }
@@ -111,7 +115,7 @@ def _fields_for(given: Mapping[str, object]) -> Iterable[str]:
     return (field for field in NodeDocument.model_fields if field != "key" or has_key)
 
 
-def _normalise_name(name: object) -> str:
+def normalise_name(name: object) -> str:
     """`Max. Conns` → `max_conns`; YAML may have numbers for names."""
     return re.sub(r"[\W_]+", "_", str(name)).strip("_").lower()
 
@@ -166,7 +170,7 @@ def _is_valid(name: str, value: object) -> bool:
 
 
 def _is_true(value: object) -> bool:
-    return str(value).lower() in {"true", "yes", "on", "1", "https"}
+    return str(value).lower() in {"true", "https"}
 
 
 class Entry(NamedTuple):
@@ -177,7 +181,10 @@ class Entry(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """The entries in order; `ignored` names what else the input contains."""
+    """The entries in order; `ignored` names what else the input contains, `unusable` the entries without an HTTP URL,
+    and `kind` is the default that the format implies."""
 
     entries: Sequence[Entry]
     ignored: Iterable[str] = ()
+    unusable: Iterable[str] = ()
+    kind: str | None = None

@@ -14,10 +14,11 @@ from typing import Any
 import yaml
 
 from nodegate.common.addresses import bracketed
-from nodegate.common.documents.lines import explain_json_error, field_spans, skip_separators, spans
+from nodegate.common.documents.lines import KeyPath, explain_json_error, field_spans, skip_separators, spans
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Intent
-from nodegate.nodes.registry.records.lists.fields import Entry, Listing, fields_of, url_of
+from nodegate.nodes.registry.records.lists.fields import BACKUP_TIER, Entry, Listing, fields_of, url_of
+from nodegate.nodes.registry.records.lists.gateways import read_upstreams
 from nodegate.nodes.registry.records.strictjson import strict_json
 
 try:
@@ -71,10 +72,22 @@ def read_yaml(text: str, file: str) -> Listing:
         ) from error
 
     def lines(name: str | None) -> list[int]:
-        found = root if name is None else next(value for key, value in root.value if key.value == name)
-        return [item.start_mark.line + 1 for item in found.value]
+        return [item.start_mark.line + 1 for item in _node_at(root, () if name is None else (name,)).value]
 
+    if isinstance(data, dict) and not any(name in data for name in _LIST_KEYS):
+        upstreams = read_upstreams(data, lambda path: _node_at(root, path).start_mark.line + 1)
+        if upstreams is not None:
+            return upstreams
     return _listing(data, file, lines)
+
+
+def _node_at(node: yaml.Node, path: KeyPath) -> yaml.Node:
+    for step in path:
+        if isinstance(node, yaml.SequenceNode):
+            node = node.value[step]
+        else:
+            node = next((value for key, value in node.value if key.value == step), node)
+    return node
 
 
 def _count_values(node: yaml.Node, known: dict[int, int]) -> int:
@@ -201,9 +214,6 @@ def _rows(lines: list[str], delimiter: str, file: str) -> Iterator[tuple[int, li
 
 _NGINX = re.compile(r"\bserver\s+([^;{}\n]+);")
 _HAPROXY = re.compile(r"\s*(default-server|server|backend|listen|frontend|defaults|peers|ring)\s")
-
-BACKUP_TIER = 2
-"""The tier for servers marked `backup`."""
 
 
 def has_servers(text: str) -> bool:

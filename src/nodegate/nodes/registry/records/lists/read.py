@@ -13,7 +13,9 @@ from nodegate.common.documents import Document, KeyPath, parse, validate
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Node
 from nodegate.nodes.kinds import adapters
+from nodegate.nodes.registry.records.lists.cells import parse_cells
 from nodegate.nodes.registry.records.lists.fields import Entry, Listing, fields_of, split_by_url, url_of
+from nodegate.nodes.registry.records.lists.gateways import read_upstreams
 from nodegate.nodes.registry.records.lists.parsers import (
     has_header,
     has_servers,
@@ -41,9 +43,17 @@ def form_of(text: str, name: str) -> Form:
     if known is not None:
         return known
     candidates: tuple[tuple[Form, bool], ...] = (
-        ("toml", re.search(r"^\s*\[\[\s*nodes\s*\]\]", text, re.MULTILINE) is not None),
+        ("toml", re.search(r"^\s*\[(?:\[\s*nodes\s*\]\]|backends[.\]])", text, re.MULTILINE) is not None),
         ("json", text.lstrip().startswith(("[", "{"))),
-        ("yaml", re.search(r"^(?:nodes\s*:|- )", text, re.MULTILINE) is not None),
+        (
+            "yaml",
+            re.search(
+                r"^(?:(?:nodes|projects|cluster|upstreams|upstream-config|endpoints)\s*:|- )",
+                text,
+                re.MULTILINE,
+            )
+            is not None,
+        ),
         ("servers", has_servers(text)),
         ("csv", has_header(text)),
     )
@@ -113,7 +123,10 @@ def read_list(
     defaults. Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, duplicate ids."""
     form = form or form_of(text, file)
     defaults = {name: value for name, value in (("kind", kind), ("pool", pool)) if value is not None}
-    found = _read_toml(text, file, defaults) if form == "toml" else _read_other(text, file, form, defaults)
+    if form == "toml":
+        found = _read_toml(text, file, defaults)
+    else:
+        found = _validated(READERS[form](text, file), file, defaults)
     nodes = [node.node() for node in found.nodes]
     faults = _duplicates(nodes, found.document)
     for number, node in enumerate(nodes):
@@ -127,6 +140,8 @@ def _read_toml(text: str, file: str, defaults: Mapping[str, str]) -> NodeList:
     """Parse `[[nodes]]` as in nodegate.toml: an omitted field counts as explicitly set to its default."""
     document = parse(text, file=file)
     entries = document.data.get("nodes")
+    if entries is None and (upstreams := read_upstreams(document.data, document.line_of)) is not None:
+        return _validated(upstreams, file, defaults)
     if isinstance(entries, list):
         given = [{**defaults, **entry} if isinstance(entry, dict) else entry for entry in entries]
         document = replace(document, data={**document.data, "nodes": given})
@@ -139,20 +154,29 @@ def _with_all_fields_set(node: NodeDocument) -> NodeDocument:
     return node.model_copy(update=value)
 
 
-def _read_other(text: str, file: str, form: Form, defaults: Mapping[str, str]) -> NodeList:
-    listing = READERS[form](text, file)
+def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> NodeList:
+    if listing.kind is not None:
+        defaults = {"kind": listing.kind, **defaults}
+    faults: list[Fault] = []
     entries: list[dict[str, Any]] = []
     lines: dict[KeyPath, int] = {}
     ignored = dict.fromkeys(listing.ignored)
-    unusable: list[str] = []
+    unusable = list(listing.unusable)
     for entry in listing.entries:
         nodes, others = split_by_url(entry.value)
         unusable += others
         for node in nodes:
-            value, more = fields_of(node, adapters())
+            cells, errors = (node, {}) if isinstance(node, str) else parse_cells(node)
+            faults += [
+                Fault(file=file, line=entry.line, key=f"nodes[{len(entries)}].{name}", message=message)
+                for name, message in errors.items()
+            ]
+            value, more = fields_of(cells, adapters())
             ignored |= dict.fromkeys(more)
             lines["nodes", len(entries)] = entry.line
             entries.append({**defaults, **value})
+    if faults:
+        raise BadDocument(faults)
     document = Document(file=file, data={"nodes": entries}, lines=lines)
     if len(entries) > 1 and not any("kind" in entry for entry in entries):
         message = "no node in the list has a kind: set it for all, such as --kind iri"

@@ -1,0 +1,106 @@
+"""Parses booleans and numbers as spreadsheets write them, in any locale. An ambiguous value is an error."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from decimal import Decimal
+
+from nodegate.nodes.registry.records.lists.fields import normalise_name
+
+_MARKS = frozenset("x✓✔☑✅")
+_WORDS = (
+    "true/false t/f yes/no y/n on/off 1/0 1.0/0.0 +/- wahr/falsch ja/nein vrai/faux oui/non verdadero/falso sí/no "
+    "verdadeiro/falso sim/não vero/falso waar/onwaar ja/nee истина/ложь"
+)
+_TRUE = _MARKS | {pair.partition("/")[0] for pair in _WORDS.split()}
+_FALSE = {pair.partition("/")[2] for pair in _WORDS.split()}
+
+_BOOLEANS = frozenset({"disabled", "enabled", "tls_verify", "ssl", "tls"})
+_COUNTS = frozenset(
+    {
+        "maxconn",
+        "requests_per_second",
+        "requests_per_day",
+        "requests_per_month",
+        "max_block_range",
+        "max_batch",
+    }
+)
+
+_PRICE = re.compile(r"([^\d\s.,-]*)\s*(\d(?:[\d\s.,'\u2019]*\d)?)\s*([^\d\s.,/]*)")
+_GROUPED = r"(?:\d{{1,18}}|[1-9]\d{{0,2}}(?:[{}\s'\u2019_]\d{{3}}){{1,5}})"
+_NOTATIONS = {
+    point: re.compile(rf"({_GROUPED.format(group)})(?:[{point}](\d+))?([eE]\+?\d{{1,2}})?")
+    for point, group in (".,", ",.")
+}
+"""A number's syntax, by its decimal separator."""
+
+
+def parse_cells(entry: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
+    """Return the entry with its booleans and numbers parsed, and an error message for each invalid one, by name."""
+    cells, errors = dict(entry), {}
+    has_currency = any(normalise_name(name) == "currency" and value for name, value in entry.items())
+    for label, value in entry.items():
+        name, text = normalise_name(label), str(value).strip()
+        if not text or not isinstance(value, str | int | float):
+            continue
+        try:
+            if name in _BOOLEANS:
+                cells[label] = _boolean(text, marks=name != "enabled")
+            elif name in _COUNTS:
+                cells[label] = _count(text)
+            elif name == "price" and any(map(str.isdigit, text)):  # "free" is a comment
+                cells[label], currency = _price(text)
+                if currency and not has_currency:
+                    cells["currency"] = currency
+        except ValueError as error:
+            errors[str(label)] = str(error)
+    return cells, errors
+
+
+def _boolean(text: str, *, marks: bool) -> bool:
+    word = text.lower()
+    if word in _MARKS and not marks:
+        raise ValueError(
+            f"{text!r} is ambiguous, since nodes with an empty cell serve too: write true or false"
+        )
+    if word not in _TRUE and word not in _FALSE:
+        raise ValueError(f"write true or false, not {text[:80]!r}")
+    return word in _TRUE
+
+
+def _readings(text: str) -> dict[str, Decimal]:
+    """The values that `text` can mean, by decimal separator."""
+    found = {point: match for point, syntax in _NOTATIONS.items() if (match := syntax.fullmatch(text))}
+    return {
+        point: Decimal(re.sub(r"\D", "", match[1]) + (f".{match[2]}" if match[2] else "") + (match[3] or ""))
+        for point, match in found.items()
+    }
+
+
+def _count(text: str) -> int:
+    readings = {point: int(value) for point, value in _readings(text).items() if value == int(value)}
+    if not readings:
+        raise ValueError(f"write a whole number, not {text[:80]!r}")
+    # Programs write 100.000 for a hundred, but nobody writes a hundred requests as 100,000.
+    if len(set(readings.values())) > 1 and "." in text:
+        raise _ambiguous(text, readings)
+    return max(readings.values())
+
+
+def _price(text: str) -> tuple[str, str]:
+    """The amount, and the currency before or after it."""
+    match = _PRICE.fullmatch(text)
+    before, amount, after = match.groups() if match else ("", text, "")
+    readings = _readings(amount)
+    if not readings or (before and after):
+        raise ValueError(f"write the price of 1,000,000 calls as a number such as 12.5, not {text[:80]!r}")
+    if len(set(readings.values())) > 1 and "," in amount:
+        raise _ambiguous(text, readings)
+    return str(next(iter(readings.values()))), before or after
+
+
+def _ambiguous(text: str, readings: Mapping[str, int | Decimal]) -> ValueError:
+    low, high = (f"{Decimal(value).normalize():f}" for value in sorted(readings.values()))
+    return ValueError(f"{text!r} is ambiguous: write {low} or {high}")
