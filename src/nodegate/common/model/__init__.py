@@ -1,5 +1,6 @@
 """The data model shared by all packages. All values are immutable."""
 
+from nodegate.common.model.consensus import *  # noqa: F403
 from nodegate.common.model.health import *  # noqa: F403
 from nodegate.common.model.inventory import *  # noqa: F403
 from nodegate.common.model.probing import *  # noqa: F403

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from nodegate.common.model.consensus import Consensus
 from nodegate.common.model.inventory import Inventory, Node
 from nodegate.common.model.probing import Observation
 from nodegate.common.model.routing import Plan, Running
@@ -95,7 +96,8 @@ class PoolView:
     """A pool's consensus: the quorum `height`, when it was reached, and the number of `voters`. `stood_at` is when at
     least half of the nodes were last seen at that height. `step` is the block time (None until learned), estimated from
     `advances` samples; only a new `peak` (the maximum height, first reached at `peak_at`) counts as a sample.
-    `stall_after` is how many seconds a node may stall while the pool advances (None until known)."""
+    `stall_after` is how many seconds a node may stall while the pool advances (None until known). `consensus` is
+    the result of comparing the nodes' blocks and data."""
 
     pool: str
     height: int | None = None
@@ -108,6 +110,7 @@ class PoolView:
     advances: int = 0
     peak: int | None = None
     peak_at: Instant | None = None
+    consensus: Consensus = field(default_factory=Consensus)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
