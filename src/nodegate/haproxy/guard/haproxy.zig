@@ -5,6 +5,7 @@
 
 const std = @import("std");
 const cache_binding = @import("cache/binding.zig");
+const failover = @import("failover/binding.zig");
 const api = @import("lua.zig");
 const guard = @import("guard.zig");
 const validation = @import("validator.zig");
@@ -59,7 +60,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
-    inline for (functions ++ pools.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
+    inline for (functions ++ failover.functions ++ pools.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
     return 1;
 }
 
@@ -180,6 +181,7 @@ fn register() void {
         addConverter("lua.nodegate_" ++ @tagName(part), if (part.isNumber()) cutNumber else cut, @backingInt(part)) catch return;
     }
     cache_binding.register() catch return;
+    failover.register() catch return;
     native = true;
 }
 

@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 
 from nodegate.common.model import Heights, Retention
+from nodegate.common.model.call_stats import CallOutcome
 from nodegate.haproxy.guard.decision import BatchCall, Decision, parse_batch
 
 FILE = Path(__file__).with_name(f"libguard-{platform.machine()}.so")
@@ -79,7 +80,14 @@ def _library() -> ctypes.CDLL:
     for function in (library.guard_judge, library.guard_body, library.guard_calls):
         function.restype = ctypes.c_size_t
         function.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Request), ctypes.c_char_p, ctypes.c_size_t]
+    library.guard_classify.restype = ctypes.c_char_p
+    library.guard_classify.argtypes = [_Slice, ctypes.c_int64, _Slice]
     return library
+
+
+def classify(method: str, status: int, body: bytes) -> CallOutcome:
+    """Classify a node's JSON-RPC response as HAProxy does. Raises GuardUnavailable."""
+    return CallOutcome(_library().guard_classify(_slice(method.encode()), status, _slice(body)).decode())
 
 
 class Guard:

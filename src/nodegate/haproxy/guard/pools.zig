@@ -42,6 +42,11 @@ pub fn policyOf(pool: []const u8) ?*const guard.LoadedPolicy {
     return activePolicy(pools.getPtr(pool) orelse return null);
 }
 
+/// A pool's newest block; -1 if unknown.
+pub fn headOf(pool: []const u8) i64 {
+    return (pools.getPtr(pool) orelse return -1).readHeights().head;
+}
+
 fn activePolicy(pool: *const Pool) ?*const guard.LoadedPolicy {
     return per_thread[pool.policy] orelse initial[pool.policy];
 }

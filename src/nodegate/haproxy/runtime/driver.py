@@ -52,6 +52,7 @@ from nodegate.haproxy.runtime.exporter import Exporter
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.lifecycle import Lifecycle, read_info
 from nodegate.haproxy.runtime.logpipe import AccessLog
+from nodegate.haproxy.runtime.outcomes import OutcomeCounters
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.release import StreamReleaser
@@ -84,6 +85,7 @@ class HaproxyDriver:
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
         self.streams = StreamReleaser(self._process.runtime, settings)
+        self.outcomes = OutcomeCounters(self._process.runtime)
         self.provider_counters = ProviderCounters(self._process.runtime, self.paths.quotas)
         self._exporter = Exporter(self.paths.exporter_socket)
         self.obeys, self.release = self._exporter.obeys, self._process.listeners.release

@@ -6,14 +6,14 @@ import asyncio
 import os
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 from aiohttp import web
 
-from nodegate.haproxy.config.relay.headers import LOGGED
+from nodegate.haproxy.config.relay.headers import LOGGED, TRIED
 from nodegate.haproxy.guard.decision import Decision
-from nodegate.relay.requests.sender import attempts_for, identity_headers, is_retryable
+from nodegate.relay.requests.sender import attempts_for, avoiding, identity_headers, is_retryable
 
 CHUNK_BYTES = 65_536
 
@@ -27,6 +27,8 @@ _ORIGIN = re.compile(rb"\A[a-z][a-z0-9+.-]*://[^/?#]*/?", re.IGNORECASE)
 
 _HEAD = re.compile(rb"HTTP/1\.1 (\d+)\b.*?\r\n(?:x-nodegate-rule: ([^\r]*))?\r\n", re.IGNORECASE | re.DOTALL)
 """A response's status, and the HAProxy rule that produced it."""
+
+_TRIED = re.compile(rb"\r\n%b: ([^\r]*)" % TRIED.encode())
 
 
 class NoResponse(web.StreamResponse):
@@ -44,9 +46,10 @@ async def forward(request: web.BaseRequest, path: str, decision: Decision, body:
     assert request.transport is not None
     # aiohttp would parse the response, and lose gRPC's trailers.
     with socket.socket(fileno=os.dup(request.transport.get_extra_info("socket").fileno())) as client:
+        node: Mapping[str, str] | None = {}
         for retries_left in reversed(range(attempts_for(decision))):
-            parts = (_head(request, decision, len(body)), body)
-            if await _exchange(path, parts, client, last=not retries_left):
+            parts = (_head(request, decision, len(body), node or {}), body)
+            if (node := await _exchange(path, parts, client, last=not retries_left)) is None:
                 break
             decision = decision.without_cost()
     return NoResponse()
@@ -61,10 +64,11 @@ def target(request: web.BaseRequest) -> bytes:
     return _ORIGIN.sub(b"/", request.raw_path.encode("utf-8", "surrogateescape"))
 
 
-def _head(request: web.BaseRequest, decision: Decision, length: int) -> bytes:
+def _head(request: web.BaseRequest, decision: Decision, length: int, node: Mapping[str, str]) -> bytes:
     kept = [b"%s: %s" % each for each in client_headers(request) if each[0].lower() not in _HOP_HEADERS]
     own = {
         **identity_headers(request.headers, decision.uncached()),
+        **node,
         "content-length": length,
         "connection": "close",
     }
@@ -72,9 +76,11 @@ def _head(request: web.BaseRequest, decision: Decision, length: int) -> bytes:
     return b"\r\n".join((start, *kept, *(f"{name}: {text}".encode() for name, text in own.items()), b"", b""))
 
 
-async def _exchange(gateway: str, parts: Iterable[bytes], client: socket.socket, *, last: bool) -> bool:
-    """Send a request to the listener `gateway`, and the response to the client. Returns False instead if another node
-    should be tried, unless this is the `last` attempt."""
+async def _exchange(
+    gateway: str, parts: Iterable[bytes], client: socket.socket, *, last: bool
+) -> Mapping[str, str] | None:
+    """Send a request to the listener `gateway`, and the response to the client. If another node should be tried, returns
+    further headers for that instead, unless this is the `last` attempt."""
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_UNIX) as connection:
         connection.setblocking(False)
@@ -87,12 +93,14 @@ async def _exchange(gateway: str, parts: Iterable[bytes], client: socket.socket,
                 start += data
             head = _HEAD.match(start)
             if not last and (not start or (head and is_retryable(int(head[1]), (head[2] or b"").decode()))):
-                return False
+                return {}
+            if not last and head and (tried := _TRIED.search(start.partition(b"\r\n\r\n")[0])):
+                return avoiding(tried[1].decode())
             line, end, rest = start.partition(b"\r\n")
             await loop.sock_sendall(client, line + end + f"{LOGGED}: 1\r\n".encode() * bool(end) + rest)
             while data := await loop.sock_recv(connection, CHUNK_BYTES):
                 await loop.sock_sendall(client, data)
-            return True
+            return None
         finally:
             sending.cancel()
             with suppress(asyncio.CancelledError):

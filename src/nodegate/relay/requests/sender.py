@@ -4,6 +4,7 @@ retries requests that fit into its buffer; larger ones are retried here."""
 from __future__ import annotations
 
 import base64
+import random
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
@@ -13,7 +14,17 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model import Heights, Retention
-from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, DECISION, HEIGHTS, ID, LOGGED, ROUTE
+from nodegate.haproxy.config.relay.headers import (
+    CLIENT,
+    CONNECTION,
+    DECISION,
+    HEIGHTS,
+    ID,
+    LOGGED,
+    PICK,
+    ROUTE,
+    TRIED,
+)
 from nodegate.haproxy.guard.decision import Decision
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.responses import CHUNK_BYTES, HttpResponse, Responses, chunks_of, receive
@@ -42,6 +53,11 @@ _POOL_WIDE_RULES = frozenset({"queue", "no-node"})
 def is_retryable(status: int, rule: str) -> bool:
     """True if HAProxy, too, would retry on another node after such a response."""
     return status in {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE} and rule not in _POOL_WIDE_RULES
+
+
+def avoiding(tried: str) -> dict[str, str]:
+    """The headers that send a request to another node than those in `TRIED`, if a response had that header."""
+    return {TRIED: tried, PICK: f"{random.randrange(1000)} 0"} if tried else {}
 
 
 def heights_of(request: web.BaseRequest) -> Heights:
@@ -82,22 +98,29 @@ class Sender:
 
     @asynccontextmanager
     async def send(
-        self, body: bytes, decision: Decision | None = None, *, whole: bool = False, encoded: bool = False
+        self,
+        body: bytes,
+        decision: Decision | None = None,
+        *,
+        whole: bool = False,
+        encoded: bool = False,
+        node: Mapping[str, str] | None = None,
     ) -> AsyncIterator[HttpResponse]:
         """Send a part, with the guard's `decision` if known. Yields the response once it has begun, or is `whole`;
         if `encoded`, in an encoding that the client accepts. An idempotent part is retried if a node fails before
-        that. Raises OverBudget and aiohttp's errors."""
+        that. `node` are headers that choose the node. Raises OverBudget and aiohttp's errors."""
         for retries_left in reversed(range(attempts_for(decision))):
             async with AsyncExitStack() as stack:
                 try:
-                    raw = await stack.enter_async_context(self._post(body, decision, encoded=encoded))
+                    raw = await stack.enter_async_context(self._post(body, decision, node, encoded=encoded))
                     response = await stack.enter_async_context(receive(raw, self.reservation, whole=whole))
                 except (aiohttp.ClientError, OSError):
                     if not retries_left:
                         raise
                 else:
                     failed = is_retryable(response.status, response.headers.get("x-nodegate-rule", ""))
-                    if not retries_left or not failed or len(body) <= MAX_BUFFERED_BODY_BYTES:
+                    node = avoiding(response.headers.get(TRIED, ""))
+                    if not retries_left or not (node or (failed and len(body) > MAX_BUFFERED_BODY_BYTES)):
                         yield response
                         return
             decision = decision and decision.without_cost()
@@ -137,9 +160,9 @@ class Sender:
         return outgoing
 
     def _post(
-        self, body: bytes, decision: Decision | None, *, encoded: bool
+        self, body: bytes, decision: Decision | None, node: Mapping[str, str] | None, *, encoded: bool
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        headers = call_headers(self.request.headers, decision)
+        headers = {**call_headers(self.request.headers, decision), **(node or {})}
         if encoded and (accepted := self.request.headers.get("accept-encoding")):
             headers["accept-encoding"] = accepted
         url = f"http://calls{self.request.path_qs}"

@@ -20,7 +20,7 @@ from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import affinity_lines, has_affinity, new_block_lines
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
-from nodegate.haproxy.config.firewall import history, rules, tokens
+from nodegate.haproxy.config.firewall import failover, history, rules, tokens
 from nodegate.haproxy.config.firewall.cache import cache_store_lines
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -70,8 +70,9 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         repeatable = ()
     queue_timeout = (lane_config and lane_config.queue_timeout) or pool.queue_timeout
     sheds = policy is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
+    slow = _failover_lines(pool, traffic, repeatable, reads=policy is not None and lane == MAIN_LANE)
     lines = (
-        *_failover_lines(pool, traffic, repeatable, reads=policy is not None and lane == MAIN_LANE),
+        *failover.lane_lines(gateway, name, lane, slow),
         *cache_store_lines(gateway, name, lane, sticky=sticky),
         *_balance(gateway, name, lane, affinity=sticky),
         words("option", "allbackups"),  # by default HAProxy uses only the first node of a backup tier

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend.backends import milliseconds
-from nodegate.haproxy.config.firewall import rules
+from nodegate.haproxy.config.firewall import failover, rules
 from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -35,6 +35,8 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
     yield from registration.frontend_lines(settings)
     # The pool determines the policy, and the path that the guard sees, which is the path sent to nodes.
     yield from pool_lookup.lookup_lines(gateway, returned=returned)
+    if returned and gateway.policies:
+        yield from failover.pick_lines(gateway)
     if gateway.policies:
         # Before the first refusal, which a page of an allowed origin may read.
         yield from rules.cors_lines(gateway)

@@ -53,6 +53,12 @@ class Var(StrEnum):
     BACKLOG = "txn.backlog"  # found a queue, and are unfinished
     COMPLETED = "txn.completed"  # found a queue, and were completed recently
 
+    # `firewall.failover`.
+    TRIED = "txn.tried"  # the servers whose responses were discarded, each with its fault
+    REPLACED = "txn.replaced"  # the last of these, and the status of its response
+    PICK = "txn.pick"  # which node of its lane the relay wants
+    PINNED = "txn.pinned"  # that node's server
+
     # `firewall.history`.
     RETRY_PATH = "txn.older"  # path and query of a read that the node may have pruned
     HEADERS = "txn.headers"  # its headers

@@ -30,6 +30,15 @@ SERVER = "x-nodegate-server"
 RESPONDER = "x-nodegate-answered"
 """The id and name of the server that responded to one of the gateway's own requests."""
 
+PICK = "x-nodegate-pick"
+"""`SEED INDEX`: the call is for that node of its lane, counted from 0 in an order that depends on the seed."""
+
+TRIED = "x-nodegate-tried"
+"""The servers that have failed a request which HAProxy could not retry. With `PICK`, they are skipped."""
+
+QUORUM = "x-nodegate-quorum"
+"""How the nodes of a quorum read have disagreed, for an event."""
+
 DECISION = "x-nodegate-verdict"
 """The guard's decision on a body that HAProxy cannot buffer completely, in base64."""
 

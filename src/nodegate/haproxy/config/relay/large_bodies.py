@@ -9,6 +9,7 @@ take the same path, because HAProxy cannot split a request.
 from __future__ import annotations
 
 from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.firewall import failover
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
@@ -48,6 +49,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         # The second trip's log line has the guard's findings and the node.
         words("http-response", "set-log-level", "silent", "if", *logged),
         words("http-response", "del-header", LOGGED),
+        *failover.relay_lines(),
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
     return relay_backend(BACKEND + policy.name, gateway, headers, *lines)

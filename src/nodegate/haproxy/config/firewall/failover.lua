@@ -1,0 +1,155 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: failover on what a response contains. failover.py has the rules, and explains the mechanism.
+--
+--   ${NODEGATE_FAULT}        a sample: present if the current JSON-RPC response may be the node's fault
+--   lua.nodegate_failover    an action on such a response: retries the request on another node
+--   lua.nodegate_elsewhere   the same for any response, without blaming its node
+--   lua.nodegate_settle      an action on the last response after either: confirms the faults, or restores its status
+--   lua.nodegate_pick        an action on a request from the relay: chooses its node
+--   lua.nodegate_report      an action on a response from the relay: records a quorum read's disagreement
+--   nodegate outcomes        a command on the runtime socket: the counts since it was last used
+
+guard.setenv("NODEGATE_FAULT", native and "var(txn.line),nodegate_fault" or "status")
+
+local retry_elsewhere, hash_key_for -- for the parts that follow
+
+do
+  local RETRIED_STATUS = 502 -- in every lane's `retry-on`
+  -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
+  local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6 }
+  local BODY_POLLS, BODY_POLL_MS = 20, 5
+  local SERVER_LIST_SECONDS = 1
+
+  -- txn.tried has a word `SERVER=FAULT` for each node that has failed.
+  local function tried_by(txn)
+    local faults, count = {}, 0
+    for server, fault in string.gmatch(txn:get_var("txn.tried") or "", "([^ =]+)=(%a+)") do
+      faults[server], count = fault, count + 1
+    end
+    return faults, count
+  end
+
+  -- A backend's servers that take requests, by name. Cached, because reading a server's state is slow.
+  local lists = {}
+  local function servers_of(backend)
+    local now, list = core.now().sec, lists[backend]
+    if list and now - list.at < SERVER_LIST_SECONDS then return list end
+    list = { at = now }
+    for name, server in pairs(core.backends[backend].servers) do
+      local state = server:get_stats()
+      if state and state.weight > 0 and (string.find(state.status, "^UP") or state.status == "no check") then
+        list[#list + 1] = { name = name, id = state.sid, weight = state.weight, is_backup = state.bck > 0 }
+      end
+    end
+    table.sort(list, function(a, b) return a.name < b.name end)
+    lists[backend] = list
+    return list
+  end
+
+  -- These servers, best first: primaries, then deprioritised nodes (weight 1), then backups. `seed` rotates each group.
+  local function ranked(servers, seed, accepts)
+    local groups, all = { {}, {}, {} }, {}
+    for _, server in ipairs(servers) do
+      if accepts(server) then table.insert(groups[server.is_backup and 3 or server.weight == 1 and 2 or 1], server) end
+    end
+    for _, group in ipairs(groups) do
+      for index = 1, #group do all[#all + 1] = group[(seed + index) % #group + 1] end
+    end
+    return all
+  end
+
+  -- A value for txn.home that HAProxy hashes to the server with this id. A retry ignores `use-server`, but hashes again.
+  -- A server's first point on the ring is that of the key whose SDBM hash is 4096 times its id.
+  local hash_keys = {}
+  function hash_key_for(id)
+    local FACTOR, MASK, number = 65599, 0xffffffff, 0
+    local square = FACTOR * FACTOR & MASK
+    while not hash_keys[id] do -- a few hundred rounds, until three more bytes can make up the difference
+      number = number + 1
+      local prefix, hash = tostring(number), 0
+      for index = 1, #prefix do hash = hash * FACTOR + string.byte(prefix, index) & MASK end
+      local rest = id * 4096 - hash * square * FACTOR & MASK
+      local high, middle, low = rest // square, rest % square // FACTOR, rest % square % FACTOR
+      if math.min(high, middle, low) > 0 and math.max(high, low) < 256 then hash_keys[id] = prefix .. string.char(high, middle, low) end
+    end
+    return hash_keys[id]
+  end
+
+  -- From a `tcp-res` action: retry the request on a node of its lane that has not had it and that `accepts(name)`, if
+  -- there is one. `fault` is a key of MAX_NODES.
+  function retry_elsewhere(txn, fault, accepts)
+    local f = txn.f
+    local backend, current = f:be_name(), f:srv_name()
+    local tried, count = tried_by(txn)
+    if not guard.cut(txn:get_var("txn.line") or "", "repeatable") then return end
+    if count + 1 >= math.min(MAX_NODES[fault], f:nbsrv(backend)) then return end
+    if count > 0 or accepts then -- otherwise HAProxy's own choice will do: it avoids the previous node
+      local others = ranked(servers_of(backend), f:rand(1000), function(server)
+        return server.name ~= current and not tried[server.name] and (not accepts or accepts(server.name))
+      end)
+      if #others == 0 then return end
+      txn:set_var("txn.home", hash_key_for(others[1].id))
+    end
+    txn:set_var("txn.tried", (txn:get_var("txn.tried") or "") .. " " .. current .. "=" .. fault)
+    txn:set_var("txn.replaced", current .. " " .. f:status())
+    txn.http:res_set_status(RETRIED_STATUS)
+  end
+
+  local function classify(txn)
+    local f = txn.f
+    return guard.classify(txn:get_var("txn.line") or "", f:be_name(), f:status(), f:res_body() or "")
+  end
+
+  core.register_action("nodegate_failover", { "tcp-res" }, function(txn)
+    local outcome, method, needs_more = classify(txn)
+    if not outcome then return end
+    if not native then -- do the converter's work
+      for _ = 1, BODY_POLLS do
+        local length = txn.f:res_body_len() or 0
+        if not needs_more or (length > 0 and length >= txn.f:res_body_size()) then break end
+        core.msleep(BODY_POLL_MS)
+        outcome, method, needs_more = classify(txn)
+      end
+      guard.count(txn.f:be_name(), txn.f:srv_name(), outcome, method)
+    end
+    -- A node that lacks the last block of a range would leave out its logs.
+    local needs_block = method == "eth_getLogs" and txn:get_var("txn.ahead") and guard.cut(txn:get_var("txn.line"), "newest")
+    if MAX_NODES[outcome] and not needs_block then retry_elsewhere(txn, outcome) end
+  end)
+
+  core.register_action("nodegate_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
+
+  core.register_action("nodegate_settle", { "http-res" }, function(txn)
+    local f = txn.f
+    local replaced, status = string.match(txn:get_var("txn.replaced") or "", "^(.+) (%d+)$")
+    if replaced == f:srv_name() and f:status() == RETRIED_STATUS then -- no retry was left, or the request was not buffered
+      txn.http:res_set_status(tonumber(status))
+      if f:fe_name() == "calls" then txn.http:res_set_header("x-nodegate-tried", txn:get_var("txn.tried")) end
+      return
+    end
+    local outcome, method, needs_more = classify(txn)
+    if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
+    for server, fault in pairs((tried_by(txn))) do
+      if fault ~= "elsewhere" then guard.count(f:be_name(), server, "confirmed-" .. fault, method) end
+    end
+  end)
+
+  -- txn.pick is `SEED INDEX`. Sets txn.pinned, unless the lane has too few nodes that are not in txn.tried.
+  core.register_action("nodegate_pick", { "http-req" }, function(txn)
+    local seed, index = string.match(txn:get_var("txn.pick"), "^(%d+) (%d+)$")
+    local main, tried = "pool_" .. txn:get_var("txn.pool"), tried_by(txn)
+    local lane = main .. ":" .. (guard.cut(txn:get_var("txn.line"), "lane") or "")
+    local servers = servers_of(core.backends[lane] and lane or main)
+    local server = ranked(servers, tonumber(seed), function(each) return not tried[each.name] end)[tonumber(index) + 1]
+    if server then txn:set_var("txn.pinned", server.name) end
+  end)
+
+  core.register_action("nodegate_report", { "http-res" }, function(txn)
+    guard.count("pool_" .. txn:get_var("txn.pool"), "-", "quorum", txn.f:res_fhdr("x-nodegate-quorum"))
+  end)
+
+  core.register_cli({ "nodegate", "outcomes" }, "nodegate outcomes: take the counts of calls by server, outcome and method", function(applet)
+    applet:send(guard.take_counts())
+  end)
+end

@@ -1,0 +1,93 @@
+"""Failover on what a response contains, such as a JSON-RPC error that is the node's fault.
+
+HAProxy retries only on a response's status, and drops its copy of the request once it has seen that. But `tcp-response`
+rules run earlier and can wait for the body. There `failover.lua` replaces the status with one that HAProxy retries on.
+So the next node's response streams at any size, and no `http-response` rule, the cache included, sees the discarded one.
+See docs/decisions/0030-failover.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
+from nodegate.haproxy.config.backend.error_responses import Style
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
+from nodegate.haproxy.config.language.syntax import Expanded, Words, words
+from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.config.relay.headers import PICK, QUORUM, RESPONDER, TRIED
+
+FAULT = Expanded("${NODEGATE_FAULT-status}")
+"""The sample that is present if the response may be the node's fault. `syntax.GUARD` explains the form."""
+
+INSPECT_DELAY = "1h"
+"""How long a response is awaited for inspection. The lane's own timeouts expire much earlier."""
+
+NO_SUCH_NODE = 404
+"""The status for a request with `PICK` whose lane has too few nodes. The response has that header too."""
+
+
+def elsewhere(*condition: str) -> Words:
+    """A rule that retries an idempotent request on the lane's other nodes while `condition` holds for the response."""
+    return words("tcp-response", "content", "lua.nodegate_elsewhere", "if", *condition)
+
+
+def lane_lines(
+    gateway: GatewaySpec, pool: str, lane: str, slow: Sequence[Words], more: Sequence[Words] = ()
+) -> tuple[Words, ...]:
+    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules."""
+    policy = gateway.guarded.of(pool)
+    is_json_rpc = policy is not None and policy.style is Style.JSON_RPC
+    if not (is_json_rpc or more) or lane in {HISTORY_LANE, UPGRADE_LANE}:
+        return tuple(slow)
+    inspect = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond(FAULT, "-m", "found"))
+    return (
+        *([inspect] if is_json_rpc else []),
+        *more,
+        *_with_delay(slow),
+        *([_readable_encodings()] if is_json_rpc else []),
+        words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),
+        words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED)),
+    )
+
+
+def _readable_encodings() -> Words:
+    """Keep nodes from compressing in a format that the guard cannot inflate."""
+    offered = cond("req.hdr(accept-encoding)", "-i", "-m", "beg", "br", "zstd")
+    return words(
+        "http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd).*", "identity", "if", *offered
+    )
+
+
+def _with_delay(slow: Sequence[Words]) -> tuple[Words, ...]:
+    """`slow`, with an `inspect-delay` wherever it has none: HAProxy warns about a second one."""
+    delay = words("tcp-response", "inspect-delay", INSPECT_DELAY)
+    if not slow:
+        return (delay,)
+    return (*slow[:-1], words(".else"), delay, slow[-1]) if slow[-1] == (".endif",) else tuple(slow)
+
+
+def header_lines() -> tuple[Words, ...]:
+    """For requests that return from the relay: read the headers that choose a node, before they are removed."""
+    return (set_var(Var.PICK, f"req.hdr({PICK})"), set_var(Var.TRIED, f"req.fhdr({TRIED})"))
+
+
+def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Choose the node for such a request, once its pool is known, and name the node that has responded."""
+    picks = if_found(Var.PICK)
+    return (
+        words("http-request", "lua.nodegate_pick", "if", *picks),
+        words("http-request", "return", "status", NO_SUCH_NODE, "hdr", PICK, "none",
+              "if", *picks, *unless_found(Var.PINNED), *unless_found(Var.TRIED)),
+        words("http-response", "del-header", QUORUM),  # a node's
+        words("http-response", "set-header", RESPONDER, f"%[{gateway.node}]", "if", *picks),
+    )  # fmt: skip
+
+
+def relay_lines() -> tuple[Words, ...]:
+    """For the relay's responses: record a quorum read's disagreement, and remove internal headers."""
+    return (
+        words("http-response", "lua.nodegate_report", "if", *cond(f"res.fhdr({QUORUM})", "-m", "found")),
+        *(words("http-response", "del-header", name) for name in (QUORUM, TRIED, RESPONDER)),
+    )

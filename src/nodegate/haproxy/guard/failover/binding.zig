@@ -1,0 +1,156 @@
+//! The failover's HAProxy binding: classifies each JSON-RPC response, and counts outcomes until the daemon collects them.
+
+const std = @import("std");
+const api = @import("../lua.zig");
+const classify = @import("classify.zig");
+const decisions = @import("../decision.zig");
+const guard = @import("../guard.zig");
+const haproxy = @import("../haproxy.zig");
+const pools = @import("../pools.zig");
+const Lua = api.Lua;
+const Sample = haproxy.Sample;
+const toString = api.toString;
+
+// ---- Classification
+
+const Response = struct {
+    decision: []const u8 = "",
+    backend: []const u8 = "",
+    method: []const u8,
+    status: i64,
+    body: []const u8,
+    reading: classify.Reading = .{ .outcome = .ok },
+
+    /// A response that causes a panic is passed on as it is.
+    fn read(self: *Response) classify.Reading {
+        _ = guard.protected(run, self);
+        return self.reading;
+    }
+
+    fn run(context: *anyopaque) callconv(.c) void {
+        const self: *Response = @ptrCast(@alignCast(context));
+        self.reading = classify.read(self.status, self.body);
+        if (self.reading.is_null) self.reading.outcome = classify.ofNull(self.method, self.mayBeUnknown());
+    }
+
+    fn mayBeUnknown(self: *const Response) bool {
+        const newest = decisions.newestOf(self.decision);
+        return newest > 0 and newest > pools.headOf(std.mem.sliceTo(self.backend["pool_".len..], ':'));
+    }
+};
+
+/// The name under which a request is counted; empty for the gateway's own calls, which are not inspected.
+fn methodOf(decision: []const u8) []const u8 {
+    const policy_and_method = decisions.extract(decision, .key);
+    const slash = std.mem.findScalar(u8, policy_and_method, '/') orelse return "";
+    if (slash == 0) return "";
+    return if (std.mem.eql(u8, decisions.extract(decision, .count), "0001")) policy_and_method[slash + 1 ..] else "batch";
+}
+
+/// C API: the name of a response's outcome. A null result is judged as for a block that exists.
+export fn guard_classify(method: guard.String, status: i64, body: guard.String) [*:0]const u8 {
+    var response: Response = .{ .method = method.slice(), .status = status, .body = body.slice() };
+    return @tagName(response.read().outcome);
+}
+
+// ---- Counters
+
+const max_counters = 50_000;
+const max_key_bytes = 1024;
+const allocator = std.heap.c_allocator;
+
+var mutex: std.c.pthread_mutex_t = .{};
+/// By `BACKEND SERVER OUTCOME SUBJECT`.
+var counters: std.StringHashMapUnmanaged(u64) = .empty;
+
+/// Beyond `max_counters`, which takes a daemon that has been down for long, new keys are dropped.
+fn count(parts: [4][]const u8) void {
+    var buffer: [max_key_bytes]u8 = undefined;
+    var out: decisions.Output = .{ .buffer = &buffer };
+    inline for (parts, 0..) |part, index| {
+        if (index > 0) out.put(" ");
+        out.put(part);
+    }
+    const key = buffer[0..out.used];
+    _ = std.c.pthread_mutex_lock(&mutex);
+    defer _ = std.c.pthread_mutex_unlock(&mutex);
+    if (counters.getPtr(key)) |number| {
+        number.* +|= 1;
+    } else if (counters.count() < max_counters) {
+        const owned = allocator.dupe(u8, key) catch return;
+        counters.put(allocator, owned, 1) catch allocator.free(owned);
+    }
+}
+
+// ---- The native converter
+
+/// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data arrives.
+const may_change = 1 << 1;
+/// More than this is not awaited: the buffer may be full before HAProxy says so.
+const enough_bytes = 12_288;
+
+var fetches: struct { status: *const haproxy.Fetch, body: *const haproxy.Fetch, backend: *const haproxy.Fetch, server: *const haproxy.Fetch } = undefined;
+
+pub fn register() !void {
+    fetches = .{
+        .status = try haproxy.findFetch("status"),
+        .body = try haproxy.findFetch("res.body"),
+        .backend = try haproxy.findFetch("be_name"),
+        .server = try haproxy.findFetch("srv_name"),
+    };
+    try haproxy.addConverter("nodegate_fault", inspect, 0);
+}
+
+/// Converter: a decision to the fault in the current response; no sample if there is none. Waits for enough of the body.
+/// The input stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
+fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const decision = sample.bytes();
+    if (!fetches.status.of(sample)) return 0;
+    const status, const method = .{ sample.value.number, methodOf(decision) };
+    if (method.len == 0 or !fetches.backend.of(sample)) return 0;
+    const backend = sample.bytes();
+    if (!fetches.server.of(sample)) return 0;
+    const server = sample.bytes();
+    if (!fetches.body.of(sample)) return 0;
+    var response: Response = .{ .decision = decision, .backend = backend, .method = method, .status = status, .body = sample.bytes() };
+    const reading = response.read();
+    if (reading.needs_more and sample.flags & may_change != 0 and response.body.len < enough_bytes) return 0;
+    count(.{ backend, server, @tagName(reading.outcome), method });
+    haproxy.setString(sample, @tagName(reading.outcome));
+    return @intFromBool(reading.outcome.isFault());
+}
+
+// ---- Lua
+
+/// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, and whether the body was too short.
+fn luaClassify(lua: *Lua) callconv(.c) c_int {
+    const decision = toString(lua, 1);
+    var response: Response = .{ .decision = decision, .backend = toString(lua, 2), .method = methodOf(decision), .status = api.toInteger(lua, 3), .body = toString(lua, 4) };
+    if (response.method.len == 0) return 0;
+    const reading = response.read();
+    return api.pushString(lua, @tagName(reading.outcome)) + api.pushString(lua, response.method) + api.pushBoolean(lua, reading.needs_more);
+}
+
+/// count(BACKEND, SERVER, OUTCOME, SUBJECT)
+fn luaCount(lua: *Lua) callconv(.c) c_int {
+    count(.{ toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4) });
+    return 0;
+}
+
+/// take_counts(): a line `COUNT KEY` for each counter, which starts again from zero.
+fn luaTakeCounts(lua: *Lua) callconv(.c) c_int {
+    _ = std.c.pthread_mutex_lock(&mutex);
+    var taken = counters.move();
+    _ = std.c.pthread_mutex_unlock(&mutex);
+    defer taken.deinit(allocator);
+    var lines: std.Io.Writer.Allocating = .init(allocator);
+    defer lines.deinit();
+    var each = taken.iterator();
+    while (each.next()) |entry| {
+        lines.writer.print("{d} {s}\n", .{ entry.value_ptr.*, entry.key_ptr.* }) catch {};
+        allocator.free(entry.key_ptr.*);
+    }
+    return api.pushString(lua, lines.written());
+}
+
+pub const functions = .{ .{ "classify", luaClassify }, .{ "count", luaCount }, .{ "take_counts", luaTakeCounts } };

@@ -1,0 +1,54 @@
+"""Collects the guard's counts of call outcomes (`guard/failover/binding.zig`) from the running HAProxy."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from nodegate.common.model import Routing
+from nodegate.common.model.call_stats import CallCount, CallOutcome
+from nodegate.common.model.lanes import pool_and_lane
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+
+TAKE_COUNTS = "nodegate outcomes"
+
+_OUTCOMES = {
+    prefix + outcome: (outcome, bool(prefix)) for outcome in CallOutcome for prefix in ("", "confirmed-")
+}
+
+
+class Collected(NamedTuple):
+    """The calls at nodes, and how often quorum reads have disagreed, by pool and report (`relay.requests.quorum`)."""
+
+    calls: tuple[CallCount, ...]
+    disagreements: Mapping[tuple[str, str], int]
+
+
+class OutcomeCounters:
+    def __init__(self, runtime: RuntimeSocket) -> None:
+        self._runtime = runtime
+
+    async def take(self, routing: Routing) -> Collected:
+        """What was counted since the last call, for the servers of `routing`. Raises Unavailable."""
+        (reply,) = await self._runtime.send([TAKE_COUNTS])
+        return parse_counts(reply, routing)
+
+
+def parse_counts(reply: str, routing: Routing) -> Collected:
+    """Parse lines `COUNT BACKEND SERVER OUTCOME SUBJECT`. An HAProxy without the command prints its help: no counts."""
+    rows = [row for line in reply.splitlines() if len(row := line.split(" ", 4)) == 5 and row[0].isdecimal()]
+    servers = routing.servers.values() if rows else ()
+    node_ids = {(each.backend, each.host or each.name): each.node_id for each in servers}
+    calls, disagreements = [], Counter[tuple[str, str]]()
+    for count, backend, server, name, subject in rows:
+        if name == "quorum":
+            disagreements[pool_and_lane(backend)[0], subject] += int(count)
+        elif name in _OUTCOMES and (node_id := node_ids.get((backend, server))):
+            outcome, confirmed = _OUTCOMES[name]
+            calls.append(
+                CallCount(
+                    node_id=node_id, method=subject, outcome=outcome, count=int(count), confirmed=confirmed
+                )
+            )
+    return Collected(tuple(calls), disagreements)
