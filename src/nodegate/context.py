@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Protocol
 
 from nodegate import __version__
+from nodegate.common.errors import Refused
 from nodegate.common.model import Snapshot
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
@@ -22,6 +23,7 @@ from nodegate.core.views.registrations import (
     RegistrationsDocument,
     RegistrationsEnded,
 )
+from nodegate.core.views.reload import ReloadDocument
 from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import status_document
 from nodegate.haproxy.runtime.cache import Cache
@@ -83,6 +85,18 @@ class Subscriptions(Protocol):
         """Counts by pool and client. Raises Unavailable if the relay hangs."""
 
 
+class Reloader:
+    """Reloads nodegate.toml (`nodegate.gateway.wiring.supervisor`). This base class is for a gateway without a file."""
+
+    async def reload(self) -> ReloadDocument:
+        """Apply the file. Raises Refused without one, and Unsafe if the previous configuration stays active."""
+        raise Refused("there is nothing to reload: nodegate was started without a file (--config)")
+
+    def notes(self) -> tuple[str, ...]:
+        """Where the running configuration differs from the files."""
+        return ()
+
+
 @dataclass(eq=False, slots=True, kw_only=True)
 class GatewayContext:
     """Shared services of a running gateway. The daemon creates one instance; optional parts add themselves to it."""
@@ -115,6 +129,9 @@ class GatewayContext:
     """None while there is no portal."""
     gateways: Callable[[], GatewaysDocument] = lambda: GatewaysDocument(me=None)
     """Returns this gateway's view of the cluster."""
+    reloader: Reloader = field(default_factory=Reloader)
+    client_notes: Callable[[], tuple[str, ...]] = lambda: ()
+    """Returns advice about clients' addresses."""
     conditions: ConditionCache = field(default_factory=ConditionCache)
 
     def condition(self) -> Condition:
@@ -135,4 +152,5 @@ class GatewayContext:
             faults=condition.faults, cluster=self.gateways(),
             subscriptions=self.subscriptions.view(),
             panic_threshold=self.settings.safety.panic_threshold,
+            notes=(*self.reloader.notes(), *self.client_notes()),
         )  # fmt: skip

@@ -39,6 +39,7 @@ COMMANDS = {
     "install": "Run the gateway as services of this host.",
     "haproxy": "Run the gateway's HAProxy as a service of its own.",
     "render": "Write files for keepalived, Consul, systemd and others.",
+    "reload": "Apply a changed nodegate.toml to a running gateway.",
     "down": "Stop a gateway and its HAProxy.",
     "status": "Show the state of the gateway and its pools.",
     "top": "Watch nodes, methods, clients and events, live.",

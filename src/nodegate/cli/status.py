@@ -54,6 +54,8 @@ def _show(document: StatusDocument) -> None:
         output.show(pools_listing(document.pools))
     for fault in document.faults:
         screen.print(output.cell(f"! {fault}"), style="bold red")
+    for note in document.notes:
+        screen.print(output.cell(f"note: {note}"), style="yellow")
 
 
 EXIT_GATEWAY_DOWN = 2

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
+import signal
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -70,10 +72,14 @@ def up(
     """Run the gateway in the foreground.
 
     Ctrl-C stops it and its HAProxy. A termination signal, as a service manager sends it for an upgrade,
-    stops only nodegate: HAProxy keeps serving, and the next `nodegate up` takes it over.
+    stops only nodegate: HAProxy keeps serving, and the next `nodegate up` takes it over. SIGHUP reloads the file.
     """
+    signal.signal(
+        signal.SIGHUP, lambda *_: None
+    )  # the daemon's handler is installed only after the slow imports
     from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
     from nodegate.cli.common.settings import settings_for
+    from nodegate.gateway.daemon.config_source import ConfigSource
     from nodegate.gateway.wiring import run
 
     if any(without_secrets(text) != text for text in node or []):
@@ -88,13 +94,16 @@ def up(
             "then `nodegate up -c nodegate.toml`"
         )
     nodes = [each.text for each in found]
-    settings = settings_for(
-        config, os.environ, nodes=nodes, sources=source or [], listen=listen or [], admin=admin
+    read = partial(
+        settings_for, config, os.environ, nodes=nodes, sources=source or [], listen=listen or [], admin=admin
     )
+    settings = read()
+    file = config.expanduser().absolute() if config else None
+    reloadable = ConfigSource(file, read) if file and file.is_file() else None  # a pipe can be read only once
     configure_logging(as_json=log_json)
     directory = state or default_state_dir(os.environ)
     try:
-        run(settings, directory, announce=lambda lines: note("\n".join(lines)))
+        run(settings, directory, announce=lambda lines: note("\n".join(lines)), source=reloadable)
     except Conflict as error:
         if options := _second_gateway_options(settings, directory):
             raise Conflict(f"{error}\nfor a gateway beside the one that runs, add: {options}") from error

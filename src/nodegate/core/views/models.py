@@ -332,6 +332,9 @@ class StatusDocument(View):
     changes: int = Field(description="changes in the latest plan")
     withheld: int = Field(description="changes in the latest plan blocked by safety checks")
     faults: tuple[str, ...]
+    notes: tuple[str, ...] = Field(
+        (), description="advice that does not affect the state, such as a changed file"
+    )
     cluster: ClusterView | None = Field(None, description="null without a cluster")
     subscriptions: SubscriptionsView | None = Field(None, description="null if no pool has subscriptions")
     panic_threshold: float | None = Field(

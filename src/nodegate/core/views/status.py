@@ -33,6 +33,7 @@ def status_document(
     cluster: GatewaysDocument | None = None,
     subscriptions: SubscriptionsView | None = None,
     panic_threshold: float | None = None,
+    notes: tuple[str, ...] = (),
 ) -> StatusDocument:
     """The status at `now`; `state` and `faults` come from `monitoring.alerting.condition`. Ages are counted up to `now`,
     not to the latest reconciliation, so that they grow if it hangs."""
@@ -54,6 +55,7 @@ def status_document(
         cluster=cluster_view(cluster),
         subscriptions=subscriptions,
         panic_threshold=panic_threshold,
+        notes=tuple(readable(text) for text in notes),
     )
 
 

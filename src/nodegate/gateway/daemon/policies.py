@@ -75,6 +75,10 @@ class Policies(active.Policies):
                 self._active[name] = self._load_first(name, pools[pool], self._configured_path(pool))
         return self._current()
 
+    def inherit(self, previous: Policies) -> None:
+        """Keep the active policies of a daemon with the same settings, whatever their files hold now."""
+        self._active, self._faults = {**self._active, **previous._active}, previous._faults
+
     def in_use(self) -> tuple[ActivePolicy, ...]:
         """Each policy with its pools, sorted by kind, the kind's default first."""
         pools: dict[str, list[str]] = {}

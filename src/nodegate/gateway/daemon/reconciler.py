@@ -36,6 +36,7 @@ from nodegate.core.planner.steps import assign_roles, plan_changes
 from nodegate.core.planner.tiers import Overflow, update_overflow
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.config_builder import DesiredConfigBuilder
+from nodegate.gateway.daemon.first_probes import probe_once
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.pools import (
     criteria_of_pools,
@@ -110,6 +111,25 @@ class Reconciler:
     def resume(self, statuses: Mapping[str, tuple[Status, Instant]]) -> None:
         """Restore each node's status, and its start time, from before the restart."""
         self._restored_statuses = dict(statuses)
+
+    async def inherit(self, previous: Reconciler) -> None:
+        """After a reload: keep the health of unchanged nodes, and probe the others before they replace any."""
+        old, before = previous.snapshot, {node.id: node for node in previous.snapshot.nodes}
+        same = {node.id: node.pool for node in self.snapshot.nodes if before.get(node.id) == node}
+        for name in same.keys() & old.observations.keys():
+            self.prober.add_observation(old.observations[name])
+        health, pools = previous._evaluated, set(same.values())
+        self._evaluated = replace(
+            health, verdicts={name: each for name, each in health.verdicts.items() if name in same},
+            pools={name: each for name, each in health.pools.items() if name in pools},
+        )  # fmt: skip
+        self._crowding, self._started_at = previous._crowding, old.started_at
+        self.snapshot = self._published = replace(
+            old, inventory=self.snapshot.inventory, registry_error=self.snapshot.registry_error
+        )
+        await probe_once(
+            self.prober, {node.id for node in self.snapshot.nodes} - same.keys(), self._settings.probe
+        )
 
     def haproxy_hangs(self, message: str) -> None:
         """Publish immediately that HAProxy hangs, and request the reconciliation that restarts it."""

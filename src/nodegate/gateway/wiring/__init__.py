@@ -12,8 +12,10 @@ import uvloop
 
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.settings import Settings
+from nodegate.gateway.daemon.config_source import ConfigSource
 from nodegate.gateway.daemon.state import StateDir
-from nodegate.gateway.wiring.daemon import Announce, Daemon
+from nodegate.gateway.wiring.daemon import Announce
+from nodegate.gateway.wiring.supervisor import Supervisor
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.relay.process import RelayProcess
 
@@ -24,19 +26,23 @@ STOP_TIMEOUT = 40.0
 """Seconds that `shut_down` waits for a graceful exit."""
 
 
-def run(settings: Settings, state: Path, *, announce: Announce) -> None:
-    """Run the daemon until a signal ends it: SIGINT stops HAProxy too, SIGTERM leaves it serving. `announce` gets the
-    lines to print for the operator. Raises NodegateError when it cannot start; nothing is left half-started then."""
+def run(settings: Settings, state: Path, *, announce: Announce, source: ConfigSource | None = None) -> None:
+    """Run the daemon until a signal ends it: SIGINT stops HAProxy too, SIGTERM leaves it serving. SIGHUP reloads
+    `source`. `announce` gets the lines to print for the operator.
+
+    Raises NodegateError when it cannot start; nothing is left half-started then."""
     directory = StateDir(state)
     directory.prepare()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     with directory.locked(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(_serve(settings, directory, announce))
+        runner.run(_serve(settings, directory, announce, source))
 
 
-async def _serve(settings: Settings, directory: StateDir, announce: Announce) -> None:
-    await Daemon(settings, directory).serve(announce)
+async def _serve(
+    settings: Settings, directory: StateDir, announce: Announce, source: ConfigSource | None
+) -> None:
+    await Supervisor(settings, directory, source).serve(announce)
 
 
 async def shut_down(state: Path) -> str:

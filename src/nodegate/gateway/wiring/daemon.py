@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import socket
-from collections.abc import Callable, Mapping
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from nodegate import __version__
-from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Inventory, Snapshot
 from nodegate.common.settings import Settings
@@ -28,7 +26,7 @@ from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
 from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
-from nodegate.gateway.wiring.jobs import Run, banner, until_signal, watch_access_log, watch_certificate
+from nodegate.gateway.wiring.jobs import Run, watch_access_log, watch_certificate
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.watchdog import watch
@@ -38,7 +36,6 @@ from nodegate.monitoring.history import MAX_EVENTS, History
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.kinds import faults as kind_faults
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.keys import KeyedRegistry
@@ -50,13 +47,8 @@ from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
 from nodegate.relay.monitor import RelayMonitor
 from nodegate.relay.process import RelayProcess
-from nodegate.web.api.app import create_app
-from nodegate.web.api.listen import bind_listener, serve
-from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.portal.service import portal_jobs
 
-MAX_MESSAGE_BYTES = 262_144
-"""Maximum size of a dashboard WebSocket message (clicks and forms)."""
 HAPROXY_START_TIMEOUT = 30.0
 """Seconds to wait for an HAProxy that runs as a separate service; both start at boot."""
 
@@ -64,12 +56,15 @@ Announce = Callable[[list[str]], None]
 
 
 class Daemon:
-    """One gateway on one state directory. The constructor starts nothing, and raises BadDocument for invalid nodes."""
+    """One gateway on one state directory. The constructor starts nothing, and raises BadDocument for invalid nodes.
+    `previous` is the stopped daemon that this one replaces in a reload."""
 
-    def __init__(self, settings: Settings, directory: StateDir) -> None:
-        self.settings, self.directory = settings, directory
-        self.clock = SteadyClock()
-        self.telemetry = Telemetry(clock=self.clock, version=__version__)
+    def __init__(self, settings: Settings, directory: StateDir, previous: Daemon | None = None) -> None:
+        self.settings, self.directory, self._previous = settings, directory, previous
+        self.clock: SteadyClock = previous.clock if previous else SteadyClock()
+        self.telemetry: Telemetry = (
+            previous.telemetry if previous else Telemetry(clock=self.clock, version=__version__)
+        )
         declared = declared_nodes(settings)
         self.inner = make_registry(settings, directory.path, self.clock, os.environ)
         kinds = {name: pool.kind for name, pool in settings.pools.items() if pool.kind}
@@ -83,7 +78,7 @@ class Daemon:
         self.relay = RelayProcess(self.driver.paths, lambda: self.driver.needs_relay)
         self.relay_monitor = RelayMonitor(self.relay.query, lambda: self.driver.pools_with_subscriptions)
         self.policies = Policies(settings, directory.policies, self.driver)
-        self.history = History()
+        self.history: History = previous.history if previous else History()
         self.alerting = self._make_alerting()
         self.context = self._make_context()
         self.reconciler = self._make_reconciler()
@@ -96,10 +91,11 @@ class Daemon:
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
         log = self.driver.paths.access_log if settings.gateway.access_log else None
         self.watch = Watch(self.context, self.policies, log)
-        self.dashboard: Dashboard | None = None
+        self.haproxy_state = ""
 
-    async def serve(self, announce: Announce) -> None:
-        """Run until a signal arrives. Raises Conflict if an address is in use, and any error from starting HAProxy."""
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[dict[str, Run]]:
+        """Start, and yield the jobs to run. Raises Conflict if an address is in use, and any error from starting HAProxy."""
         self._tokens = {
             Role.OPERATOR: TokenFile(self.directory.token), Role.METRICS: TokenFile(self.directory.metrics_token),
         }  # fmt: skip
@@ -107,34 +103,12 @@ class Daemon:
             stack.push_async_callback(self.inner.close)
             stack.callback(self.driver.release)
             portal = await stack.enter_async_context(portal_jobs(self.context))
-            address = self.settings.gateway.admin
-            listener = stack.enter_context(
-                bind_listener(address, key="gateway.admin", advice="choose another address with --admin")
-            )
             remote_firewall = stack.enter_context(remote_firewall_jobs(self.context))
-            if self.settings.dashboard.enabled:
-                self.dashboard = Dashboard(self.context)
-                stack.push_async_callback(self.dashboard.close)
-            haproxy_state = await self._start()
-            url = f"http://{local_host_port(address)}"
-            try:
-                warnings = [*kind_faults()]
-                try:
-                    self.directory.publish_admin(url)
-                except Unavailable as error:  # not fatal
-                    warnings.append(
-                        f"{error}; commands need --admin {url} and NODEGATE_TOKEN until the next start"
-                    )
-                shown = banner(self.settings, self.directory, url, haproxy_state)
-                announce([*shown, *(f"! {fault}" for fault in warnings)])
-                await self._load_history(haproxy_state)
-                if self.dashboard is not None and self.reconciler.snapshot.inventory is not None:
-                    await self.dashboard.load_early(len(self.reconciler.snapshot.inventory.nodes))
-                jobs = self._jobs(listener, {**portal, **remote_firewall})
-                ended_by = await until_signal(jobs, self.telemetry, self.alerting, self.clock)
-            except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy is already serving
-                ended_by = signal.SIGINT
-            await self._shut_down(ended_by, announce)
+            self.haproxy_state = await self._start()
+            if self._previous is not None:
+                await self._take_over(self._previous)
+                self._previous = None  # or each reload would keep all earlier daemons in memory
+            yield self._jobs({**portal, **remote_firewall})
 
     # Creating the parts
 
@@ -250,16 +224,23 @@ class Daemon:
                     raise
                 await asyncio.sleep(0.1)
 
-    async def _load_history(self, haproxy_state: str) -> None:
+    async def _take_over(self, previous: Daemon) -> None:
+        """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
+        await self.reconciler.inherit(previous.reconciler)
+        if self.settings is previous.settings:  # a rollback, which must not read changed policy files
+            self.policies.inherit(previous.policies)
+        else:
+            await self.driver.all_or_nothing(self.reconciler.reconcile)
+
+    async def report_start(self) -> None:
         """Restore the events and node statuses of earlier runs, and report this start."""
         with suppress(Unavailable):  # the job that stores events reports it and tries again
             self.history.add_events(await self.alerting.recent(MAX_EVENTS))
             self.reconciler.resume(await self.alerting.last_statuses())
-        message = f"nodegate {__version__} was started: {haproxy_state}"
+        message = f"nodegate {__version__} was started: {self.haproxy_state}"
         self.alerting.emit(event(self.clock.now(), Kind.STARTED, "gateway", message))
 
-    def _jobs(self, listener: socket.socket, more: Mapping[str, Run]) -> dict[str, Run]:
-        app = create_app(self.context, mounts=self.dashboard.mounts if self.dashboard is not None else None)
+    def _jobs(self, more: Mapping[str, Run]) -> dict[str, Run]:
         hanging = HangingNodes(
             RuntimeSocket(self.driver.paths.runtime_socket),
             QuickProbe(self.settings).responds,
@@ -271,7 +252,6 @@ class Daemon:
             "probes": self.reconciler.prober.run,
             "passes": self.reconciler.reconcile_forever,
             "hanging nodes": hanging.run,
-            "admin API": lambda: serve(app, listener, ws_max_size=MAX_MESSAGE_BYTES),
             "history": self.watch.run,
             "events": self.alerting.run,
             "alerts": self.alerting.outboxes.run,
@@ -298,7 +278,7 @@ class Daemon:
             jobs |= self.cluster.jobs()
         return {**jobs, **more}
 
-    async def _shut_down(self, signal_: signal.Signals, announce: Announce) -> None:
+    async def shut_down(self, signal_: signal.Signals, announce: Announce) -> None:
         """Store the last events and leave Consul; after SIGINT, also stop HAProxy if nodegate started it."""
         self.directory.withdraw_admin()
         message = f"nodegate was stopped by {signal_.name}"

@@ -1,10 +1,9 @@
-"""The daemon's background tasks, signal handling and startup banner."""
+"""The daemon's background tasks and startup banner."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import signal
 from collections.abc import Awaitable, Callable, Mapping
 
 from nodegate import __version__
@@ -16,7 +15,6 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.logpipe import AccessLog
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.telemetry.events import Kind, event
-from nodegate.monitoring.telemetry.metrics import Telemetry
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -99,33 +97,6 @@ async def watch_certificate(driver: HaproxyDriver, alerting: Alerting, clock: Cl
             last_error = str(error)
         except NodegateError:
             continue  # HAProxy is unreachable: the reconciler starts it with the new certificate
-
-
-async def until_signal(
-    jobs: Mapping[str, Run], telemetry: Telemetry, alerting: Alerting, clock: Clock
-) -> signal.Signals:
-    """Run the jobs until SIGINT or SIGTERM; return the signal."""
-    stop = asyncio.Event()
-    received: list[signal.Signals] = []
-
-    def restarted(task: str) -> None:
-        telemetry.task_restarts.labels(task).inc()
-        text = f"the task {task} failed and was restarted; see the log"
-        alerting.emit(event(clock.now(), Kind.TASK_RESTARTED, "gateway", text, task=task))
-
-    def end(number: signal.Signals) -> None:
-        received.append(number)
-        stop.set()
-
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, end, number)
-    try:
-        await run_all(jobs, stop, restarted=restarted)
-    finally:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.remove_signal_handler(number)
-    return received[0]
 
 
 def banner(settings: Settings, directory: StateDir, url: str, haproxy_state: str) -> list[str]:

@@ -57,7 +57,7 @@ def build_static_config(
     return StaticConfig(
         pools=gateway.pools,
         traffic=dict(traffic),
-        listen=settings.gateway.listen,
+        listen=settings.gateway.listen_addresses,
         config=config,
         config_hash=hash_config(config),
         maps=map_entries(gateway),

@@ -67,6 +67,10 @@ STOP_GRACE = 10.0
 """Seconds that in-flight requests get during a graceful stop."""
 
 
+class _RejectedReload(Exception):
+    """Ends the reconciliation in `all_or_nothing`, which would only record a NodegateError."""
+
+
 class HaproxyDriver:
     """One HAProxy, with its files in `state`/haproxy. `pid` is its worker, None until known."""
 
@@ -98,6 +102,8 @@ class HaproxyDriver:
         self._written: StaticConfig | None = None
         self._rejected: tuple[str, str, float] | None = None
         self._lock = asyncio.Lock()
+        self._is_all_or_nothing = False
+        self.force_reload = False  # a file that HAProxy reads itself has changed
 
     async def share_aliases(self, secret: Callable[[], Awaitable[bytes]]) -> None:
         """Derive node aliases from the cluster's secret. Only the first start fetches it, so that aliases never change."""
@@ -144,7 +150,8 @@ class HaproxyDriver:
         except (Malformed, Refused) as error:
             raise Unavailable(str(error)) from error
         self._known, self.pid = servers, info.pid
-        routing = Routing(config_hash=parse_config_hash(info.description), servers=servers, maps=maps)
+        config_hash = "" if self.force_reload else parse_config_hash(info.description)
+        routing = Routing(config_hash=config_hash, servers=servers, maps=maps)
         limit = max(0, info.max_connections - RESERVED_CONNECTIONS)
         return Running(
             routing=routing, pid=info.pid, uptime=info.uptime, traffic=traffic,
@@ -179,6 +186,17 @@ class HaproxyDriver:
             if not (reload and failed) and (plan.changes or self._written is not static):
                 refused += await asyncio.to_thread(self._persist, wanted, failed)
             return tuple(refused)
+
+    async def all_or_nothing(self, reconcile: Callable[[], Awaitable[None]]) -> None:
+        """Run `reconcile`. If HAProxy rejects a reload in it, apply none of its changes and raise Refused."""
+        self._is_all_or_nothing = True
+        try:
+            await reconcile()
+        except _RejectedReload as error:
+            service = "; after a change to ports below 1024 or to maxconn, run `sudo nodegate install`"
+            raise Refused(f"{error}{'' if self._settings.gateway.start_haproxy else service}") from error
+        finally:
+            self._is_all_or_nothing = False
 
     async def _change_in_old_config(self, changes: Sequence[Change], failed: set[Key]) -> list[str]:
         """Change servers after a rejected reload. Nodes bound for pools that HAProxy lacks keep serving in their old pool."""
@@ -271,10 +289,13 @@ class HaproxyDriver:
         try:
             await self._lifecycle.reload(static, wanted, maps_before)
         except (Unsafe, Refused, Conflict, BadDocument) as error:
+            if self._is_all_or_nothing:
+                raise _RejectedReload(error) from error
             message = format_error(change, f"{error}; the last good configuration stays active")
             self._rejected = (static.config_hash, message, now + RELOAD_RETRY_DELAY)
             return message
         self._rejected, self._written, self._servers.ids = None, static, {}
+        self.force_reload = False
         await self._lifecycle.init_process(await self._lifecycle.info())
         return None
 

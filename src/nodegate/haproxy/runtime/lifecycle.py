@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime
 from typing import TypeVar
 
+from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import (
     BadDocument,
     Conflict,
@@ -142,8 +143,10 @@ class Lifecycle:
         BadDocument (certificate), and then leaves everything unchanged."""
         store = self._store
         before = await asyncio.to_thread(store.config)
-        new = set(static.listen) - set(parse_binds(before or ""))
-        await wait_for_addresses(sorted(new), same_privileges=self._gateway.start_haproxy)
+        # HAProxy shares a port with its predecessor, also if the host changes: from 127.0.0.1 to *, say.
+        ports = {split_host_port(address)[1] for address in parse_binds(before or "")}
+        new = [address for address in static.listen if split_host_port(address)[1] not in ports]
+        await wait_for_addresses(new, same_privileges=self._gateway.start_haproxy)
         await asyncio.to_thread(self.copy_certificate)
         await asyncio.to_thread(store.prepare)
         await asyncio.to_thread(store.put_maps, {**static.maps, **wanted.maps})

@@ -161,9 +161,10 @@ class Alerting:
             self._wake.clear()
             await self._save_events()
 
-    async def end(self, last: Event) -> None:
-        """Store all events and `last`, then close the file; called when the daemon ends."""
-        self.emit(last)
+    async def end(self, *last: Event) -> None:
+        """Store all events and `last`, then close the file; called when the daemon ends or is replaced."""
+        for each in last:
+            self.emit(each)
         await self._save_events()
         if self._pending:
             log.error("the last events are lost: %s", self.fault)

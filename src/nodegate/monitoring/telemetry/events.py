@@ -80,6 +80,9 @@ class Kind(StrEnum):
     TASK_RESTARTED = "task-restarted", _W  # a task of the daemon failed and was restarted
     STARTED = "started"  # nodegate was started
     STOPPED = "stopped"  # nodegate was stopped gracefully
+    RELOADED = "reloaded"  # nodegate.toml was reloaded
+    RELOAD_FAILED = "reload-failed", _W  # it could not be applied; the previous configuration stays active
+    DOMINANT_CLIENT = "dominant-client", _W  # nearly all requests come from one private address
     PEER_LOST = "peer-lost", _W, "peer"  # another gateway of the cluster is gone
     PEER_BACK = "peer-back", _I, "peer"  # another gateway of the cluster is alive
     SCALED = "scaled"  # a pool was made larger or smaller

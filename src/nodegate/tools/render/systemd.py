@@ -82,6 +82,7 @@ StartLimitIntervalSec=0
 [Service]
 Type=exec
 ExecStart={host.program} up --config {host.config} --state {host.state}
+ExecReload={host.program} reload --state {host.state}
 Restart=always
 RestartSec=1
 # The service for WebSockets goes on while nodegate restarts.

@@ -20,6 +20,7 @@ from nodegate.web.api import (
     nodes,
     policy,
     registrations,
+    reload,
     requests,
     system,
 )
@@ -50,7 +51,7 @@ def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None 
     unauthorized: dict[int | str, dict[str, Any]] = {
         401: {"model": errors.ErrorDocument, "description": "no token, or a wrong one"},
     }
-    for module in (nodes, policy, clients, requests, registrations, events, system):
+    for module in (nodes, policy, clients, requests, registrations, events, system, reload):
         app.include_router(module.router, dependencies=bearer, responses=unauthorized)
     app.include_router(system.open_router)
     app.add_route("/api/docs", lambda request: HTMLResponse(page(app.openapi())), include_in_schema=False)

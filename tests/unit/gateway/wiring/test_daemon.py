@@ -8,15 +8,19 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+import pytest
 
+from nodegate.common.errors import Unavailable
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.wiring import shut_down
-from nodegate.gateway.wiring.daemon import Daemon
+from nodegate.gateway.wiring.supervisor import Supervisor
 from support import free_port, remove_folder, until
 
 
-async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_haproxy() -> None:
+async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_haproxy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     folder = Path(tempfile.mkdtemp(prefix="ng-"))
     client, admin, exchange, firewall, node = (f"127.0.0.1:{free_port()}" for _ in range(5))
     (folder / "secret").write_text("s")
@@ -35,9 +39,14 @@ async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_ha
     directory, said = StateDir(folder / "s"), list[str]()
     directory.prepare()
 
+    async def fail(*_: object) -> None:
+        raise Unavailable("no")
+
+    monkeypatch.setattr("nodegate.gateway.wiring.daemon.watch_certificate", fail)
+
     async def work() -> None:
         with directory.locked():
-            await Daemon(settings, directory).serve(said.extend)
+            await Supervisor(settings, directory).serve(said.extend)
 
     working = asyncio.create_task(work())
     try:
@@ -61,6 +70,13 @@ async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_ha
                 return me["name"] == "me" and me["alive"]
 
             await until(lives, what="it knows itself")
+
+            async def restarted_tasks() -> set[str]:
+                return {
+                    each["data"]["task"] for each in (await told("/events?kind=task-restarted"))["events"]
+                }
+
+            assert "certificate" in await until(restarted_tasks, what="a job that fails is reported")
             (pool,) = (await told("/scaling"))["pools"]
             events = (await told("/events"))["events"]
             listed = await api.get(f"http://{firewall}/list_addresses")

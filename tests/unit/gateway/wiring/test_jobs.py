@@ -1,10 +1,7 @@
-"""What the daemon says at its start, and the jobs that look after the certificate, the access log and its end."""
+"""What the daemon says at its start, and the jobs that look after the certificate and the access log."""
 
 from __future__ import annotations
 
-import asyncio
-import os
-import signal
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +11,8 @@ from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.wiring import jobs
-from nodegate.gateway.wiring.jobs import banner, until_signal, watch_access_log, watch_certificate
+from nodegate.gateway.wiring.jobs import banner, watch_access_log, watch_certificate
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.monitoring.telemetry.metrics import Telemetry
 from support import running, until
 from support.daemon_double import NoEvents, SetClock
 
@@ -83,18 +79,3 @@ async def test_a_writer_of_the_access_log_that_was_gone_is_told_as_a_failure(
     with pytest.raises(Unavailable, match="was restarted"):
         await watch_access_log(log)
     assert log.looks == 3
-
-
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-async def test_the_daemon_works_until_a_signal_and_tells_of_jobs_that_fail(number: signal.Signals) -> None:
-    events, clock = NoEvents(), SetClock()
-    telemetry = Telemetry(clock=clock, version="test")
-
-    async def fail() -> None:
-        raise Unavailable("no")
-
-    task = asyncio.create_task(until_signal({"bad": fail}, telemetry, events, clock))
-    await until(lambda: events.emitted)
-    os.kill(os.getpid(), number)
-    assert await task is number
-    assert (events.emitted[0].kind, events.emitted[0].data) == (Kind.TASK_RESTARTED, {"task": "bad"})

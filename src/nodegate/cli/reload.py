@@ -1,0 +1,26 @@
+"""`nodegate reload`."""
+
+from __future__ import annotations
+
+from nodegate.cli.common.options import JsonOptions
+from nodegate.cli.common.output import note
+from nodegate.core.views.formats import plural
+from nodegate.core.views.reload import ReloadDocument
+
+TIMEOUT = 180.0
+"""Seconds. HAProxy may need two minutes to validate the configuration of a large fleet on a busy machine."""
+
+
+def reload(*, options: JsonOptions) -> None:
+    """Apply a changed nodegate.toml without losing a request. If it cannot be applied, the old configuration stays active.
+
+    SIGHUP and `systemctl reload nodegate` do the same.
+    """
+    document = options.call(ReloadDocument, "POST", "reload", timeout=TIMEOUT)
+    if options.printed(document):
+        return
+    note(f"{document.file} is reloaded: {plural(len(document.changes), 'change')}")
+    for change in document.changes:
+        note(f"  {change}")
+    if document.needs_restart:
+        note(f"not applied until nodegate is restarted: {', '.join(document.needs_restart)}")

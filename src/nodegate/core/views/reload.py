@@ -1,0 +1,19 @@
+"""The result of a reload of nodegate.toml."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from nodegate.core.views.models import View
+
+
+class ReloadDocument(View):
+    """What a reload changed. Values that may be secret are left out."""
+
+    file: str
+    changes: tuple[str, ...] = Field(
+        description="the applied changes, each as `KEY: OLD -> NEW` or `KEY: WHAT`"
+    )
+    needs_restart: tuple[str, ...] = Field(
+        description="changed keys that keep their old value until a restart"
+    )

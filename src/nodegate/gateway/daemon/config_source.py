@@ -1,0 +1,79 @@
+"""nodegate.toml of a running gateway: loads it again, and notices when it or a file that it names has changed."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from nodegate.common.documents import load
+from nodegate.common.settings import Settings
+from nodegate.core.policy.check import require_valid
+from nodegate.nodes.kinds.policies import load_policy
+
+Digests = Mapping[Path, bytes]
+"""The content hash of each file; empty for one that is unreadable."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoadedConfig:
+    """Settings, and the files as they were when the settings were read."""
+
+    settings: Settings
+    digests: Digests
+
+
+@dataclass(eq=False)
+class ConfigSource:
+    """`read` returns the settings of the file at `path`, with the variables and options of `nodegate up` applied."""
+
+    path: Path
+    read: Callable[[], Settings]
+    _hashed: dict[Path, tuple[object, bytes]] = field(default_factory=dict)
+
+    def loaded(self, settings: Settings) -> LoadedConfig:
+        """Record the current state of the files from which `settings` were just read. Blocks."""
+        files = [self.path, *_policy_files(settings).values(), *haproxy_files(settings)]
+        return LoadedConfig(settings=settings, digests=self._digests(files))
+
+    def load(self, kinds: Mapping[str, str]) -> LoadedConfig:
+        """Read and validate the files again; `kinds` are those of the running pools. Blocks. Raises BadDocument, also for
+        an invalid policy, which a start would replace by the shipped one."""
+        before = self._digests([self.path])  # first, so that an edit during the read is not missed
+        loaded = self.loaded(self.read())
+        settings = loaded.settings
+        kinds = {**kinds, **{node.pool: node.kind for node in settings.nodes}}
+        for pool, file in _policy_files(settings).items():
+            if kind := settings.pool(pool).kind or kinds.get(pool):
+                require_valid(load_policy(kind, load(file)))
+        return LoadedConfig(settings=settings, digests={**loaded.digests, **before})
+
+    def changed(self, loaded: LoadedConfig) -> list[Path]:
+        """The files whose content differs from what was `loaded`. Only those with a new timestamp are read."""
+        return [
+            path for path, digest in self._digests(loaded.digests).items() if digest != loaded.digests[path]
+        ]
+
+    def _digests(self, paths: Iterable[Path]) -> Digests:
+        return {path: self._digest(path) for path in paths}
+
+    def _digest(self, path: Path) -> bytes:
+        try:
+            stat = path.stat()
+            version = (stat.st_ino, stat.st_ctime_ns, stat.st_size)
+            if path not in self._hashed or self._hashed[path][0] != version:
+                self._hashed[path] = (version, hashlib.sha256(path.read_bytes()).digest())
+        except OSError:
+            return b""
+        return self._hashed[path][1]
+
+
+def haproxy_files(settings: Settings) -> list[Path]:
+    """The files that HAProxy reads itself, and only when it starts or reloads."""
+    pools, cluster = settings.pools.values(), settings.cluster
+    return list(filter(None, (*(pool.tls_ca for pool in pools), cluster.peers_certificate, cluster.peers_ca)))
+
+
+def _policy_files(settings: Settings) -> dict[str, Path]:
+    return {name: pool.policy for name, pool in settings.pools.items() if isinstance(pool.policy, Path)}

@@ -1,0 +1,280 @@
+"""The daemon's process: signals, the admin API, and reloads of nodegate.toml.
+
+A reload replaces the whole `Daemon` by one with the new settings, which adopts HAProxy as after a restart. So no component
+has to handle changing settings. The admin API and the dashboard keep running, and are pointed at the new components.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
+from dataclasses import fields, replace
+
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from nodegate.common.addresses import local_host_port
+from nodegate.common.errors import NodegateError, Refused, Unavailable, Unsafe
+from nodegate.common.settings import Settings
+from nodegate.common.settings.changes import reloadable, setting_changes
+from nodegate.context import Reloader
+from nodegate.core.views.reload import ReloadDocument
+from nodegate.gateway.daemon.config_source import ConfigSource, LoadedConfig, haproxy_files
+from nodegate.gateway.daemon.state import StateDir
+from nodegate.gateway.wiring.daemon import Announce, Daemon
+from nodegate.gateway.wiring.jobs import Run, banner, run_all
+from nodegate.monitoring.telemetry.events import Kind, event
+from nodegate.nodes.kinds import faults as kind_faults
+from nodegate.web.api.app import create_app
+from nodegate.web.api.listen import bind_listener, serve
+from nodegate.web.dashboard.mount import Dashboard
+
+log = logging.getLogger("nodegate.daemon")
+
+MAX_MESSAGE_BYTES = 262_144
+"""Maximum size of a dashboard WebSocket message (clicks and forms)."""
+SWITCH_WAIT = 10.0
+"""Seconds for which the admin API holds a request back while the daemon is replaced."""
+ROLLBACK_RETRY_DELAY = 2.0
+"""Seconds between attempts to return to the previous settings."""
+MAX_LISTED_CHANGES = 100
+"""Changes that an event lists; a file may declare thousands of nodes."""
+
+
+class Supervisor(Reloader):
+    """Runs one `Daemon` at a time. `source` is None for a gateway without a file. The constructor raises as `Daemon`'s."""
+
+    def __init__(self, settings: Settings, directory: StateDir, source: ConfigSource | None = None) -> None:
+        self._directory, self._source = directory, source
+        self._loaded = source.loaded(settings) if source else LoadedConfig(settings=settings, digests={})
+        self._daemon = Daemon(settings, directory)
+        self._resources = AsyncExitStack()
+        self._jobs: dict[str, Run] = {}
+        self._context = replace(self._daemon.context)  # the admin API's and the dashboard's copy
+        self._interrupt, self._hangup, self._settled = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._ended_by: signal.Signals | None = None
+        self._pending: tuple[LoadedConfig, asyncio.Future[ReloadDocument]] | None = None
+        self._reloading = asyncio.Lock()
+        self._last_error = ""
+
+    async def serve(self, announce: Announce) -> None:
+        """Run until SIGINT or SIGTERM. Raises Conflict if an address is in use, and any error from starting HAProxy."""
+        settings, address = self._daemon.settings, self._daemon.settings.gateway.admin
+        async with AsyncExitStack() as stack:
+            stack.enter_context(_handling(signal.SIGHUP, self._hangup.set))
+            await stack.enter_async_context(self._resources)
+            listener = stack.enter_context(
+                bind_listener(address, key="gateway.admin", advice="choose another address with --admin")
+            )
+            await self._start(self._daemon)
+            dashboard = Dashboard(self._context) if settings.dashboard.enabled else None
+            if dashboard is not None:
+                stack.push_async_callback(dashboard.close)
+            try:
+                announce(self._publish_address())
+                await self._daemon.report_start()
+                if dashboard is not None:
+                    await dashboard.load_early(len(self._context.snapshot().nodes))
+                app = self._gated(create_app(self._context, mounts=dashboard.mounts if dashboard else None))
+                api: Run = lambda: serve(app, listener, ws_max_size=MAX_MESSAGE_BYTES)  # noqa: E731
+                await self._run({"admin API": api, "reload": self._reload_on_hangup})
+            except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy is already serving
+                pass
+            await self._daemon.shut_down(self._ended_by or signal.SIGINT, announce)
+
+    async def reload(self) -> ReloadDocument:
+        """Apply the file's current content. Raises Refused without a file, and Unsafe if the old settings stay active."""
+        if self._source is None:
+            return await super().reload()
+        async with self._reloading:
+            kinds = {node.pool: node.kind for node in self._context.snapshot().nodes}
+            try:
+                loaded = await asyncio.to_thread(self._source.load, kinds)
+                result = asyncio.get_running_loop().create_future()
+                self._pending = (loaded, result)
+                self._interrupt.set()
+                document: ReloadDocument = await asyncio.shield(result)
+            except NodegateError as error:
+                self._last_error = "; ".join(str(error).splitlines())
+                self._report(
+                    Kind.RELOAD_FAILED, f"the reload failed, nothing has changed: {self._last_error}"
+                )
+                raise Unsafe(f"{error}\nnot reloaded: the previous configuration stays active") from error
+            self._last_error = ""
+            return document
+
+    def notes(self) -> tuple[str, ...]:
+        """Where the running configuration differs from the files."""
+        notes = []
+        if self._source is not None and (changed := self._source.changed(self._loaded)):
+            advice = (
+                f"the last reload failed: {self._last_error}" if self._last_error else "run `nodegate reload`"
+            )
+            notes.append(f"changed on disk, and not applied: {', '.join(map(str, changed))}; {advice}")
+        if keys := self._waiting_for_restart():
+            notes.append(f"not applied until nodegate is restarted: {', '.join(keys)}")
+        return tuple(notes)
+
+    def _waiting_for_restart(self) -> tuple[str, ...]:
+        running, wanted = (
+            each.model_copy(update={"nodes": (), "pools": {}})  # they are reloaded, and may be thousands
+            for each in (self._daemon.settings, self._loaded.settings)
+        )
+        return tuple(change.key for change in setting_changes(running, wanted) if change.needs_restart)
+
+    # Running
+
+    async def _run(self, own_jobs: dict[str, Run]) -> None:
+        """Run the daemon's jobs until a signal ends the process, and replace the daemon at each reload."""
+        stop = asyncio.Event()
+        own = asyncio.create_task(run_all(own_jobs, stop, restarted=self._restarted))
+        try:
+            with (
+                _handling(signal.SIGINT, lambda: self._end(signal.SIGINT)),
+                _handling(signal.SIGTERM, lambda: self._end(signal.SIGTERM)),
+            ):
+                while self._ended_by is None:
+                    self._settled.set()
+                    await run_all(self._jobs, self._interrupt, restarted=self._restarted)
+                    self._interrupt.clear()
+                    if self._pending is not None and not self._ended_by:
+                        (loaded, result), self._pending = self._pending, None
+                        self._settled.clear()
+                        try:
+                            result.set_result(await self._switch(loaded))
+                        except NodegateError as error:
+                            result.set_exception(error)
+        finally:
+            stop.set()
+            await own
+
+    def _end(self, number: signal.Signals) -> None:
+        self._ended_by = self._ended_by or number
+        self._interrupt.set()
+
+    def _restarted(self, task: str) -> None:
+        self._context.telemetry.task_restarts.labels(task).inc()
+        text = f"the task {task} failed and was restarted; see the log"
+        self._context.alerting.emit(
+            event(self._context.clock.now(), Kind.TASK_RESTARTED, "gateway", text, task=task)
+        )
+
+    async def _reload_on_hangup(self) -> None:
+        while True:
+            await self._hangup.wait()
+            self._hangup.clear()
+            try:
+                await self.reload()
+            except Refused as error:
+                log.warning("SIGHUP: %s", error)
+            except Unsafe:
+                continue  # `reload` has reported it
+
+    def _gated(self, app: ASGIApp) -> ASGIApp:
+        """Hold requests back while the daemon is replaced, so that none works on closed components."""
+
+        async def gated(scope: Scope, receive: Receive, send: Send) -> None:
+            if not self._settled.is_set():
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._settled.wait(), SWITCH_WAIT)
+            await app(scope, receive, send)
+
+        return gated
+
+    def _publish_address(self) -> list[str]:
+        """Write the admin API's address for commands, and return the startup banner."""
+        settings = self._daemon.settings
+        url = f"http://{local_host_port(settings.gateway.admin)}"
+        warnings = [*kind_faults()]
+        try:
+            self._directory.publish_admin(url)
+        except Unavailable as error:  # not fatal
+            warnings.append(f"{error}; commands need --admin {url} and NODEGATE_TOKEN until the next start")
+        shown = banner(settings, self._directory, url, self._daemon.haproxy_state)
+        return [*shown, *(f"! {fault}" for fault in warnings)]
+
+    # Replacing the daemon
+
+    async def _start(self, daemon: Daemon) -> None:
+        self._jobs = await self._resources.enter_async_context(daemon.running())
+        daemon.context.reloader = self
+        for each in fields(self._context):
+            setattr(self._context, each.name, getattr(daemon.context, each.name))
+        self._daemon = daemon
+
+    async def _switch(self, loaded: LoadedConfig) -> ReloadDocument:
+        """Replace the daemon, whose jobs have ended. Raises NodegateError after returning to the old settings."""
+        old = self._daemon
+        settings = reloadable(old.settings, loaded.settings)
+        files = [
+            path
+            for path, digest in loaded.digests.items()
+            if self._loaded.digests.get(path, digest) != digest
+        ]
+        await old.alerting.end()
+        await self._resources.aclose()
+        try:
+            await self._succeed(old, settings, force_reload=bool({*files} & {*haproxy_files(settings)}))
+        except Exception as error:
+            await self._roll_back(old)
+            if isinstance(error, NodegateError):
+                raise
+            log.exception("the reload failed because of an internal error")
+            raise NodegateError("internal error; see nodegate's log") from error
+        self._loaded = loaded
+        assert self._source is not None
+        changes = [
+            *map(str, setting_changes(old.settings, settings)),
+            *(f"{path}: changed" for path in files if path != self._source.path),
+        ]
+        document = ReloadDocument(
+            file=str(self._source.path), changes=tuple(changes), needs_restart=self._waiting_for_restart()
+        )
+        self._report_reload(document)
+        return document
+
+    async def _succeed(self, old: Daemon, settings: Settings, *, force_reload: bool = False) -> None:
+        daemon = Daemon(settings, self._directory, old)
+        daemon.driver.force_reload = force_reload
+        try:
+            await self._start(daemon)
+        except Exception:
+            await daemon.alerting.end()
+            raise
+
+    async def _roll_back(self, old: Daemon) -> None:
+        """Start a daemon with the old settings, however long that takes. HAProxy serves meanwhile."""
+        while self._ended_by is None:
+            try:
+                await self._succeed(old, old.settings)
+            except NodegateError as error:
+                log.error("cannot return to the previous configuration yet: %s", error)
+                await asyncio.sleep(ROLLBACK_RETRY_DELAY)
+            else:
+                return
+
+    def _report_reload(self, document: ReloadDocument) -> None:
+        listed, more = document.changes[:MAX_LISTED_CHANGES], len(document.changes) - MAX_LISTED_CHANGES
+        parts = [*(listed or ["no changes"]), *([f"and {more} more"] if more > 0 else [])]
+        if document.needs_restart:
+            parts.append(f"not applied until a restart: {', '.join(document.needs_restart)}")
+        text = f"{document.file} was reloaded: {'; '.join(parts)}"
+        self._report(Kind.RELOADED, text, changes=list(listed), needs_restart=list(document.needs_restart))
+
+    def _report(self, kind: Kind, text: str, **data: list[str]) -> None:
+        log.log(logging.INFO if kind is Kind.RELOADED else logging.ERROR, "%s", text)
+        self._context.alerting.emit(
+            event(self._context.clock.now(), kind, "gateway", text, severity=None, **data)
+        )
+
+
+@contextmanager
+def _handling(number: signal.Signals, handler: Callable[[], None]) -> Iterator[None]:
+    loop = asyncio.get_running_loop()
+    loop.add_signal_handler(number, handler)
+    try:
+        yield
+    finally:
+        loop.remove_signal_handler(number)

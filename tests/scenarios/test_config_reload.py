@@ -1,0 +1,129 @@
+"""`nodegate reload` and SIGHUP: a changed nodegate.toml is applied under load, or the old one stays."""
+
+from __future__ import annotations
+
+import signal
+import socket
+from typing import Any
+
+import aiohttp
+import pytest
+
+from support import free_port, until
+from support.certificates import Authority
+from support.gateway import QUICK, Gateway, declared, flowing, ids, quick_lab, served_by, unharmed
+
+pytestmark = pytest.mark.scenario
+
+
+async def events(gateway: Gateway, kind: str) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = (await gateway.api("GET", f"/api/v1/events?kind={kind}"))["events"]
+    return found
+
+
+async def test_a_reload_replaces_nodes_and_listeners_without_losing_a_request() -> None:
+    async with quick_lab() as lab:
+        await lab.start(3)
+        old, new = lab.nodes[:2], lab.nodes[2:]
+        async with Gateway(old) as gateway, gateway.load() as stream:
+            await gateway.until_serving(*ids(old))
+            await flowing(stream)
+            stream.restart_counts()
+            before = await gateway.status()
+            assert before["notes"] == []
+
+            health = f"127.0.0.1:{free_port()}"
+            mail = '[mail]\nsender = "hunter2@example.org"\n'
+            gateway.config.write_text(f'[gateway]\nhealth = "{health}"\n{mail}{QUICK}{declared(new)}')
+            status = await gateway.cli("status")
+            assert "changed on disk, and not applied" in status.out
+
+            done = await gateway.cli("reload", "--json")
+            assert done.code == 0, done.err
+            assert set(done.json["changes"]) == {
+                f'gateway.health: none -> "{health}"', "mail.sender: changed",
+                "nodes.iri-1: removed", "nodes.iri-2: removed", "nodes.iri-3: added",
+            }  # fmt: skip
+            assert await gateway.readyz() == 200
+            async with aiohttp.ClientSession() as client, client.get(f"http://{health}/") as response:
+                assert response.status == 200
+            await served_by(stream, "iri-3")
+            unharmed(stream.report())
+
+            after = await gateway.status()
+            assert (after["notes"], after["started_at"]) == ([], before["started_at"])
+            assert list(await gateway.nodes()) == ["iri-3"]
+            await until(lambda: events(gateway, "reloaded"))
+            (reloaded,) = await events(gateway, "reloaded")
+            assert reloaded["data"]["changes"] == done.json["changes"]
+            assert "hunter2" not in f"{reloaded} {gateway.log}"
+            assert "Traceback" not in gateway.log
+
+
+async def test_a_file_that_cannot_be_applied_changes_nothing() -> None:
+    async with quick_lab() as lab:
+        await lab.start(2)
+        first, both = declared(lab.nodes[:1]), declared(lab.nodes)
+        async with Gateway(lab.nodes[:1]) as gateway, gateway.load() as stream:
+            await gateway.until_serving("iri-1")
+            await flowing(stream)
+            stream.restart_counts()
+            workers = gateway.haproxy_pids
+            (gateway.home / "bad.toml").write_text('kind = "iri"\n[budget]\nper_10s = "many"\n')
+            with socket.create_server(("127.0.0.1", 0)) as other:
+                taken = f"127.0.0.1:{other.getsockname()[1]}"
+                for text, reason in {
+                    f"[gateway]\nmaxcon = 1\n{QUICK}": "nodegate.toml:2: gateway.maxcon",
+                    f'{QUICK}policy = "bad.toml"\n': "bad.toml:3",
+                    f'[gateway]\nhealth = "{taken}"\n{QUICK}': f"{taken} is in use",
+                    f'[remote_firewall]\nlisten = "{taken}"\n{QUICK}': f"remote_firewall.listen: {taken}",
+                }.items():
+                    gateway.config.write_text(text + both)
+                    failed = await gateway.cli("reload")
+                    assert failed.code == 9
+                    assert reason in failed.err
+                    assert "the previous configuration stays active" in failed.err
+                    status = await gateway.status()
+                    assert reason in status["notes"][0]
+                    assert list(await gateway.nodes()) == ["iri-1"]
+            await flowing(stream)
+            unharmed(stream.report())
+            assert set(stream.report().by_node) == {"iri-1"}
+            assert gateway.haproxy_pids == workers
+            await until(lambda: events(gateway, "reload-failed"))
+
+            gateway.config.write_text(QUICK + first)
+            assert (await gateway.status())["notes"] == []
+            assert await gateway.terminate() == 0
+
+
+async def test_sighup_reloads_and_names_what_needs_a_restart() -> None:
+    toml = f'{QUICK}tls_ca = "ca.pem"\n'
+    async with quick_lab() as lab:
+        await lab.start(1)
+        async with Gateway(lab.nodes, toml=toml, start=False) as gateway:
+            (gateway.home / "ca.pem").write_text(Authority().pem)
+            await gateway.start()
+            await gateway.until_serving("iri-1")
+            worker = (await gateway.status())["haproxy"]["pid"]
+            changed = "[dashboard]\nsession_idle = 60\n[safety]\npanic_threshold = 0.25\n"
+            gateway.config.write_text(changed + toml + declared(lab.nodes))
+            assert gateway.process is not None
+            gateway.process.send_signal(signal.SIGHUP)
+            status = await gateway.until_status(
+                lambda status: status["panic_threshold"] == 0.25, "is reloaded"
+            )
+            assert status["notes"] == ["not applied until nodegate is restarted: dashboard.session_idle"]
+            assert status["haproxy"]["pid"] == worker
+            assert "safety.panic_threshold: 0.5 -> 0.25" in gateway.log
+
+            # HAProxy reads a CA bundle itself, so it reloads although its configuration is the same.
+            (gateway.home / "ca.pem").write_text(Authority().pem)
+            done = await gateway.api("POST", "/api/v1/reload")
+            assert done["changes"] == [f"{gateway.home / 'ca.pem'}: changed"]
+            await gateway.until_status(
+                lambda status: status["haproxy"]["pid"] != worker, "HAProxy is reloaded"
+            )
+
+            await gateway.restart()
+            assert (await gateway.status())["notes"] == []
