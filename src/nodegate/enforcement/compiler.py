@@ -7,13 +7,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from nodegate.common.model.lanes import (
-    ARCHIVE_LANE,
-    BLOCKS_LANE,
     HISTORY_FEATURES,
     HISTORY_LANE,
     LONGEST_HISTORY,
     MAIN_LANE,
-    RECEIPTS_LANE,
     UPGRADE_LANE,
     LaneConfig,
 )
@@ -76,13 +73,14 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
     limits = policy.classes.get("heavy", ClassLimits())
     heavy = LaneConfig(concurrency=limits.concurrency, queue_timeout=limits.queue_timeout)
     all_methods = [method for each in methods.values() for method in each.values()]
-    for lane, arguments in (
-        (ARCHIVE_LANE, [method.state for method in all_methods]),
-        (BLOCKS_LANE, [method.blocks for method in all_methods]),
-        (RECEIPTS_LANE, [method.receipts for method in all_methods]),
-    ):
-        if any(argument is not None for argument in arguments):
-            lane_configs[lane] = replace(heavy, feature=HISTORY_FEATURES[lane])
+    for lane, feature in HISTORY_FEATURES.items():
+        if any(lane in method.history_lanes for method in all_methods):
+            lane_configs[lane] = replace(heavy, feature=feature)
+    for lane, each in methods.items():
+        for name, method in each.items():
+            if old_lane := policy.old_lane(name, method):
+                history = HISTORY_FEATURES[method.history_lanes[0]]
+                lane_configs[old_lane] = replace(lane_configs[lane], history=history)
     if any(method.history for method in all_methods):
         main = lane_configs.get(
             "heavy", lane_configs.get(MAIN_LANE, LaneConfig(concurrency=None, queue_timeout=None))
@@ -94,6 +92,8 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
             feature=LONGEST_HISTORY if reports_history else None,
             stateless=not reports_history,
             historic=(),
+            methods=(),
+            retry_statuses=(),
         )
     if policy.head.websocket:
         # A WebSocket stays open for hours: it must not occupy a slot that reads need.
@@ -109,6 +109,11 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
         stateless=first.class_ == "pow",
         once=not any(method.idempotent for method in methods.values()),
         feature=first.feature,
+        retry_statuses=tuple(
+            (name, each.retry_statuses) for name, each in methods.items() if each.retry_statuses
+        ),
+        feature_only=first.feature_only,
+        methods=() if UNLISTED in methods else tuple(methods),
         historic=tuple(name for name, method in methods.items() if method.history),
     )
 

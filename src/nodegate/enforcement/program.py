@@ -151,6 +151,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "class": method.class_,
         "rank": CLASS_ORDER.index(method.class_),
         "lane": policy.lane(name, method),
+        "old_lane": policy.old_lane(name, method),
         "idem": method.idempotent,
         "ms": milliseconds(method.timeout),
         "cache": policy.cached(name, method),

@@ -101,6 +101,16 @@ def lane_of_past(method: Method, root: Value, heights: Heights) -> str | None:
     return None
 
 
+def ends_beyond(method: Method, root: Value, heights: Heights) -> bool:
+    """Whether the call's range ends at a numbered block beyond the pool's head."""
+    if method.range is None or heights.head is None:
+        return False
+    if method.range.unless and find(root, method.range.unless) is not None:
+        return False
+    end = find(root, method.range.end)
+    return isinstance(end, bytes) and (quantity(end) or 0) > heights.head
+
+
 def _block(path: str | None, root: Value) -> bytes | None:
     """The text that names a block or transaction, None for the latest block."""
     block = find(root, path) if path is not None else None

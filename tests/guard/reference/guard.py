@@ -129,6 +129,7 @@ def facts_of(policy: Policy, calls: Sequence[Call]) -> Facts:
     lead = max(calls, key=lambda call: (CLASS_ORDER.index(call.method.class_), call.cost))
     name, method = lead.name, lead.method
     past = next((lane for lane in HISTORY_FEATURES if any(call.lane == lane for call in calls)), None)
+    past = past or next((call.lane for call in reversed(calls) if call.lane), None)
     return Facts(
         method=name,
         class_=method.class_,

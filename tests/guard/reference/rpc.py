@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from guard.reference.arguments import asked_for, is_wide, lane_of_past, names_other_block, price
+from guard.reference.arguments import asked_for, ends_beyond, is_wide, lane_of_past, names_other_block, price
 from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, LARGE, JsonFault, Opaque, Value, parse
 from nodegate.common.model import Heights
@@ -32,11 +32,12 @@ class Call(NamedTuple):
     uncached: bool = False
     lane: str | None = None
     several: bool = False
+    beyond_head: bool = False
 
     @property
     def stays(self) -> bool:
         """Whether it may go to a node together with others."""
-        return self.method.batchable and not self.several
+        return self.method.batchable and not self.several and not self.beyond_head
 
 
 class Calls(NamedTuple):
@@ -77,8 +78,9 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
         cost = price(name, method, params, own=None, heights=heights)
         uncached = notification or names_other_block(method, params)
         lane = lane_of_past(method, params, heights)
+        lane = lane and (policy.old_lane(name, method) or lane)
         several = notification or method.nodes > 1 or is_wide(name, method, params, heights)
-        return Call(name, method, cost, asked, uncached, lane, several)
+        return Call(name, method, cost, asked, uncached, lane, several, ends_beyond(method, params, heights))
 
 
 def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:

@@ -13,6 +13,9 @@ from nodegate.common.routes import Route
 
 Scalar = str | int | float | bool
 
+FEATURES_OPTION = "features"
+"""The option, of every kind, that declares features which a node does not report."""
+
 
 class Intent(StrEnum):
     """A node's desired state, set by the operator and independent of its health."""
@@ -74,6 +77,16 @@ class Node:
     """The node's owner set the intent and may change it, until an operator sets one."""
     failing: str = ""
     """Why the registry's own (Consul) checks exclude the node, "" if they do not."""
+
+    @property
+    def declared_features(self) -> list[str]:
+        return str(self.options.get(FEATURES_OPTION, "")).replace(",", " ").split()
+
+    @property
+    def transactions_only(self) -> bool:
+        """True for an endpoint such as a sequencer or a private relay: all its `provider.methods` send transactions."""
+        methods = self.provider.methods if self.provider is not None else ()
+        return bool(methods) and all(each.lower().startswith("eth_send") for each in methods)
 
 
 def by_pool(nodes: Iterable[Node]) -> dict[str, list[Node]]:

@@ -39,6 +39,9 @@ HISTORY_FEATURES = {ARCHIVE_LANE: OLD_STATE, BLOCKS_LANE: OLD_BLOCKS, RECEIPTS_L
 SUBSCRIPTIONS_LANE = "subscriptions"
 """The lane of calls that the relay serves instead of a node (`nodegate.haproxy.config.relay.subscriptions`)."""
 
+EVENTS_LANE = "events"
+"""The lane of the method `events`: server-sent events, whose responses never end."""
+
 ISSUER_LANE = "issuer"
 """The lane of requests with a token, which go to the node that issued it."""
 
@@ -47,14 +50,21 @@ ISSUER_LANE = "issuer"
 class LaneConfig:
     """A lane's backend: concurrent requests per node (None: the node's limit) and the queue timeout in seconds (None:
     the pool's). Any node can serve `stateless` calls, whatever its chain state. With `once`, calls are never retried.
-    Only nodes with `feature` are members. "Not found" for a `historic` method is retried on the least-pruned nodes."""
+    Nodes with `feature` are members; unless `feature_only`, all are if none has it. With `history`, only those among
+    them that have most of it. "Not found" for a `historic` method is retried on the least-pruned nodes. `methods` are
+    the lane's methods; empty if it takes any."""
 
     concurrency: int | None
     queue_timeout: float | None
     stateless: bool = False
     once: bool = False
     feature: str | None = None
+    feature_only: bool = False
+    history: str | None = None
     historic: tuple[str, ...] = ()
+    methods: tuple[str, ...] = ()
+    retry_statuses: tuple[tuple[str, tuple[int, ...]], ...] = ()
+    """Methods, each with the HTTP statuses after which it is retried on the other nodes."""
 
 
 Lanes = Mapping[str, Mapping[str, LaneConfig]]

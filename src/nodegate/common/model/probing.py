@@ -79,7 +79,9 @@ class Reading:
     response (status, body) is not what the kind expects; `note` explains why. `healthy` is the node's own overall
     health flag. Data (EVM: state) is pruned up to height `pruned`; blocks start at `first_block`, receipts and logs at
     `first_receipt`. `unsettled` is the number of blocks not yet finalised. `epoch` is the epoch of `height`. `rested`
-    is the head age in seconds at which the node is deprioritised, unless a criterion overrides it.
+    is the head age in seconds at which the node is deprioritised, unless a criterion overrides it. The indexes of
+    transactions and logs start at `first_indexed`, old versions of objects (IOTA) at `first_object`. A node that takes
+    `transactions_only` reports nothing but, perhaps, its chain.
     """
 
     height: int | None = None
@@ -98,6 +100,9 @@ class Reading:
     pruned: int | None = None
     first_block: int | None = None
     first_receipt: int | None = None
+    first_indexed: int | None = None
+    first_object: int | None = None
+    transactions_only: bool = False
     unsettled: int | None = None
     epoch: int | None = None
     rested: Seconds | None = None

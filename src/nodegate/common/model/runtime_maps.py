@@ -11,6 +11,9 @@ STANDBY = "standby"
 ISSUERS = "issuers"
 """The map from a token's issuer name and pool to the server."""
 
+METHOD_SERVERS = "="
+"""In `SECRETS`, `=POOL/METHOD` has the servers that serve a method which several others do not."""
+
 SECRETS = "provider_secrets"
 """The map of nodes by id (`Upstream`), and of their headers by `header_key`. Support bundles skip it by file name."""
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
+from fnmatch import fnmatchcase
 from typing import Any
 
 from nodegate.common.model.times import Instant, Seconds
@@ -40,6 +41,9 @@ class Provider:
     max_batch: int | None = None
     price: Decimal | None = None
     currency: str = ""
+
+    def serves(self, method: str) -> bool:
+        return not self.methods or any(fnmatchcase(method.lower(), each.lower()) for each in self.methods)
 
     @property
     def counts_calls(self) -> bool:

@@ -159,7 +159,7 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     chain, view = chain_of(pool, nodes, facts), before.pools.get(pool)
     if view is None or view.chain not in {None, chain.name}:  # the heights of another chain mean nothing
         view = PoolView(pool=pool)
-    electors = [node.id for node in nodes if node.intent is not Intent.REMOVE]
+    electors = [node.id for node in nodes if node.intent is not Intent.REMOVE and not node.transactions_only]
     probed = [observations.get(name) for name in electors if ages.get(name) != math.inf]
     # Once the pool's height is known, new nodes must not unsettle it.
     missing = probed.count(None) if view.height is None else 0

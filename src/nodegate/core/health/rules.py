@@ -87,7 +87,8 @@ def assess(
 ) -> tuple[Finding, ...]:
     """Apply `RULES` in order. `now` is the reading's time, `latency` the round-trip time of the first request."""
     facts = RuleInput(reading, criteria, now, latency)
-    return tuple(finding for rule in RULES if (finding := rule(facts)) is not None)
+    rules = (_latency,) if reading.transactions_only else RULES
+    return tuple(finding for rule in rules if (finding := rule(facts)) is not None)
 
 
 def criteria_of(defaults: Criteria, pool: PoolSettings) -> Criteria:

@@ -7,7 +7,7 @@ histories become equal.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from nodegate.common.model import Heights, Intent, Node, Observation, Reading, Retention, Routing, by_pool
@@ -17,13 +17,16 @@ from nodegate.common.model.lanes import (
     HISTORY_FEATURES,
     LONGEST_HISTORY,
     OLD_BLOCKS,
+    OLD_RECEIPTS,
     OLD_STATE,
     RECEIPTS_LANE,
+    LaneConfig,
     Lanes,
     backend_name,
 )
 from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.methods import nodes_for_lane
 
 PRUNING_TOLERANCE_HEIGHTS = 20
 """Pruning heights this close count as equal: nodes with the same settings prune at different moments."""
@@ -40,18 +43,20 @@ def nodes_with_history(
     A node whose last probe failed stays in the lane, and is not replaced by a node with less history.
     """
     present = {name for backend, name in facts.running.servers if backend == lane}
-    pruned = {
-        node.id: _pruned_height(feature, facts.observations.get(node.id))
-        for node in nodes
-        if _is_meant_to_serve(node)
-    }
+    observations = {node.id: facts.observations.get(node.id) for node in nodes if _is_meant_to_serve(node)}
+    pruned = {name: _pruned_height(feature, each) for name, each in observations.items()}
     known = {name: upto for name, upto in pruned.items() if upto is not None}
     lost = {name for name in pruned.keys() - known.keys() if name in present}
-    least = min(known.values(), default=0)
-    best = {name for name, upto in known.items() if upto <= (least and least + PRUNING_TOLERANCE_HEIGHTS)}
+    best = _least({name: _unindexed_height(feature, observations[name]) for name in _least(known)})
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
     return frozenset(lost | best if present or len(best) < len(known) else ())
+
+
+def _least(pruned: Mapping[str, int]) -> set[str]:
+    """The least-pruned nodes, given the height up to which each has pruned."""
+    least = min(pruned.values(), default=0)
+    return {name for name, upto in pruned.items() if upto <= (least and least + PRUNING_TOLERANCE_HEIGHTS)}
 
 
 def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[str, Heights]:
@@ -65,8 +70,10 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
     for pool, pool_nodes in members.items():
         past = {}
         for lane, feature in HISTORY_FEATURES.items():
-            pruned = [_pruned_height(feature, facts.observations.get(node.id)) for node in pool_nodes]
-            in_all = max((upto + 1 for upto in pruned if upto), default=0)
+            observations = [facts.observations.get(node.id) for node in pool_nodes]
+            pruned = [_pruned_height(feature, each) for each in observations]
+            unindexed = [_unindexed_height(feature, each) for each in observations]
+            in_all = max((upto + 1 for upto in (*pruned, *unindexed) if upto), default=0)
             if feature == OLD_STATE:  # how much state a node has is only known roughly
                 in_all = max(0, heads[pool] - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
             # The history of a node that does not respond is unknown.
@@ -95,7 +102,7 @@ def _finalized_height(head: int, observations: Iterable[Observation | None]) -> 
 
 
 def _is_meant_to_serve(node: Node) -> bool:
-    return node.intent is Intent.SERVE and node.weight > 0
+    return node.intent is Intent.SERVE and node.weight > 0 and not node.transactions_only
 
 
 def _pruned_height(feature: str, observation: Observation | None) -> int | None:
@@ -108,39 +115,52 @@ def _pruned_height(feature: str, observation: Observation | None) -> int | None:
     return max(0, (blocks if feature == OLD_BLOCKS else max(blocks, receipts)) - 1)
 
 
-def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[str]]:
-    """The ids of the eligible nodes of each lane that requires a feature, by the lane's backend.
+def _unindexed_height(feature: str, observation: Observation | None) -> int:
+    """The height up to which a node has not indexed transactions and logs. It still serves old receipts by block and
+    searches old logs, so a longer index makes it the better node, but a short one refuses nothing."""
+    if feature != OLD_RECEIPTS or observation is None or not isinstance(observation.outcome, Reading):
+        return 0
+    return max(0, (observation.outcome.first_indexed or 0) - 1)
 
-    A node that does not report its features is eligible. One whose last probe failed keeps its lanes. If no node has
-    the feature, all get the requests, since their own error best explains what is missing.
-    """
+
+def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[str]]:
+    """The ids of the eligible nodes of each lane that not all nodes may serve, by the lane's backend."""
     pools = by_pool(facts.inventory.nodes)
     eligible = {}
     for pool, own in lanes.items():
-        members = pools.get(pool, ())
+        nodes = pools.get(pool, ())
+        is_limited = any(node.provider is not None and node.provider.methods for node in nodes)
         for lane, config in own.items():
             feature, backend = config.feature, backend_name(pool, lane)
-            if feature is None:
-                continue
+            members = nodes_for_lane(nodes, config) if is_limited else nodes
             if feature == LONGEST_HISTORY:
                 eligible[backend] = _longest_history(members, backend, facts)
             elif feature in HISTORY_FEATURES.values():
                 eligible[backend] = nodes_with_history(feature, members, backend, facts)
-            else:
-                found = frozenset(
-                    node.id
-                    for node in members
-                    if _has_feature(
-                        feature, facts.observations.get(node.id), (backend, node.id) in facts.running.servers
-                    )
-                )
-                eligible[backend] = found or frozenset(node.id for node in members)
+            elif feature is not None:
+                eligible[backend] = _feature_lane(members, config, backend, facts)
+            elif len(members) < len(nodes):
+                eligible[backend] = frozenset(node.id for node in members)
     return eligible
+
+
+def _feature_lane(
+    nodes: Sequence[Node], config: LaneConfig, lane: str, facts: ReconcileFacts
+) -> frozenset[str]:
+    """The nodes of a lane with a feature. One whose last probe failed keeps its lanes. Unless the lane is `feature_only`,
+    a node that does not report its features is eligible, and all are if none has the feature: their own error best
+    explains what is missing."""
+    found = [node for node in nodes if _has_feature(node, config, lane, facts)]
+    if not found and not config.feature_only:
+        found = list(nodes)
+    least_pruned = config.history and nodes_with_history(config.history, found, lane, facts)
+    return least_pruned or frozenset(node.id for node in found)
 
 
 def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) -> frozenset[str]:
     """The least-pruned serving nodes; empty if all have the same history, so that no retry is needed."""
     begins: dict[str, int] = {}
+    objects: dict[str, int] = {}
     lost: set[str] = set()
     for node in nodes:
         observation = facts.observations.get(node.id)
@@ -150,17 +170,19 @@ def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) ->
             server = facts.running.servers.get((backend_name(node.pool), node.id))
             if server is not None and server.is_up:
                 begins[node.id] = observation.outcome.pruned
-    least = min(begins.values(), default=0)
-    longest = {
-        name for name, pruned in begins.items() if pruned <= (least and least + PRUNING_TOLERANCE_HEIGHTS)
-    }
+                objects[node.id] = observation.outcome.first_object or 0
+    longest = _least({name: objects[name] for name in _least(begins)})
     return frozenset(lost | (longest if len(longest) < len(begins) else set()))
 
 
-def _has_feature(feature: str, observation: Observation | None, before: bool) -> bool:
+def _has_feature(node: Node, config: LaneConfig, lane: str, facts: ReconcileFacts) -> bool:
+    if config.feature in node.declared_features:
+        return True
+    observation = facts.observations.get(node.id)
     if observation is None or not isinstance(observation.outcome, Reading):
-        return before
-    return observation.outcome.features is None or feature in observation.outcome.features
+        return (lane, node.id) in facts.running.servers
+    features = observation.outcome.features
+    return not config.feature_only if features is None else config.feature in features
 
 
 PEER_ID = "peer_id"

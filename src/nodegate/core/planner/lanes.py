@@ -52,6 +52,7 @@ def with_lanes(plan: Plan, facts: ReconcileFacts, lanes: Lanes, eligible: Mappin
         for node in facts.inventory.nodes
         if (port := websocket_port(node))
     }
+    outcome = _with_weights(outcome, facts)
     want = _mirrored(outcome, have, lanes, _node_limits(facts, lanes), ports, eligible)
     config_hash = outcome.config_hash
     more = diff(
@@ -61,6 +62,17 @@ def with_lanes(plan: Plan, facts: ReconcileFacts, lanes: Lanes, eligible: Mappin
     reloads = [change for change in changes if change.kind is ChangeKind.RELOAD]
     rest = [change for change in changes if change.kind is not ChangeKind.RELOAD]
     return replace(plan, changes=(*reloads[:1], *rest))
+
+
+def _with_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
+    """Restore the weights of the nodes that take only transactions, which is 0 in the main lane."""
+    servers = {
+        key: replace(server, weight=node.weight)
+        for node in facts.inventory.nodes
+        if node.transactions_only
+        and (server := outcome.servers.get(key := (backend_name(node.pool), node.id)))
+    }
+    return replace(outcome, servers={**outcome.servers, **servers}) if servers else outcome
 
 
 def websocket_port(node: Node) -> int | None:

@@ -193,6 +193,8 @@ def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool
     rewritten = node.id in pool.hosts.rewritten
     tls = target.tls and not rewritten
     weight, host = _weight(node, health, pool), pool.hosts.of(node, current)
+    if node.transactions_only:  # it has a weight only in the lanes of its methods
+        weight = 0
     backup = _is_backup(health.standing, current)
     verify, sni = (node.tls_verify, target.sni) if tls else (True, None)
     attributes = (address, target.port, weight, ServerState.READY, tls, verify, sni, host, backup, rewritten)

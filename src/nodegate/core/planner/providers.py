@@ -23,6 +23,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.lanes import websocket_port
+from nodegate.core.planner.methods import method_entries
 from nodegate.core.planner.plan import endpoint
 from nodegate.core.planner.quotas import terms_entries
 from nodegate.core.planner.upstream import host_header, key_forms, upstream_of
@@ -93,6 +94,7 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
     }
     for each in entries.values():
         wanted |= each
+    wanted |= method_entries(facts.inventory.nodes, topology.lanes, outcome)
     if wanted == known:
         return plan
     change = Change(

@@ -159,7 +159,7 @@ def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> Reconc
     pools: dict[str, list[_Member]] = {node.pool: [] for node in inventory.nodes if node.tier > 1}
     pools |= {pool_of(backend): [] for (backend, _), server in running.servers.items() if server.backup}
     for node in inventory.nodes if pools else ():
-        health = facts.judgement.verdicts.get(node.id)
+        health = None if node.transactions_only else facts.judgement.verdicts.get(node.id)
         if node.pool in pools and node.intent is Intent.SERVE and node.weight and health is not None:
             proven = facts.now - health.since >= settings.pool(node.pool).tier_recovery
             server = running.servers.get((backend_name(node.pool), node.id))

@@ -229,6 +229,17 @@ def _cached(policy: Policy) -> Iterable[RawFinding]:
                 yield _warning(("methods", name, key), f"there is no rule for an argument {path}")
 
 
+def _routing(policy: Policy) -> Iterable[RawFinding]:
+    for name, method in policy.methods.items():
+        if method.retry_statuses and not method.idempotent:
+            yield _error(("methods", name, "retry_statuses"), "only idempotent calls are retried")
+        key = ("methods", name, "feature_only")
+        if method.feature_only and method.feature is None:
+            yield _error(key, "needs a feature")
+        elif method.feature_only and (method.nodes > 1 or method.history):
+            yield _error(key, "cannot be combined with nodes or history, which send the call to any node")
+
+
 def _headers(policy: Policy) -> Iterable[RawFinding]:
     for name, rule in policy.head.headers.items():
         if rule.required and rule.forbidden:
@@ -301,6 +312,7 @@ _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _networks,
     _keys,
     _cached,
+    _routing,
     _headers,
     _shadows,
 )

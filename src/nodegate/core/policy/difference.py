@@ -250,7 +250,9 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("without proof of work counts as", lambda method: method.without_pow or "itself", None),
     ("needs a node token", lambda method: _format_value(method.token), None),
     ("retried on the least-pruned nodes", lambda method: _format_value(method.history), None),
+    ("retried after the statuses", lambda method: ", ".join(map(str, method.retry_statuses)) or "none", None),
     ("only to nodes that offer", lambda method: method.feature or "anything", None),
+    ("never to other nodes", lambda method: _format_value(method.feature_only), None),
     (
         "restricted",
         lambda method: _format_value(method.restricted),

@@ -107,6 +107,7 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
 
 _NODE_RULES = {
     "no-node": "no node of the pool is serving; `nodegate nodes list` shows why",
+    "block-unavailable": "the range ends at a block that no node had within 2 s, so its logs would be incomplete",
     "node-failed": "the node sent no valid response, and the call could not be retried on another node",
 }
 

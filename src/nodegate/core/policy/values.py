@@ -14,7 +14,13 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
-from nodegate.common.model.lanes import ISSUER_LANE, SUBSCRIPTIONS_LANE
+from nodegate.common.model.lanes import (
+    ARCHIVE_LANE,
+    BLOCKS_LANE,
+    ISSUER_LANE,
+    RECEIPTS_LANE,
+    SUBSCRIPTIONS_LANE,
+)
 from nodegate.common.settings import Section
 from nodegate.core.policy.patterns import parse_path, parse_pattern
 
@@ -205,15 +211,25 @@ class Method(Section):
     token: bool = False  # needs a bearer token (JWT), and goes to the node that issued it (REST)
     history: bool = False
     """On "not found", retry on the least-pruned nodes before returning the result."""
+    retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()
+    """HTTP statuses with which one node may lack what another has: an idempotent call is retried on the others."""
     feature: Feature | None = None
     """Prefer nodes that offer this. Nodes with unknown features count as offering it, and so do all if none does."""
+    feature_only: bool = False
+    """Only nodes that are known to offer `feature` get the call, even if there is none."""
 
     subscription: bool = False
     """Handled by the gateway itself, which manages subscriptions and filters (EVM JSON-RPC)."""
 
     @property
+    def history_lanes(self) -> tuple[str, ...]:
+        """The lanes for the kinds of old data that the method reads."""
+        arguments = {ARCHIVE_LANE: self.state, BLOCKS_LANE: self.blocks, RECEIPTS_LANE: self.receipts}
+        return tuple(lane for lane, argument in arguments.items() if argument is not None)
+
+    @property
     def batchable(self) -> bool:
-        if self.subscription:
+        if self.subscription or self.feature_only:
             return False
         return not (self.rate.bounded or self.rate_overall.bounded) if self.batch is None else self.batch
 
@@ -388,7 +404,14 @@ class Policy(Section):
             return SUBSCRIPTIONS_LANE
         if method.concurrency is not None:
             return name
-        return ".".join([method.class_, *(method.feature or "").split("/")]).rstrip(".")
+        lane = ".".join([method.class_, *(method.feature or "").split("/")]).rstrip(".")
+        return f"{lane}.only" if method.feature_only else lane
+
+    def old_lane(self, name: str, method: Method) -> str | None:
+        """The lane for old data of a method with a feature, because the pool's least-pruned nodes may lack that feature."""
+        if method.feature is None or not method.history_lanes:
+            return None
+        return f"{self.lane(name, method)}.{method.history_lanes[0]}"
 
     def cached(self, name: str, method: Method) -> int:
         """A method's cache TTL in seconds; 0 if the call has side effects, or only some clients may see the response."""

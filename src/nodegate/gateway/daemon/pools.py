@@ -72,7 +72,7 @@ def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
     judgement = facts.judgement
     for node in facts.inventory.nodes:
         health = judgement.verdicts.get(node.id)
-        if health is None or health.reserve or health.rests_until is not None:
+        if health is None or node.transactions_only or health.reserve or health.rests_until is not None:
             continue
         if health.status.is_healthy:
             serving.setdefault(node.pool, []).append(health)

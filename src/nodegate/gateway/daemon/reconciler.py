@@ -31,6 +31,7 @@ from nodegate.core.health.memory import with_memory_rules
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.lanes import main_lane
+from nodegate.core.planner.node_heights import node_heights
 from nodegate.core.planner.sharing import assign_route_pools
 from nodegate.core.planner.steps import assign_roles, plan_changes
 from nodegate.core.planner.tiers import Overflow, update_overflow
@@ -253,6 +254,7 @@ class Reconciler:
         refused = await driver.apply(plan, outcome, static_config)
         websockets = await driver.streams.run(outcome, facts.judgement, facts.now)
         await driver.set_heights(heights_of_pools(facts, static_config.lanes, outcome))
+        await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))
         await driver.set_pools(seen_pools(facts))
         if self.snapshot.registry_error is None:
             await self._forget_removed(facts)

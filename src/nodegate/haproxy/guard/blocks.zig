@@ -15,7 +15,15 @@ pub const Past = extern struct { old: i64 = 0, first: i64 = 0 };
 pub const Heights = extern struct { head: i64 = -1, state: Past = .{}, blocks: Past = .{}, receipts: Past = .{}, final: i64 = -1 };
 
 /// Routing constraints of a call: a `lane` if only some nodes have the old blocks, and the `newest` block it needs.
-pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0 };
+/// `may_be_missing`: it requires a block beyond the pool's head, and the resulting error must not fail a whole batch.
+pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0, may_be_missing: bool = false };
+
+// The special values of `newest`, above `any_block`. A batch has the greatest value of its calls.
+/// The call reads pending state, which only the node that took a transaction is sure to have.
+pub const pending = any_block + 1;
+/// Added to the last block of a range: a node without that block would silently cut the range short.
+pub const required = any_block + 2;
+const max_block = any_block - 1;
 
 /// Some nodes may still lack blocks this close to the head.
 const recent_blocks = 128;
@@ -38,10 +46,14 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
     const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(root, unless) else null else null;
     const receipts = by_hash orelse try blockAt(self, method.receipts, root);
     const end = if (method.range) |*range| try self.lookup(root, range.end) else null;
-    return .{
-        .lane = try historyLane(self, state, blocks, receipts),
-        .newest = newestOf(self, .{ state, blocks, receipts, end }),
-    };
+    const lane = try historyLane(self, state, blocks, receipts);
+    var needed: Blocks = .{ .lane = if (lane != null) method.old_lane orelse lane else null };
+    if (self.heights.head < 0) return needed;
+    if (if (by_hash == null and end != null) compare.quantity(end.?) else null) |last| {
+        needed.newest = required + @min(last, max_block);
+        needed.may_be_missing = last > self.heights.head;
+    } else needed.newest = newestOf(self, .{ state, blocks, receipts });
+    return needed;
 }
 
 /// The lane whose nodes have the history that the call reads, or null if all do. Every node has the genesis block, and
@@ -72,12 +84,12 @@ fn isNew(self: *const Validator, hash: []const u8) bool {
     return if (self.is_new) |callback| callback(self.pool, hash) else false;
 }
 
-fn newestOf(self: *const Validator, named: [4]?*const Value) i64 {
-    if (self.heights.head < 0) return 0;
+fn newestOf(self: *const Validator, named: [3]?*const Value) i64 {
     var newest: i64 = 0;
     for (named) |found| if (found) |value| {
         if (compare.isHash(value)) return any_block;
-        newest = @max(newest, compare.quantity(value) orelse 0);
+        if (value.is("pending")) return pending;
+        newest = @max(newest, @min(compare.quantity(value) orelse 0, max_block));
     };
     return if (newest > self.heights.head - recent_blocks) newest else 0;
 }

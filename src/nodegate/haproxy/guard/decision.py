@@ -68,8 +68,14 @@ class DecisionField(Enum):
         return line[start : start + length] if length else line[start:]
 
 
-ANY_BLOCK = 10**16 - 1
+ANY_BLOCK = 10**15 - 2
 """Instead of a block number: the call names its subject by hash, so it may be in any block."""
+
+PENDING_BLOCK = 10**15 - 1
+"""Instead of a block number: the call reads pending state."""
+
+REQUIRED_BLOCK = 10**15
+"""Added to the last block of a range: a node without that block must not serve the call."""
 
 
 class CachedFor(StrEnum):

@@ -6,7 +6,7 @@ const find = @import("headers.zig").find;
 const eql = std.mem.eql;
 
 /// Sentinel block number: the call refers to a hash, which may be in any block.
-pub const any_block = 9_999_999_999_999_999;
+pub const any_block = 999_999_999_999_998;
 
 pub const Output = struct {
     buffer: []u8,

@@ -4,6 +4,7 @@
 //! the Lua binding is used instead.
 
 const std = @import("std");
+const block_routing = @import("block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
 const api = @import("lua.zig");
@@ -60,7 +61,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
-    inline for (functions ++ failover.functions ++ pools.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
+    inline for (functions ++ failover.functions ++ pools.functions ++ block_routing.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
     return 1;
 }
 
@@ -182,6 +183,7 @@ fn register() void {
     }
     cache_binding.register() catch return;
     failover.register() catch return;
+    block_routing.register() catch return;
     native = true;
 }
 

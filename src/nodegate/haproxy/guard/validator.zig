@@ -56,7 +56,7 @@ pub const Call = struct {
 
     /// True if it may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
-        return self.method.batch and !self.needs_relay;
+        return self.method.batch and !self.needs_relay and !self.blocks.may_be_missing;
     }
 };
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Container
 from dataclasses import dataclass
 
+from nodegate.common.model.lanes import EVENTS_LANE, pool_and_lane
 from nodegate.haproxy.config.relay import grpc
 from nodegate.haproxy.config.relay.headers import STREAM
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
@@ -34,7 +35,7 @@ class Stream:
     Ending a `movable` stream makes HAProxy retry the request on another server. That requires a retryable request
     with no response and no retry yet, so a call that hangs nodes reaches two at most. A stream that is still connecting
     would end without a response; HAProxy retries it itself after the connect timeout. `long_lived` streams are
-    WebSockets and gRPC streams. `internal` ones belong to the relay's subscriptions, not to a client.
+    WebSockets, gRPC streams and event streams. `internal` ones belong to the relay's subscriptions, not to a client.
     """
 
     id: str
@@ -63,6 +64,7 @@ def parse_streams(reply: str, at: Container[tuple[str, str]]) -> tuple[Stream, .
                 server=route["server"],
                 internal=route["frontend"] == FRONTEND,
                 long_lived=progress["response"] == "MSG_TUNNEL"
+                or pool_and_lane(route["backend"])[1] == EVENTS_LANE
                 or (route["frontend"], route["listener"]) == (grpc.FRONTEND, STREAM),
                 movable=retryable
                 and progress["response"] == "MSG_RPBEFORE"

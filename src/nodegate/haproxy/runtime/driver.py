@@ -25,6 +25,7 @@ from nodegate.common.errors import (
     Unsafe,
 )
 from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Running, Server
+from nodegate.common.model.node_heights import PoolHeights
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
@@ -52,6 +53,7 @@ from nodegate.haproxy.runtime.exporter import Exporter
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.lifecycle import Lifecycle, read_info
 from nodegate.haproxy.runtime.logpipe import AccessLog
+from nodegate.haproxy.runtime.node_heights import NodeHeights
 from nodegate.haproxy.runtime.outcomes import OutcomeCounters
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
@@ -85,6 +87,7 @@ class HaproxyDriver:
         self._store = Store(self.paths, users, aliases=has_aliases(settings.gateway))
         self._process = HaproxyProcess(binary or find_haproxy(settings.gateway.haproxy), self.paths)
         self._servers = ServerChanges(self._process.runtime, self._store.alias_key)
+        self._node_heights = NodeHeights(self._process.runtime)
         self._maps = MapChanges(self._process.runtime)
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
@@ -233,6 +236,10 @@ class HaproxyDriver:
         """Send each pool's heights to the guard. Raises as `MapChanges.set_heights`."""
         if GUARD in self._static.maps:
             await self._maps.set_heights(heights, self.pid)
+
+    async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
+        """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""
+        await self._node_heights.update(self.pid, pools)
 
     async def set_pools(self, pools: Mapping[str, PoolSnapshot]) -> None:
         """Send the pools' state to the cache, which invalidates stale entries. Raises as `Cache.update`."""

@@ -1,9 +1,9 @@
 """Releases the clients of nodes that are out of service, so that they reconnect to a healthy one.
 
-HAProxy leaves a request with its node however long that takes, and WebSockets and gRPC streams stay for hours. What is
-closed depends on why the node is out:
+HAProxy leaves a request with its node however long that takes, and WebSockets, gRPC streams and event streams stay for
+hours. What is closed depends on why the node is out:
 
-| node | pending requests | WebSockets, gRPC streams |
+| node | pending requests | WebSockets and streams |
 |---|---|---|
 | does not respond | fail over, if they may be retried | closed |
 | down for another reason | complete | closed |

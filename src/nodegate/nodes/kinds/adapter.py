@@ -5,12 +5,13 @@ kind writes its conversation with a node as a generator, which is replayed from 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar, cast
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Answer, Node, Question, Reading, Scalar, Seconds
+from nodegate.common.model import FEATURES_OPTION, Answer, Node, Question, Reading, Scalar, Seconds
 
 Result = TypeVar("Result")
 Answers = tuple[Answer, ...]
@@ -39,6 +40,8 @@ def must_be(expected: str, is_valid: Callable[[Scalar], object]) -> OptionValida
     return lambda value: None if is_valid(value) else f"write {expected}, not {value!r}"
 
 
+_FEATURES = re.compile(r"[\w/-]+(, ?[\w/-]+)*", re.ASCII)
+
 boolean = must_be("true or false", lambda value: isinstance(value, bool))
 whole_number = must_be("a whole number of at least 1", lambda value: type(value) is int and value >= 1)
 
@@ -61,7 +64,10 @@ class KindAdapter:
         """One sentence for each unknown or invalid option of `node`, sorted by name."""
         errors, table = [], self._options
         for name, value in sorted(node.options.items()):
-            if name not in table:
+            if name == FEATURES_OPTION:  # of every kind
+                if not isinstance(value, str) or not _FEATURES.fullmatch(value):
+                    errors.append(f"{name}: must be names with commas between them, such as private,indexer")
+            elif name not in table:
                 known = f"known are {', '.join(sorted(table))}" if table else "there are none"
                 errors.append(f"{name}: kind {node.kind} has no such option; {known}")
             elif (error := table[name](value)) is not None:

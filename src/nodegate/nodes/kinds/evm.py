@@ -93,6 +93,8 @@ class Evm(KindAdapter):
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Send the calls, then the health check (wasp only), then the history calls unless their results are known.
         Later probes use single calls if the batch failed, and request only the latest block if calls are metered."""
+        if node.transactions_only:
+            return ProbeResult((yield from _probe_transaction_endpoint()))
         options, metered, learned = node.options, node.provider is not None, dict[str, Scalar]()
         if CACHED_RESULTS in options:
             (response,) = yield (single(_BLOCK),)
@@ -142,9 +144,18 @@ class Evm(KindAdapter):
             features=evm_history.features(history),
             first_block=evm_history.first(history, evm_history.FIRST_BLOCK, height),
             first_receipt=evm_history.first(history, evm_history.FIRST_RECEIPT, height),
+            first_indexed=evm_history.first(history, evm_history.FIRST_INDEXED, height),
             unsettled=evm_history.count(history, evm_history.UNSETTLED),
         )
         return ProbeResult(reading, {**options, **learned} if learned else {})
+
+
+def _probe_transaction_endpoint() -> Conversation[Reading]:
+    """A sequencer or private relay is alive if it names its chain, or responds that it does not serve that method."""
+    (response,) = yield (single(_CHAIN_ID),)
+    reply = parse_single(_CHAIN_ID, response)
+    chain = None if evm_history.is_unsupported(reply) else str(quantity(reply.value(), _CHAIN_ID.method))
+    return Reading(chain=chain, transactions_only=True)
 
 
 def _send_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool]]:

@@ -34,7 +34,18 @@ PROBE_DEPTHS: Final = (200, 1_000, 11_000, 110_000)
 _PROBED, _PRUNED_DEPTH, UNSETTLED = "asked_past", "lost_state", "unsettled"
 """Learned options, the last two in blocks from the head; never part of a node's record."""
 
-_RETENTION_OPTIONS: Final = {FIRST_BLOCK: "kept_blocks", FIRST_RECEIPT: "kept_receipts"}
+FIRST_INDEXED = "first_indexed"
+"""Learned option: the oldest block in the node's indexes of transactions and logs."""
+
+_RESOURCES: Final = {FIRST_BLOCK: ("blocks",), FIRST_RECEIPT: ("receipts",), FIRST_INDEXED: ("tx", "logs")}
+"""The parts of `eth_capabilities` behind each option. `tx` and `logs` describe only indexes: geth has all receipts beyond
+them, and searches those for logs."""
+
+_RETENTION_OPTIONS: Final = {
+    FIRST_BLOCK: "kept_blocks",
+    FIRST_RECEIPT: "kept_receipts",
+    FIRST_INDEXED: "kept_indexed",
+}
 """Learned options for the retention window, in blocks, of a node that prunes continuously."""
 
 _ZERO_ADDRESS, _ZERO_HASH = "0x" + "0" * 40, "0x" + "0" * 64
@@ -83,7 +94,7 @@ def _learned(options: Mapping[str, Scalar], height: int, replies: Mapping[Call, 
     found: dict[str, Scalar] = {_PROBED: True}
     for name, call in _TRACES.items():
         if call in replies and _is_conclusive(replies[call]):
-            found[name] = _UNSUPPORTED_ERROR.search(replies[call].error or "") is None
+            found[name] = not is_unsupported(replies[call])
     if (first := _number_of(replies.get(_EARLIEST))) is not None:
         found[FIRST_BLOCK] = first
     if (final := _number_of(replies.get(_FINALIZED))) is not None:
@@ -109,7 +120,7 @@ def _parse_capabilities(reply: Reply | None, height: int) -> dict[str, Scalar]:
         found |= (
             {ARCHIVE: True} if state == 0 else {ARCHIVE: False, _PRUNED_DEPTH: max(1, height - state + 1)}
         )
-    for option, names in {FIRST_BLOCK: ("blocks",), FIRST_RECEIPT: ("tx", "receipts", "logs")}.items():
+    for option, names in _RESOURCES.items():
         if (first := _first_of(parts, height, *names)) is not None:
             found[option] = first
             if kept := [window for name in names if (window := _window(parts[name])) is not None]:
@@ -154,7 +165,7 @@ def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
 
 
 def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None:
-    """The oldest block of a node at `height`, or the oldest with receipts and logs; None if unknown."""
+    """The oldest block of a node at `height`, or the oldest with receipts or in its indexes; None if unknown."""
     oldest, kept = count(options, option), count(options, _RETENTION_OPTIONS[option])
     return oldest if oldest is None or kept is None else max(oldest, height - kept)
 
@@ -185,6 +196,11 @@ def _is_conclusive(reply: Reply) -> bool:
     return reply.error is None or (
         reply.error.startswith("error ") and _TRANSIENT_ERROR.search(reply.error) is None
     )
+
+
+def is_unsupported(reply: Reply) -> bool:
+    """Return True if the node responded that it does not serve the method."""
+    return _is_conclusive(reply) and _UNSUPPORTED_ERROR.search(reply.error or "") is not None
 
 
 def _has_state(reply: Reply) -> bool:

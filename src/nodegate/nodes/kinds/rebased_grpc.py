@@ -21,9 +21,10 @@ _PREFIX_BYTES: Final = 5
 """Bytes before each message: whether it is compressed, and its length."""
 
 # Field numbers in the response, and their names in the read mask.
-_CHAIN, _EPOCH, _HEIGHT, _TIME, _LOWEST, _SERVER = 1, 3, 4, 5, 6, 8
+_CHAIN, _EPOCH, _HEIGHT, _TIME, _LOWEST, _LOWEST_OBJECTS, _SERVER = 1, 3, 4, 5, 6, 7, 8
 _MASK: Final = (
-    "chain_id", "epoch", "executed_checkpoint_height", "executed_checkpoint_timestamp", "lowest_available_checkpoint", "server",
+    "chain_id", "epoch", "executed_checkpoint_height", "executed_checkpoint_timestamp", "lowest_available_checkpoint",
+    "lowest_available_checkpoint_objects", "server",
 )  # fmt: skip
 
 
@@ -63,6 +64,7 @@ class RebasedGrpc(KindAdapter):
             head_time=Instant(_number(_first(info.get(_TIME)), "executed_checkpoint_timestamp")),
             chain=_identifier(_first(info.get(_CHAIN))),
             pruned=max(0, lowest - 1) if isinstance(lowest, int) else None,
+            first_object=objects if isinstance(objects := info.get(_LOWEST_OBJECTS), int) else None,
             epoch=epoch if isinstance(epoch, int) else None,
             app=app or None,
             version=version.partition("-")[0] or None,

@@ -184,8 +184,11 @@ class Upstream:
 
 
 WEB, TEXT = "application/grpc-web", "application/grpc-web-text"
-NOT_FOUND = 5
-"""A gRPC status code."""
+MISSING = frozenset({5, 9})
+"""The gRPC status codes for pruned data: NOT_FOUND, and FAILED_PRECONDITION if a transaction's objects are gone."""
+
+_READS = re.compile(r"/(?!.*\.TransactionExecutionService/)")
+"""The paths of calls that may go to a second node."""
 
 INVALID = (b"grpc-status", b"3")
 TOO_MANY_STREAMS = (
@@ -250,7 +253,7 @@ class GrpcProxy:
             body = await _message(request, upload)
             first = self._upstream(request, stack)
             await first.start(request.path_qs, headers, body)
-            if not (missing_count := self._count_missing(first)):
+            if not _READS.match(request.path) or not (missing_count := self._count_missing(first)):
                 return first
             second = self._upstream(request, stack)
             await second.start(request.path_qs, [*headers, (HISTORY_RETRY.encode(), b"1")], body)
@@ -269,7 +272,7 @@ class GrpcProxy:
     def _count_missing(self, upstream: Upstream) -> int:
         """The number of requested items that the node lacks; 0 if the call failed for another reason."""
         if upstream.status not in _SUCCESS:
-            return int(upstream.status == b"%d" % NOT_FOUND)
+            return sum(upstream.status == b"%d" % code for code in MISSING)
         if upstream.socket_path != self._socket_paths[CALL] or upstream.remaining:
             return 0
         return count_not_found(bytes(upstream.part[PREFIX_BYTES:]))
@@ -308,10 +311,10 @@ def decode_base64(text: bytes) -> bytes:
 
 
 def count_not_found(message: bytes) -> int:
-    """Count NOT_FOUND statuses (field 2) in a list of objects or transactions; 0 for other messages."""
+    """Count the `MISSING` statuses (field 2) in a list of objects or transactions; 0 for other messages."""
     try:
         parts = [fields(part).get(2) for part in repeated(message, 1) if isinstance(part, bytes)]
-        return sum(isinstance(status, bytes) and fields(status).get(1) == NOT_FOUND for status in parts)
+        return sum(isinstance(status, bytes) and fields(status).get(1) in MISSING for status in parts)
     except Malformed:
         return 0
 

@@ -9,11 +9,20 @@ from __future__ import annotations
 
 from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, LaneConfig
-from nodegate.common.model.runtime_maps import STANDBY
+from nodegate.common.model.runtime_maps import METHOD_SERVERS, SECRETS, STANDBY
 from nodegate.common.settings import PoolSettings
+from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
 from nodegate.haproxy.config.firewall.counters import TRACK_SHORT
-from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    if_equals,
+    if_found,
+    if_guard,
+    set_var,
+    unless_found,
+)
 from nodegate.haproxy.config.language.syntax import SERVER_WITH_BLOCK, Words, stick_table, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
@@ -24,6 +33,12 @@ thousands of users, and is spread over all nodes. A single burst of a hundred re
 
 MAX_QUEUED, MAX_QUEUED_READS = 2, 50
 """Queued requests per node of a lane before further ones overflow to other nodes. Cheap reads finish quickly."""
+
+BLOCK_UNAVAILABLE = "block-unavailable"
+"""The rule reported for a range that ends at a block which no node is known to have."""
+
+_UNDECIDED = "?"
+"""In `txn.ahead`: the request requires a block, and no node with that block has been found yet."""
 
 _DEFAULT_BALANCE = PoolSettings().balance
 
@@ -36,9 +51,10 @@ def has_affinity(pool: PoolSettings, traffic: Traffic) -> bool:
 
 
 def affinity_lines(
-    client_key: str, pool: str, lane: str, lane_config: LaneConfig | None
+    client_key: str, pool: str, lane: str, lane_config: LaneConfig | None, *, guarded: bool = False
 ) -> tuple[Words, ...]:
-    """Load balancing for a sticky lane of `pool`; the variable `client_key` identifies the client.
+    """Load balancing for a sticky lane of `pool`; the variable `client_key` identifies the client. Under a policy (`guarded`),
+    a busy client's transactions and the reads that depend on them are not spread (read-your-writes).
 
     Without `txn.home`, HAProxy falls back to round robin over the ring and skips full nodes. It keeps its position even
     while backups, which have their own ring, take over. Once the primaries return, it would first visit the remaining
@@ -46,20 +62,20 @@ def affinity_lines(
     """
     if lane_config is not None and lane_config.stateless:
         return (words("balance", "leastconn"),)
+    busy = (
+        *cond(f"sc_conn_cur({TRACK_SHORT})", "gt", MAX_IN_FLIGHT),
+        *cond(f"sc_http_req_rate({TRACK_SHORT})", "gt", MAX_REQUESTS_10S),
+    )
+    queued = cond("avg_queue", "gt", MAX_QUEUED_READS if lane == MAIN_LANE else MAX_QUEUED)
+    own_node = cond(f"var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_own_node", "-m", "str", 1)
+    movable = ("!", *own_node) if guarded else ()
     return (
         words("balance", "hash", f"var({Var.HASH_KEY})"),
         words("hash-type", "consistent"),
         # For clients without an account, such as trusted ones. Accounts are already tracked.
         stick_table(48, "100k", "1m", "conn_cur,http_req_rate(10s)"),
         words("http-request", f"track-sc{TRACK_SHORT}", f"var({client_key})"),
-        (
-            *set_var(Var.HASH_KEY, f"var({client_key})"),
-            "unless",
-            *cond(f"sc_conn_cur({TRACK_SHORT})", "gt", MAX_IN_FLIGHT),
-            *cond(f"sc_http_req_rate({TRACK_SHORT})", "gt", MAX_REQUESTS_10S),
-            "or",
-            *cond("avg_queue", "gt", MAX_QUEUED_READS if lane == MAIN_LANE else MAX_QUEUED),
-        ),
+        (*set_var(Var.HASH_KEY, f"var({client_key})"), "unless", *busy, *movable, "or", *queued, *movable),
         set_var(
             Var.HASH_KEY,
             "rand",
@@ -69,13 +85,43 @@ def affinity_lines(
     )
 
 
-def new_block_lines(guarded: GuardedPools, pool: str) -> tuple[Words, ...]:
+def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """Send requests for a just-announced block to a node that has it, even if the client's own node lags. WebSocket
-    clients count as notified of every block."""
-    if BLOCKS_LANE not in guarded.lanes(pool):
+    clients count as notified of every block. A range of blocks waits briefly for a node that has its last one."""
+    if BLOCKS_LANE not in gateway.guarded.lanes(pool):
         return ()
     via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
+    undecided = if_equals(Var.AHEAD, _UNDECIDED)
     return (
         set_var(Var.AHEAD, SERVER_WITH_BLOCK, *if_guard("newest"), "or", *via_websocket),
+        words("http-request", "lua.nodegate_await_block", gateway.paths.reads_socket, "if", *undecided),
+        words("http-request", *_no_block(), "if", *undecided),
+        *(_method_lines(pool) if gateway.traffic_of(pool).metered else ()),
         words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD)),
     )
+
+
+def _method_lines(pool: str) -> tuple[Words, ...]:
+    """Send a call to a node whose `provider.methods` has it. Retries alone could alternate between two that refuse it."""
+    key = f"str({METHOD_SERVERS}{pool}/),concat(,{Var.METHOD})"
+    return (
+        set_var(Var.METHOD, from_guard("method")),
+        set_var(Var.SERVING, f"{key},map_str({map_reference(SECRETS)})"),
+        words("http-request", "lua.nodegate_serving_node", "if", *if_found(Var.SERVING)),
+    )
+
+
+def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
+    """Replace the response to a range with an error if a retry has taken it to a node that may lack its last block. Must
+    precede the rules that cache responses."""
+    if BLOCKS_LANE not in gateway.guarded.lanes(pool):
+        return ()
+    lacks_block = (*if_found(Var.NO_BLOCK), *cond("status", 200), *cond("lua.nodegate_lacks_block", "eq", 1))
+    return (words("http-response", *_no_block(), "if", *lacks_block),)
+
+
+def _no_block() -> Words:
+    return words(
+        "return", "status", 200, "content-type", "application/json", "hdr", "Cache-Control", "no-store",
+        "hdr", "X-Nodegate-Rule", BLOCK_UNAVAILABLE, "lf-string", f"%[var({Var.NO_BLOCK}),{ESCAPE_DEL}]",
+    )  # fmt: skip

@@ -16,8 +16,13 @@ from nodegate.common.model.lanes import (
 )
 from nodegate.common.redaction import COOKIE_PREFIX
 from nodegate.common.settings import GatewaySettings, PoolSettings, Settings
-from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.backend.affinity import affinity_lines, has_affinity, new_block_lines
+from nodegate.haproxy.config.backend import error_responses, status_retries
+from nodegate.haproxy.config.backend.affinity import (
+    affinity_lines,
+    has_affinity,
+    new_block_lines,
+    short_range_lines,
+)
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
 from nodegate.haproxy.config.firewall import failover, history, rules, tokens
@@ -72,7 +77,8 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
     sheds = policy is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
     slow = _failover_lines(pool, traffic, repeatable, reads=policy is not None and lane == MAIN_LANE)
     lines = (
-        *failover.lane_lines(gateway, name, lane, slow),
+        *failover.lane_lines(gateway, name, lane, slow, status_retries.rules(lane_config)),
+        *short_range_lines(gateway, name),
         *cache_store_lines(gateway, name, lane, sticky=sticky),
         *_balance(gateway, name, lane, affinity=sticky),
         words("option", "allbackups"),  # by default HAProxy uses only the first node of a backup tier
@@ -83,7 +89,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         words("timeout", "queue", milliseconds(queue_timeout)),
         words("timeout", "tunnel", milliseconds(pool.tunnel_timeout)),
         _connection_reuse(lane_config),
-        words("retries", pool.retries),
+        words("retries", status_retries.retries(pool.retries, lane_config)),
         _retry_on(traffic, once=once),
         *(_method_lines(traffic) if policy is None and name not in gateway.method_keys else ()),
         *rules.lane_lines(policy, lane),
@@ -109,7 +115,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *(_host_header_lines() if named else ()),
         *([words("http-send-name-header", SERVER)] if traffic.tells_server else []),
         *tokens.server_lines(lane),
-        *new_block_lines(guarded, name),
+        *new_block_lines(gateway, name),
         # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
         words("http-response", "del-header", "Keep-Alive"),
         *([words("http-response", "set-header", header, f"%[{shown}]")] if header else []),
@@ -125,7 +131,8 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
     """The load balancing algorithm. Servers change at run time, so any hash must be consistent."""
     if affinity:
         client_key = gateway.client_key if gateway.policies else gateway.client
-        return affinity_lines(client_key, name, lane, gateway.guarded.lanes(name).get(lane))
+        lane_config, guarded = gateway.guarded.lanes(name).get(lane), gateway.guarded.of(name) is not None
+        return affinity_lines(client_key, name, lane, lane_config, guarded=guarded)
     balance = gateway.pool(name).balance
     return (
         words("balance", balance),

@@ -37,7 +37,7 @@ class Expanded(str):
 
 GUARD, LIMIT, QUEUE_OFFSET, CACHE_LOOKUP, CACHE_STORE, CACHE_SPLIT, SERVER_WITH_BLOCK = (
     Expanded(f"${{NODEGATE_{name.upper()}-lua.nodegate_{name}}}")
-    for name in ("guard", "limit", "turn", "answer", "keep", "divide", "server_with")
+    for name in ("guard", "limit", "turn", "answer", "keep", "divide", "block_server")
 )
 """The samples that call the guard: its decision, the limit that a request exceeds, its queue priority, cache lookup, cache
 store, which calls of a batch are cached, and which server has the newest block that a request needs. The guard puts them

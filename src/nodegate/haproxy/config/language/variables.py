@@ -90,6 +90,8 @@ class Var(StrEnum):
     # `affinity`.
     HASH_KEY = "txn.home"  # the value hashed to pick a node: the client's key, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
+    SERVING = "txn.serving"  # the servers that serve the method, if several others do not
+    NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
     # `backends`.
     MOVED = "txn.moved"  # the request was slow, and failed over to a second node

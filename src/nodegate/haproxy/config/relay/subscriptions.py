@@ -32,6 +32,7 @@ from nodegate.haproxy.config.relay.headers import (
     NODE,
     POOL,
     RESPONDER,
+    SERVER,
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
@@ -111,6 +112,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             words("http-request", "lua.nodegate_told", "if", *if_found(Var.ANNOUNCED)),
             words("http-request", "return", "status", 204, "if", *if_found(Var.ANNOUNCED)),
             set_var(Var.DECISION, f"str({OWN_READ})"),
+            set_var(Var.AHEAD, f"req.hdr({SERVER})"),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),
             words("http-after-response", "set-header", RESPONDER, "%[srv_id] %[srv_name]"),

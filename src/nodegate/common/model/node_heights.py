@@ -1,0 +1,36 @@
+"""The probed heights of a pool's nodes, by which HAProxy routes requests for new blocks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from nodegate.common.model.routing import Server
+from nodegate.common.model.times import Seconds
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeHeight:
+    """A node that may get requests. It is `preferred` unless it is a backup or deprioritised."""
+
+    server: Server
+    height: int
+    preferred: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PoolHeights:
+    """A pool's quorum `height`, its block time (None until learned), and its nodes."""
+
+    height: int
+    block_time: Seconds | None
+    nodes: tuple[NodeHeight, ...]
+
+    @property
+    def common(self) -> int:
+        """The newest block that all nodes have."""
+        return min((self.height, *(node.height for node in self.nodes)))
+
+    @property
+    def level(self) -> int:
+        """The newest block that all preferred nodes have."""
+        return min((self.height, *(node.height for node in self.nodes if node.preferred)))

@@ -1,0 +1,48 @@
+"""Routing by `provider.methods`: a call goes to the nodes that serve its method."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+
+from nodegate.common.model import Node, Provider, Routing, by_pool
+from nodegate.common.model.lanes import LaneConfig, Lanes, backend_name
+from nodegate.common.model.runtime_maps import METHOD_SERVERS
+
+MAX_SERVERS = 32
+"""Per map entry, which must fit into a command."""
+
+
+def nodes_for_lane(nodes: Sequence[Node], config: LaneConfig) -> Sequence[Node]:
+    """The nodes that serve any of a lane's methods. If there is none, all that take reads, so that clients get the
+    refusal which names the method."""
+    serving = [node for node in nodes if any(_serves(node.provider, method) for method in config.methods)]
+    return serving or [node for node in nodes if not node.transactions_only]
+
+
+def method_entries(nodes: Iterable[Node], lanes: Lanes, outcome: Routing) -> dict[str, str]:
+    """The map entries for methods that several nodes of their lane refuse; a single one is avoided by a retry."""
+    entries = {}
+    for pool, members in by_pool(nodes).items():
+        if sum(node.provider is not None and bool(node.provider.methods) for node in members) <= 1:
+            continue
+        for lane, config in lanes.get(pool, {}).items():
+            servers = [
+                (server, node.provider)
+                for node in members
+                if (server := outcome.servers.get((backend_name(pool, lane), node.id)))
+                and server.is_up
+                and server.weight
+            ]
+            for method in () if config.history else config.methods:
+                serving = [server for server, provider in servers if _serves(provider, method)]
+                if serving and len(servers) - len(serving) > 1:
+                    best = [server for server in serving if not server.backup] or serving
+                    names = sorted(server.host or server.name for server in best)
+                    entries[f"{METHOD_SERVERS}{pool}/{method}"] = ",".join(names[:MAX_SERVERS])
+    return entries
+
+
+@lru_cache(maxsize=65_536)
+def _serves(provider: Provider | None, method: str) -> bool:
+    return provider is None or provider.serves(method)

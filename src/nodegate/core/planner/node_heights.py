@@ -1,0 +1,29 @@
+"""Routing by height: the nodes that may get a request for a new block, and how far each has got."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nodegate.common.model import Routing, ServerState
+from nodegate.common.model.lanes import BLOCKS_LANE, Lanes, backend_name
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.core.facts import ReconcileFacts
+
+
+def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[str, PoolHeights]:
+    """By pool whose calls name blocks. `outcome` is the routing after the changes. A node that has not reported a height
+    counts as having no block."""
+    nodes: dict[str, list[NodeHeight]] = {pool: [] for pool, own in lanes.items() if BLOCKS_LANE in own}
+    for node in facts.inventory.nodes if nodes else ():
+        server = outcome.servers.get((backend_name(node.pool), node.id))
+        health = facts.judgement.verdicts.get(node.id)
+        if node.pool in nodes and health and server and server.state is ServerState.READY and server.weight:
+            preferred = health.status.is_healthy and not health.reserve and not server.backup
+            nodes[node.pool].append(
+                NodeHeight(server=replace(server, sessions=0), height=health.height or 0, preferred=preferred)
+            )
+    return {
+        pool: PoolHeights(height=view.height, block_time=view.step, nodes=tuple(each))
+        for pool, each in nodes.items()
+        if (view := facts.judgement.pools.get(pool)) is not None and view.height is not None
+    }

@@ -1,0 +1,135 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: routing by height (block_routing.zig). config/backend/affinity.py has the HAProxy rules.
+--
+--   ${NODEGATE_BLOCK_SERVER}            the server of a node that has the newest block the request needs, if some lack it
+--   lua.nodegate_own_node               a converter from POOL|DECISION to 1 if the request needs its client's own node
+--   lua.nodegate_await_block SOCKET     an action for a request that requires a block. Sets txn.ahead to a server that has
+--                                       it, if any, and txn.no_block to the error for a response of any other node
+--   lua.nodegate_lacks_block            a sample: 1 if the responding node is not known to have that block
+--   lua.nodegate_serving_node           an action: sets txn.ahead to one of the servers in txn.serving
+--   nodegate nodes POOL REPORT          a command on the runtime socket
+
+local has_block -- (txn, server): false if the request requires a block that the server is not known to have
+
+do
+  local RETRY_DELAYS_MS = { 0, 0, 20, 50, 100, 200, 300, 400, 400, 500 } -- between looks for the block: 2 s in all
+  local PROBE_TIMEOUT_MS = 500
+  local PROBE_INTERVAL_MS = 100 -- per thread, node and block, however many requests wait
+  local DEADLINE_MS = 2500
+  local NO_BLOCK = '{"code":-32603,"message":"block %d is not available yet, try again soon"}'
+  local PROBE = '{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["0x%x",false]}'
+
+  if native then
+    guard.setenv("NODEGATE_BLOCK_SERVER", "var(txn.pool),concat(|,txn.home),concat(|,txn.line),nodegate_block_server")
+  else
+    guard.setenv("NODEGATE_BLOCK_SERVER", "lua.nodegate_block_server")
+    core.register_fetches("nodegate_block_server", function(txn)
+      local input = txn:get_var("txn.pool") .. "|" .. tostring(txn:get_var("txn.home") or "") .. "|" .. txn:get_var("txn.line")
+      return guard.block_server(input, txn.f:sc1_get_gpt0() or 0)
+    end)
+    core.register_converters("nodegate_own_node", guard.own_node)
+  end
+
+  core.register_cli({ "nodegate", "nodes" }, "nodegate nodes POOL REPORT: set the heights of a pool's nodes", function(applet, ...)
+    local words = { ... }
+    if not guard.set_node_heights(words[#words - 1], words[#words]) then applet:send("invalid node heights\n") end
+  end)
+
+  local function now_ms()
+    local time = core.now()
+    return time.sec * 1000 + time.usec // 1000
+  end
+
+  local function is_up(txn, server)
+    local exists, up = pcall(txn.f.srv_is_up, txn.f, txn.f:be_name() .. "/" .. server)
+    return exists and (up == 1 or up == true)
+  end
+
+  -- The usable nodes of the request's lane, which are backups only if there is no other; and whether the block is plausible.
+  local function lane_nodes(txn, pool, block)
+    local lines, is_plausible = guard.nodes_by_block(pool, block)
+    local preferred, others, pinned = {}, {}, txn:get_var("txn.pinned") -- a quorum read has chosen its node
+    for id, is_preferred, has, server in string.gmatch(lines, "(%d+) (%d) (%d) ([^\n]+)") do
+      if (not pinned or server == pinned) and is_up(txn, server) then
+        table.insert(is_preferred == "1" and preferred or others, { id = id, server = server, has_block = has == "1" })
+      end
+    end
+    return #preferred > 0 and preferred or others, is_plausible
+  end
+
+  -- A server that is known to have the block: the client's last one if possible.
+  local function known_server(txn, nodes)
+    local last, servers = txn:get_var("txn.home") and tostring(txn.f:sc1_get_gpt0()), {}
+    for _, node in ipairs(nodes) do
+      if node.has_block and node.id == last then return node.server end
+      if node.has_block then servers[#servers + 1] = node.server end
+    end
+    return #servers > 0 and servers[math.random(#servers)] or nil
+  end
+
+  local probed = {} -- by pool: the block that was last asked for, and when at each server
+
+  -- Ask a node for the block, unless it has just been asked. True if it has it.
+  local function probe(socket, pool, node, block)
+    if not probed[pool] or probed[pool].block ~= block then probed[pool] = { block = block, at = {} } end
+    if now_ms() - (probed[pool].at[node.server] or 0) < PROBE_INTERVAL_MS then return false end
+    probed[pool].at[node.server] = now_ms()
+    local response = core.httpclient():post({
+      url = "http://reads/", dst = "unix@" .. socket, timeout = PROBE_TIMEOUT_MS, body = string.format(PROBE, block),
+      headers = {
+        ["content-type"] = { "application/json" }, ["x-nodegate-pool"] = { pool },
+        ["x-nodegate-client"] = { "127.0.0.1" }, ["x-nodegate-server"] = { node.server },
+      },
+    })
+    local responder = response and response.headers and response.headers["x-nodegate-answered"]
+    if not responder or match(responder[0] or "", " (.*)") ~= node.server then return false end
+    if not string.find(response.body or "", string.format('"number"%%s*:%%s*"0x0*%x"', block)) then return false end
+    guard.report_block(pool, node.id, node.server, block)
+    return true
+  end
+
+  local function await_block(txn, socket, pool, block)
+    local deadline, turn = now_ms() + DEADLINE_MS, math.random(1000)
+    for attempt, delay in ipairs(RETRY_DELAYS_MS) do
+      if delay > 0 then core.msleep(delay) end
+      local nodes, is_plausible = lane_nodes(txn, pool, block)
+      local server = known_server(txn, nodes)
+      -- An implausible block is not waited for. One node is asked, because a development chain may leap.
+      if server or #nodes == 0 or now_ms() > deadline or (attempt > 1 and not is_plausible) then return server end
+      local node = nodes[(turn + attempt) % #nodes + 1]
+      if probe(socket, pool, node, block) then return node.server end
+    end
+  end
+
+  core.register_action("nodegate_await_block", { "http-req" }, function(txn, socket)
+    local pool, block = txn:get_var("txn.pool"), guard.required_block(txn:get_var("txn.line"))
+    -- The error comes first, so that the request fails closed if this action does. The body is gone once a node responds.
+    local calls, is_batch = calls_of(txn, pool)
+    local errors = concat(errors_for(calls, string.format(NO_BLOCK, block)), ",")
+    txn:set_var("txn.no_block", is_batch and "[" .. errors .. "]" or errors)
+    -- Without any node, HAProxy's own error says more.
+    if txn.f:nbsrv() == 0 then return txn:unset_var("txn.ahead") end
+    txn:set_var("txn.ahead", await_block(txn, socket, pool, block) or "?")
+  end, 1)
+
+  function has_block(txn, server)
+    if not txn:get_var("txn.no_block") or server == txn:get_var("txn.ahead") then return true end
+    local lines = guard.nodes_by_block(txn:get_var("txn.pool"), guard.required_block(txn:get_var("txn.line")))
+    return string.find(lines, " 1 " .. server .. "\n", 1, true) ~= nil
+  end
+
+  core.register_action("nodegate_serving_node", { "http-req" }, function(txn)
+    local home, best, best_score = txn:get_var("txn.home") or math.random(1 << 30), nil, -1
+    for server in string.gmatch(txn:get_var("txn.serving"), "[^,]+") do
+      if server == txn:get_var("txn.ahead") then return end
+      local score = txn.c:crc32(home .. server, 1) -- rendezvous hashing keeps a client at one node
+      if score > best_score and is_up(txn, server) and has_block(txn, server) then best, best_score = server, score end
+    end
+    if best then txn:set_var("txn.ahead", best) end
+  end)
+
+  core.register_fetches("nodegate_lacks_block", function(txn)
+    return has_block(txn, txn.f:srv_name()) and 0 or 1
+  end)
+end

@@ -1,0 +1,189 @@
+//! Routing by height: picks a node that has the block which a request needs (`Blocks.newest`). The HAProxy rules are in
+//! config/backend/affinity.py, the Lua part in `block_routing.lua`.
+
+const std = @import("std");
+const api = @import("lua.zig");
+const blocks = @import("blocks.zig");
+const cache = @import("cache/lookup.zig");
+const decisions = @import("decision.zig");
+const guard = @import("guard.zig");
+const haproxy = @import("haproxy.zig");
+const node_heights = @import("node_heights.zig");
+const Lua = api.Lua;
+const eql = std.mem.eql;
+
+/// Instead of a server: the request must not go to a node without its block, so `block_routing.lua` chooses.
+const undecided = "?";
+
+threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
+
+fn now() i64 {
+    var time: std.c.timespec = undefined;
+    _ = std.c.clock_gettime(.MONOTONIC, &time);
+    return time.sec * 1000 + @divFloor(time.nsec, 1_000_000);
+}
+
+/// `newest` is as in the decision. `affinity` identifies a sticky client, which last used `last_server`.
+const Request = struct { pool: []const u8, newest: u64, client: []const u8, affinity: []const u8, last_server: u64 };
+
+/// The server of a node that has the needed block, or `undecided`; empty if all nodes have it or none is known to.
+fn serverWith(request: Request, at: i64) []const u8 {
+    if (request.newest == blocks.pending) return "";
+    const is_required = request.newest >= blocks.required;
+    const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null; // otherwise it is a random number
+    const is_named = request.newest != 0 and request.newest != decisions.any_block;
+    const height = if (is_named) request.newest % blocks.required else seenHeight(request, is_sticky, at);
+    defer node_heights.unlock();
+    const pool = node_heights.lock(request.pool) orelse return "";
+    if (is_required) return if (pool.height != null and height > pool.common) undecided else "";
+    if (height <= pool.level) return "";
+    var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
+    var count: usize = 0;
+    for (pool.nodes()) |*node| {
+        const is_own = is_sticky and node.id == request.last_server;
+        const has_reported = node.recent(at) >= height;
+        // A probe alone diverts only calls that name the block: the client's own node may just not have been probed yet.
+        if (!has_reported and !(node.probed >= height and (is_own or (is_named and node.preferred)))) continue;
+        if (is_own) return copy(node.name());
+        found[count] = node;
+        count += 1;
+    }
+    const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(at), request.affinity);
+    return if (count == 0) "" else copy(found[hash % count].name());
+}
+
+/// The newest block that the client may have seen.
+fn seenHeight(request: Request, is_sticky: bool, at: i64) u64 {
+    const store = cache.lock();
+    defer cache.unlock();
+    // A writer stays with its own node, which knows its transactions before they are in a block.
+    if (request.newest == 0 and store.isWriter(request.pool, request.client, at)) return 0;
+    const pool = store.pools.getPtr(request.pool) orelse return 0;
+    return if (is_sticky) pool.announced else pool.head;
+}
+
+fn copy(text: []const u8) []const u8 {
+    @memcpy(output[0..text.len], text);
+    return output[0..text.len];
+}
+
+/// `input` is POOL|AFFINITY|DECISION.
+fn serverFor(input: []const u8, last_server: i64) []const u8 {
+    var each = std.mem.splitScalar(u8, input, '|');
+    const pool, const affinity = .{ each.first(), each.next() orelse return "" };
+    const decision = each.rest();
+    return serverWith(.{
+        .pool = pool,
+        .newest = decisions.newestOf(decision),
+        .client = decisions.extract(decision, .client),
+        .affinity = affinity,
+        .last_server = @intCast(@max(0, last_server)),
+    }, now());
+}
+
+/// Read-your-writes: true if the request must go to its client's own node however busy that is. `input` is POOL|DECISION.
+fn needsOwnNode(input: []const u8) bool {
+    var each = std.mem.splitScalar(u8, input, '|');
+    const pool, const decision = .{ each.first(), each.rest() };
+    const class, const newest = .{ decisions.extract(decision, .class), decisions.newestOf(decision) };
+    const is_cheap = eql(u8, class, "read");
+    if (eql(u8, class, "write") or (newest == blocks.pending and is_cheap)) return true;
+    if (newest != blocks.pending and !(newest == decisions.any_block and is_cheap)) return false;
+    const store = cache.lock();
+    defer cache.unlock();
+    return store.isWriter(pool, decisions.extract(decision, .client), now());
+}
+
+// ---- Native converters
+
+pub fn register() !void {
+    try haproxy.addConverter("nodegate_block_server", blockServer, 0);
+    try haproxy.addConverter("lua.nodegate_own_node", ownNode, 0);
+}
+
+/// Converter: `serverFor`; no sample if normal balancing applies.
+fn blockServer(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const input = sample.bytes(); // stays valid: fetching a counter uses no buffer
+    const found = serverFor(input, if (haproxy.last_server.of(sample)) sample.value.number else 0);
+    haproxy.setString(sample, found);
+    return @intFromBool(found.len > 0);
+}
+
+/// Converter: `needsOwnNode`, as 1 or 0.
+fn ownNode(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    haproxy.setString(sample, copy(if (needsOwnNode(sample.bytes())) "1" else "0"));
+    return 1;
+}
+
+// ---- Lua
+
+/// block_server(INPUT, LAST_SERVER): same as the converter.
+fn luaBlockServer(lua: *Lua) callconv(.c) c_int {
+    const found = serverFor(api.toString(lua, 1), api.toInteger(lua, 2));
+    return if (found.len > 0) api.pushString(lua, found) else 0;
+}
+
+/// own_node(INPUT): same as the converter.
+fn luaOwnNode(lua: *Lua) callconv(.c) c_int {
+    return api.pushString(lua, if (needsOwnNode(api.toString(lua, 1))) "1" else "0");
+}
+
+/// required_block(DECISION): the block without which a node must not serve the request, or nil.
+fn luaRequiredBlock(lua: *Lua) callconv(.c) c_int {
+    const newest = decisions.newestOf(api.toString(lua, 1));
+    return if (newest < blocks.required) 0 else api.pushInteger(lua, @intCast(newest % blocks.required));
+}
+
+fn toHeight(lua: *Lua, index: c_int) u64 {
+    return @intCast(@max(0, api.toInteger(lua, index)));
+}
+
+/// nodes_by_block(POOL, BLOCK): a line `ID PREFERRED HAS_BLOCK SERVER` per node, and whether the block is plausible.
+fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
+    const name, const block, const at = .{ api.toString(lua, 1), toHeight(lua, 2), now() };
+    var lines: std.Io.Writer = .fixed(&output);
+    var is_plausible = false;
+    if (node_heights.lock(name)) |pool| {
+        is_plausible = pool.isPlausible(block, at);
+        for (pool.nodes()) |*node| {
+            lines.print("{d} {d} {d} {s}\n", .{ node.id, @intFromBool(node.preferred), @intFromBool(node.height(at) >= block), node.name() }) catch break;
+        }
+    }
+    node_heights.unlock(); // before Lua allocates, which may raise an error
+    return api.pushString(lua, lines.buffered()) + api.pushBoolean(lua, is_plausible);
+}
+
+/// report_block(POOL, ID, SERVER, BLOCK): see `node_heights.report`.
+fn luaReportBlock(lua: *Lua) callconv(.c) c_int {
+    return api.pushBoolean(lua, node_heights.report(api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3), toHeight(lua, 4), now()));
+}
+
+/// set_node_heights(POOL, REPORT): see `node_heights.update`; false if the report is invalid.
+fn luaSetNodeHeights(lua: *Lua) callconv(.c) c_int {
+    node_heights.update(api.toString(lua, 1), api.toString(lua, 2), now()) catch return api.pushBoolean(lua, false);
+    return api.pushBoolean(lua, true);
+}
+
+pub const functions = .{
+    .{ "block_server", luaBlockServer },     .{ "own_node", luaOwnNode },
+    .{ "required_block", luaRequiredBlock }, .{ "nodes_by_block", luaNodesByBlock },
+    .{ "report_block", luaReportBlock },     .{ "set_node_heights", luaSetNodeHeights },
+};
+
+// ---- C API, for tests
+
+export fn routing_update(pool: guard.String, text: guard.String, at: i64) bool {
+    node_heights.update(pool.slice(), text.slice(), at) catch return false;
+    return true;
+}
+
+export fn routing_report(pool: guard.String, id: guard.String, server: guard.String, height: u64, at: i64) bool {
+    return node_heights.report(pool.slice(), id.slice(), server.slice(), height, at);
+}
+
+/// `out` must hold 255 bytes.
+export fn routing_server_with(pool: guard.String, newest: u64, client: guard.String, last_server: u64, at: i64, out: [*]u8) usize {
+    const found = serverWith(.{ .pool = pool.slice(), .newest = newest, .client = client.slice(), .affinity = client.slice(), .last_server = last_server }, at);
+    @memcpy(out[0..found.len], found);
+    return found.len;
+}

@@ -1,0 +1,48 @@
+"""Sends the heights of each pool's nodes to the guard, which routes by them (`guard/node_heights.zig`)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from nodegate.common.model.node_heights import PoolHeights
+from nodegate.haproxy.config.backend.server_names import server_ids, server_name
+from nodegate.haproxy.protocol.wire import check_reply, command_word
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+
+MAX_LISTED_NODES = 48
+"""Per pool: a command with this many of the longest names fits into HAProxy's buffer."""
+
+
+def encode(pool: PoolHeights) -> str:
+    """`HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then `|ID,HEIGHT,PREFERRED,SERVER` for each of the best nodes."""
+    nodes = sorted(pool.nodes, key=lambda node: (not node.preferred, -node.height))[:MAX_LISTED_NODES]
+    names = [server_name(node.server) for node in nodes]
+    ids = server_ids(names)
+    block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
+    records = (
+        (pool.height, block_ms, pool.level, pool.common, int(len(nodes) == len(pool.nodes))),
+        *(
+            (ids[name], node.height, int(node.preferred), name)
+            for name, node in zip(names, nodes, strict=True)
+        ),
+    )
+    return "|".join(",".join(map(str, record)) for record in records)
+
+
+class NodeHeights:
+    def __init__(self, runtime: RuntimeSocket) -> None:
+        self._runtime = runtime
+        self._process: int | None = None
+        self._sent: Mapping[str, PoolHeights] = {}
+
+    async def update(self, process: int | None, pools: Mapping[str, PoolHeights]) -> None:
+        """Send the pools that changed to HAProxy's `process`. Raises Refused, Unavailable."""
+        sent = self._sent if process == self._process else {}
+        commands = [
+            f"nodegate nodes {command_word(name)} {encode(pool)}"
+            for name, pool in pools.items()
+            if pool != sent.get(name)
+        ]
+        for reply in await self._runtime.send(commands) if commands else ():
+            check_reply(reply)
+        self._process, self._sent = process, pools
