@@ -30,7 +30,7 @@ from support.daemon_double import DaemonDouble
 
 NODE = Node(
     id="eu-7",
-    url="https://node.example.org:14267/api",
+    url="https://node.example.org:14267/api?network=eu",
     kind="iri",
     pool="eu",
     weight=7,
@@ -40,6 +40,7 @@ NODE = Node(
     options={"pow": True},
     address="192.0.2.7",
     tier=2,
+    labels={"rack": "4", "region": "eu west"},
     headers={"Authorization": "Bearer {key}", "X-Chain": "eth"},
     key="env:EXAMPLE_KEY",
     provider=Provider(

@@ -18,7 +18,9 @@ from typer import Argument, Option
 from nodegate.common.errors import Malformed, NodegateError
 from nodegate.common.kind_names import package_of, unknown_kind_message
 from nodegate.common.model import Criteria, Failure, Node, Observation, Reading, Scalar, Seconds, Status
-from nodegate.common.settings import ProbeSettings, checked_url
+from nodegate.common.settings import ProbeSettings
+from nodegate.common.settings.checks import checked_node_url
+from nodegate.common.settings.nodes import options_without_key
 from nodegate.core.health import assess, format_reasons
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
@@ -165,11 +167,16 @@ def _candidate_nodes(
         if kind is None:
             return candidates(url, kinds=known, tls_verify=not insecure, options=all_options)
         given = typed_node(url)
-        checked = checked_url(given.url)
+        checked = checked_node_url(given.url)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="URL") from error
     node = replace(
-        given, id="check", url=checked, kind=kind, tls_verify=not insecure, options=all_options(kind)
+        given,
+        id="check",
+        url=checked,
+        kind=kind,
+        tls_verify=not insecure,
+        options=options_without_key(all_options(kind), given.key),
     )
     try:
         faults = option_faults(known[kind], node)

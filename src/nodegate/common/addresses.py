@@ -107,3 +107,8 @@ def url_host_port(url: str) -> tuple[str, int]:
 def url_path(url: str) -> str:
     """The path of a validated URL, "" if it has none."""
     return urlsplit(url).path
+
+
+def with_query(path: str, query: str) -> str:
+    """Add `query` to a request target that may have one already."""
+    return f"{path}{'&' if '?' in path else '?'}{query}" if query else path

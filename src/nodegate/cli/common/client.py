@@ -74,7 +74,7 @@ class AdminClient:
     def text(self, path: str, **query: str) -> str:
         return self._request("GET", path, params=query).text
 
-    def nodes(self, **filters: str | None) -> NodesDocument:
+    def nodes(self, **filters: str | list[str] | None) -> NodesDocument:
         return self.call(NodesDocument, "GET", "nodes", **filters)
 
     def node(self, node_id: str) -> NodeDetail:

@@ -9,6 +9,7 @@ from rich.text import Text
 
 from nodegate.cli.common.output import Listing, ago, latency, number
 from nodegate.common.model import Intent, Source, Status
+from nodegate.common.settings.labels import format_labels
 from nodegate.core.views.formats import span
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ _NODES: Mapping[str, Callable[[NodeRow], object]] = {
     "POOL": lambda row: row.pool,
     "TIER": lambda row: row.tier,
     "KIND": lambda row: row.kind,
+    "LABELS": lambda row: format_labels(row.labels),
     "STATUS": status_text,
     "HEIGHT": lambda row: number(row.height),
     "LAG": lambda row: number(row.lag),
@@ -57,9 +59,10 @@ _NODES: Mapping[str, Callable[[NodeRow], object]] = {
 
 
 def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
-    """One row per node; `wide` adds URLs. Tier, quota and cost columns appear only if they are used."""
+    """One row per node; `wide` adds URLs. Label, tier, quota and cost columns appear only if they are used."""
     visible = {
         "URL": wide,
+        "LABELS": any(row.labels for row in rows),
         "TIER": any(row.tier != 1 for row in rows),
         "QUOTA LEFT": any(row.usage and row.usage.quotas for row in rows),
         "COST": any(row.usage and row.usage.cost_this_month for row in rows),
@@ -69,7 +72,7 @@ def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
         tuple(columns),
         (tuple(show(row) for show in columns.values()) for row in rows),
         right=("HEIGHT", "LAG", "LATENCY", "REQUESTS", "QUOTA LEFT", "COST", "SINCE"),
-        below=("REASONS", "URL"),
+        below=("REASONS", "URL", "LABELS"),
         spare=("REQUESTS", "LATENCY", "KIND", "POOL", "HEIGHT", "TIER", "LAG", "SINCE", "COST", "QUOTA LEFT"),
     )
 
@@ -116,6 +119,8 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "url": node.url,
         "kind": node.kind,
         "pool": node.pool,
+        **({"labels": format_labels(node.labels)} if node.labels else {}),
+        **({"WebSocket": node.websocket} if node.websocket else {}),
         "declared in": {Source.FILE: "nodegate.toml", Source.DISCOVERED: "a source of nodegate.toml"}.get(
             node.source, "the registry"
         ),

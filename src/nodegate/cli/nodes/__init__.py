@@ -23,7 +23,9 @@ from nodegate.cli.nodes.naming import no_such_nodes
 from nodegate.cli.nodes.values import (
     Header,
     KeyReference,
+    Label,
     ProviderOptions,
+    label_pairs,
     merge_provider,
     parse_headers,
     parse_options,
@@ -53,6 +55,10 @@ def list_nodes(
     pool: PoolFilter = None,
     kind: KindFilter = None,
     status: Annotated[Status | None, Option("--status", "-s", help="Only this status.")] = None,
+    label: Annotated[
+        list[str] | None,
+        Option("--label", "-l", metavar="NAME=VALUE", help="Only with this label; repeatable."),
+    ] = None,
     watch: Annotated[bool, Option("--watch", "-w", help="Refresh the list until Ctrl-C.")] = False,
     interval: Annotated[float, Option(min=0.1, help="Seconds between updates of --watch.")] = 1.0,
     wide: Annotated[bool, Option("--wide", help="Show URLs too.")] = False,
@@ -60,11 +66,12 @@ def list_nodes(
 ) -> None:
     """List nodes with their status and reasons, height, lag, latency and requests."""
     empty_message = "no nodes; add one with `nodegate nodes add URL`"
-    if pool or kind or status:
+    label_pairs(label)
+    if pool or kind or status or label:
         empty_message = "no node matches; `nodegate nodes list` shows all"
     screen = output.console()
     with options.client() as daemon:
-        fetch = partial(daemon.nodes, pool=pool, kind=kind, status=status)
+        fetch = partial(daemon.nodes, pool=pool, kind=kind, status=status, label=label)
         if watch and screen.is_terminal and not options.as_json:
             with Live(console=screen, auto_refresh=False, vertical_overflow="crop") as live:
                 while True:
@@ -125,6 +132,7 @@ def add_node(
     provider: ProviderOptions,
     key: KeyReference = None,
     header: Header = None,
+    label: Label = None,
     wait: Annotated[bool, Option("--wait", help="Wait until the node is up and serves.")] = False,
     timeout: WaitTimeout = 60.0,
     options: JsonOptions,
@@ -140,9 +148,10 @@ def add_node(
             find_node(url, "URL", tls_verify=tls_verify, options=given, headers=headers, key=key)
         )
         url, kind, headers, key = found.url, found.kind, dict(found.headers), found.key
+        given = dict(found.options)
     optional = {
         "pool": pool, "id": node_id, "weight": weight, "maxconn": maxconn, "tier": tier, "key": key,
-        "headers": headers or None,
+        "headers": headers or None, "labels": label_pairs(label) or None,
     }  # fmt: skip
     document: dict[str, Any] = {"url": url, "kind": kind, "tls_verify": tls_verify, "options": given}
     document |= {key: value for key, value in optional.items() if value is not None}

@@ -14,8 +14,10 @@ from nodegate.cli.nodes.naming import duplicate_address_warnings, emptied_pools,
 from nodegate.cli.nodes.values import (
     Header,
     KeyReference,
+    Label,
     ProviderOptions,
     format_value,
+    label_pairs,
     merge_provider,
     parse_headers,
 )
@@ -109,21 +111,20 @@ def set_nodes(
     ] = None,
     key: KeyReference = None,
     header: Header = None,
+    label: Label = None,
     provider: ProviderOptions,
     yes: Yes = False,
     options: JsonOptions,
 ) -> None:
-    """Change the weight, request limit, pool, tier, key, headers or provider's limits of nodes while they serve."""
+    """Change the weight, request limit, pool, tier, labels, key, headers or provider's limits of nodes while they serve."""
     wanted = {
         "weight": weight, "maxconn": maxconn, "pool": pool, "tier": tier, "key": key,
-        "headers": parse_headers(header) if header else None,
+        "headers": parse_headers(header) if header else None, "labels": label_pairs(label) or None,
     }  # fmt: skip
     changes: dict[str, Any] = {name: value for name, value in wanted.items() if value is not None}
     limits = provider.given()
     if not changes and not limits:
-        message = (
-            "say what to change: --weight, --maxconn, --pool, --tier, --key or --header, or a provider limit"
-        )
+        message = "say what to change: --weight, --maxconn, --pool, --tier, --label, --key or --header, or a provider limit"
         raise BadDocument.at("command line", message)
     summary = ", ".join(
         f"{name.replace('_', ' ')} {format_value(name, value)}" for name, value in (changes | limits).items()
@@ -137,12 +138,18 @@ def set_nodes(
 
         def change(node_id: str) -> None:
             version = None
-            if limits:  # replaced as a whole, so the version guards against losing a concurrent change
+            if (
+                limits or label
+            ):  # replaced as a whole, so the version guards against losing a concurrent change
                 before = daemon.node(node_id)
                 version = before.version
+            if limits:
                 changes["provider"] = merge_provider(
                     {} if before.provider is None else before.provider.model_dump(mode="json"), limits
                 )
+            if label:
+                merged = {**before.labels, **label_pairs(label)}
+                changes["labels"] = {name: value for name, value in merged.items() if value}
             wanted = changes | ({"maxconn": None} if maxconn == 0 else {})
             node = daemon.revise(node_id, wanted, version=version)
             if pool is not None:

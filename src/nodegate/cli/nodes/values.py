@@ -46,10 +46,31 @@ def parse_headers(pairs: list[str]) -> dict[str, str]:
     return headers
 
 
+Label = Annotated[
+    list[str] | None,
+    Option(
+        "--label", "-l", metavar="NAME=VALUE", help="Label, such as region=eu; NAME= removes it. Repeatable."
+    ),
+]
+
+
+def label_pairs(pairs: list[str] | None) -> dict[str, str]:
+    """Parse `--label` options. Raises BadDocument."""
+    from nodegate.common.settings.labels import parse_labels
+
+    try:
+        return parse_labels(pairs or ())
+    except ValueError as error:
+        raise BadDocument.at("--label", str(error)) from error
+
+
 def format_value(name: str, value: object) -> str:
     """Format an option's value; a key is shown only if it is a reference."""
+    from nodegate.common.settings.labels import format_labels
     from nodegate.common.settings.nodes import is_reference
 
+    if name == "labels" and isinstance(value, dict):
+        return format_labels(value)
     if name == "headers" and isinstance(value, dict):
         return ", ".join(value)
     return "as given" if name == "key" and not is_reference(str(value)) else str(value)

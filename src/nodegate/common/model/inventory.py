@@ -46,7 +46,7 @@ class Secret:
 class Node:
     """One full node as the registry declares it.
 
-    `url` is the node's API endpoint (scheme, host, port, path). `weight` uses HAProxy's scale, 0 to 256. A higher
+    `url` is the node's API endpoint (scheme, host, port, path, query). `weight` uses HAProxy's scale, 0 to 256. A higher
     `tier` serves only when lower ones have too few nodes. `maxconn` limits concurrent requests (None: the pool's limit).
     `options` are specific to the kind (see `nodegate.nodes.kinds`). `version` is the compare-and-set token: the
     registry's index at the record's last change, 0 if the record is not stored. `address` pins the IP address for
@@ -70,6 +70,7 @@ class Node:
     address: str | None = None
     tier: int = 1
     provider: Provider | None = None
+    labels: Mapping[str, str] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     key: str | None = field(default=None, repr=False)
     secret: Secret = field(default_factory=Secret, repr=False)

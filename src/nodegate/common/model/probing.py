@@ -17,6 +17,7 @@ class Question:
     larger than `probe.max_bytes` instead of failing. `parallel`: may be sent concurrently with other parallel requests.
     `http2`: use HTTP/2 with prior knowledge. `optional`: a failure does not count against the node, and yields a
     response with status 0 and no body. `calls`: the number of calls that providers count for it.
+    `websocket`: open a WebSocket at this http or https URL instead, and send `body` as one message.
     """
 
     method: str = "POST"
@@ -29,13 +30,14 @@ class Question:
     http2: bool = False
     calls: int = 1
     optional: bool = False
+    websocket: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer:
     """A node's HTTP response. `duration` runs from the request to the last byte. `location` is a redirect's target,
     which is never followed. `partial`: the body is truncated, as the request allowed. `headers` are set for HTTP/2
-    only, and include trailers."""
+    only, and include trailers. `peer` is the `IP:PORT` of a WebSocket."""
 
     status: int
     body: bytes
@@ -43,6 +45,7 @@ class Answer:
     location: str | None = None
     partial: bool = False
     headers: Mapping[str, str] = field(default_factory=dict)
+    peer: str = ""
 
 
 class FailureKind(StrEnum):
@@ -103,6 +106,8 @@ class Reading:
     first_indexed: int | None = None
     first_object: int | None = None
     transactions_only: bool = False
+    websocket: str | None = None
+    """The `IP:PORT` of the node's WebSocket endpoint, if it is not the node's URL."""
     unsettled: int | None = None
     epoch: int | None = None
     rested: Seconds | None = None

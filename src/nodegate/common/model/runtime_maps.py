@@ -62,6 +62,10 @@ def issuer_key(issuer: str, pool: str) -> str:
     return f"{issuer}/{pool}"
 
 
+WEBSOCKET_ENTRY = ":websocket"
+"""Names the entry of a node's separate WebSocket URL, among those of its headers."""
+
+
 def header_key(node: str, header: str) -> str:
     """The key of a node's header in the map."""
     return f"{node}/{header.lower()}"

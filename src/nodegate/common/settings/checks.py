@@ -111,6 +111,16 @@ def checked_url(text: str) -> str:
     return url.removesuffix("/ws") if url.endswith("/v1/chain/evm/ws") else url
 
 
+def checked_node_url(text: str) -> str:
+    """Like `checked_url`, but with an optional query, in which some providers expect the key and the network."""
+    base, _, query = text.partition("?")
+    if not re.fullmatch(r"[A-Za-z0-9._~!$&()*+,;=:@%/{}-]*", query):
+        raise ValueError(
+            f"the query of {without_secrets(base)!r} has a character that must be percent-encoded"
+        )
+    return checked_url(base) + (f"?{query}" if query else "")
+
+
 def checked_path(text: str) -> str:
     """A path prefix such as `/evm`; the empty string is the root."""
     if text and (not re.fullmatch(r"/[A-Za-z0-9._~!$&'()*+,;=:@%/-]*", text) or "//" in text):
@@ -140,6 +150,7 @@ Address = Annotated[str, AfterValidator(checked_address)]
 ClientAddress = Annotated[str, AfterValidator(partial(checked_address, usual="*:14267"))]
 AdminAddress = Annotated[str, AfterValidator(partial(checked_address, usual="127.0.0.1:9780"))]
 Url = Annotated[str, AfterValidator(checked_url)]
+NodeUrl = Annotated[str, AfterValidator(checked_node_url)]
 PathPrefix = Annotated[str, AfterValidator(checked_path)]
 Network = Annotated[str, AfterValidator(checked_network)]
 HostName = Annotated[str, AfterValidator(checked_host)]

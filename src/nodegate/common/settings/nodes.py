@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from decimal import Decimal
 from pathlib import PurePath
 from typing import Annotated, Any
-from urllib.parse import unquote, urlsplit, urlunsplit
+from urllib.parse import SplitResult, unquote, urlsplit, urlunsplit
 
 from pydantic import (
     AfterValidator,
@@ -24,9 +24,13 @@ from pydantic import (
 
 from nodegate.common.addresses import url_host_port
 from nodegate.common.redaction import ENV_KEY_PREFIX, looks_secret
-from nodegate.common.settings.checks import Kind, Name, Scalar, Section, Url
+from nodegate.common.settings.checks import Kind, Name, NodeUrl, Scalar, Section, checked_node_url
+from nodegate.common.settings.labels import Labels
 
 KEY = "{key}"
+
+WEBSOCKET_URL = "websocket_url"
+"""The node option with a second URL, which may contain the key too."""
 
 FILE_KEY_PREFIX = "file:"
 """Prefix of a node key that refers to a file."""
@@ -63,12 +67,42 @@ def extract_key(fields: Any) -> Any:
     if at and ":" in login and not headers:
         url = urlunsplit(parts._replace(netloc=netloc))
         return {**fields, "url": url, "key": unquote(login), "headers": {"Authorization": f"Basic {KEY}"}}
-    before, key, after = _secret_in(parts.path)
-    return (
-        {**fields, "url": urlunsplit(parts._replace(path=before + KEY + after)), "key": key}
-        if key
-        else fields
-    )
+    url, key = _split_key(parts)
+    if not key:
+        return fields
+    if isinstance(options := fields.get("options"), Mapping):
+        fields = {**fields, "options": options_without_key(options, key)}
+    return {**fields, "url": url, "key": key}
+
+
+def options_without_key(options: Mapping[str, Scalar], key: str | None) -> Mapping[str, Scalar]:
+    """Replace a literal key in the WebSocket URL by `{key}`."""
+    url = options.get(WEBSOCKET_URL)
+    return {**options, WEBSOCKET_URL: url.replace(key, KEY)} if key and isinstance(url, str) else options
+
+
+def _split_key(url: SplitResult) -> tuple[str, str]:
+    """The URL with `{key}` in place of its first secret, and that secret; "" if it has none."""
+    before, key, after = _secret_in(url.path)
+    if key:
+        return urlunsplit(url._replace(path=before + KEY + after)), key
+    parameters = url.query.split("&")
+    for number, parameter in enumerate(parameters):
+        name, _, value = parameter.partition("=")
+        if value and KEY not in value and (_SENSITIVE_NAME.search(name) or looks_secret(value)):
+            parameters[number] = f"{name}={KEY}"
+            return urlunsplit(url._replace(query="&".join(parameters))), value
+    return urlunsplit(url), ""
+
+
+def checked_websocket_url(text: str) -> str:
+    """Validate a ws or wss URL, and return the http or https URL of its handshake. Errors never quote a secret."""
+    if not text.startswith(("ws://", "wss://")):
+        raise ValueError("write a URL such as ws://192.0.2.1:8546 or wss://ws.example.org/{key}")
+    url = checked_node_url("http" + text.removeprefix("ws"))
+    if KEY not in url and _split_key(urlsplit(url))[1]:
+        raise ValueError(f"write {KEY} in place of the secret, and say in `key` where that is")
+    return url
 
 
 def _secret_in(path: str) -> tuple[str, str, str]:
@@ -125,9 +159,11 @@ def check_key_usage(url: str, headers: Mapping[str, str], key: str | None) -> No
     if key is not None and not used:
         raise ValueError(f"is used nowhere: write {KEY} where it belongs, in `url` or `headers`")
     has_password = f"Basic {KEY}" in headers.values()
-    if key is not None and KEY not in url and not has_password and _secret_in(urlsplit(url).path)[1]:
+    parts = urlsplit(url)
+    shown = parts._replace(path="") if KEY in url or has_password else parts
+    if key is not None and _split_key(shown)[1]:
         raise ValueError(
-            "is not the only secret: a part of the path in `url` looks like one, too, and lists would show it. A node has "
+            "is not the only secret: a part of `url` looks like one, too, and lists would show it. A node has "
             "one key; get one from its provider that works alone"
         )
 
@@ -174,8 +210,8 @@ def provider_value(name: str, text: object) -> object:
 class NodeSettings(Section):
     """`[[nodes]]`: a node declared in the file. The field descriptions are for the admin API, which shares them."""
 
-    url: Url
-    """The node's API endpoint: scheme, host, port, path, with `{key}` in place of a key. No query or fragment"""
+    url: NodeUrl
+    """The node's API endpoint: scheme, host, port, path and query, with `{key}` in place of a key"""
     kind: Kind
     """[Kind](node-kinds.md) of the node, such as `iri` or `evm`"""
     id: Name | None = None
@@ -193,6 +229,8 @@ class NodeSettings(Section):
     provider: ProviderSettings | None = Field(
         None, description="the provider's limits and price; null: a self-hosted node"
     )
+    labels: Labels = Field(default_factory=dict, description="free name-value pairs, such as the region")
+    """Free [labels](nodes.md#labels) for filters, tables and metrics, such as `{ region = "eu" }`"""
     options: Mapping[str, Scalar] = Field(default_factory=dict)
     """The [kind's own options](node-kinds.md)"""
     headers: Headers = Field(

@@ -6,7 +6,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Set
 from dataclasses import replace
 
-from nodegate.common.model import ChangeKind, Node, Plan, Routing, Server, ServerState
+from nodegate.common.addresses import url_host_port
+from nodegate.common.model import ChangeKind, Node, Plan, Reading, Routing, Server, ServerState
 from nodegate.common.model.lanes import (
     BACKEND_PREFIX,
     ISSUER_LANE,
@@ -15,6 +16,7 @@ from nodegate.common.model.lanes import (
     Lanes,
     backend_name,
 )
+from nodegate.common.settings.nodes import WEBSOCKET_URL
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied, diff
 from nodegate.core.planner.plan import Key, server_attributes
@@ -50,7 +52,7 @@ def with_lanes(plan: Plan, facts: ReconcileFacts, lanes: Lanes, eligible: Mappin
     ports = {
         (backend_name(node.pool, UPGRADE_LANE), node.id): port
         for node in facts.inventory.nodes
-        if (port := websocket_port(node))
+        if (port := websocket_port(node, facts))
     }
     outcome = _with_weights(outcome, facts)
     want = _mirrored(outcome, have, lanes, _node_limits(facts, lanes), ports, eligible)
@@ -75,9 +77,22 @@ def _with_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
     return replace(outcome, servers={**outcome.servers, **servers}) if servers else outcome
 
 
-def websocket_port(node: Node) -> int | None:
-    """The node's `websocket_port` option, if valid. There is no host option, so WebSockets only go to the probed address."""
-    port = node.options.get("websocket_port")
+def websocket_endpoint(node: Node, facts: ReconcileFacts) -> tuple[str, int] | None:
+    """The IP address and port of a separate WebSocket endpoint that the node's last probe verified."""
+    observation = facts.observations.get(node.id)
+    if (
+        observation is None
+        or not isinstance(observation.outcome, Reading)
+        or not observation.outcome.websocket
+    ):
+        return None
+    return url_host_port(f"//{observation.outcome.websocket}")
+
+
+def websocket_port(node: Node, facts: ReconcileFacts) -> int | None:
+    """The configured or detected WebSocket port at the node's own address. A `websocket_url` is rewritten instead."""
+    detected = None if WEBSOCKET_URL in node.options else websocket_endpoint(node, facts)
+    port = node.options.get("websocket_port", detected[1] if detected else None)
     return port if type(port) is int and 0 < port < 65_536 else None
 
 

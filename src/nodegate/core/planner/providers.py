@@ -14,15 +14,17 @@ from nodegate.common.model.runtime_maps import (
     MAX_PATH_SEGMENTS,
     NO_NAME,
     SECRETS,
+    WEBSOCKET_ENTRY,
     WHOLE_PATH,
     header_key,
     mask_entries,
     transport_name,
 )
 from nodegate.common.settings import Settings
+from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied
-from nodegate.core.planner.lanes import websocket_port
+from nodegate.core.planner.lanes import websocket_endpoint, websocket_port
 from nodegate.core.planner.methods import method_entries
 from nodegate.core.planner.plan import endpoint
 from nodegate.core.planner.quotas import terms_entries
@@ -60,6 +62,7 @@ def custom_header_names(
 def _is_rewritten(node: Node, path: str | None) -> bool:
     """`path` is the pool's default path; None if paths are not compared."""
     special = node.key is not None or bool(node.headers) or node.provider is not None
+    special = special or "?" in node.url or WEBSOCKET_URL in node.options
     return special or (path is not None and url_path(node.url) != path)
 
 
@@ -82,7 +85,8 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
                 # For REST APIs (method in the path), an HTML page may be a valid response.
                 policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
                 entries[node.id] = {
-                    node.id: _map_entry(node, main, upstream.path, facts.settings, traffic),
+                    node.id: _map_entry(node, main, facts, traffic),
+                    **_websocket_entry(node, main, facts, traffic),
                     **{header_key(node.id, name): value for name, value in upstream.headers.items()},
                     **mask_entries(node.id, key_forms(node)),
                     **terms_entries(node, policy, facts.granted.limits),
@@ -119,10 +123,24 @@ def _default_path(pool: str, settings: Settings, traffic: Traffic) -> str:
     return settings.pool(pool).upstream_path or traffic.upstream_path
 
 
-def _map_entry(node: Node, server: Server, path: str, settings: Settings, traffic: Traffic) -> str:
+def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> dict[str, str]:
+    """The entry that replaces the node's own for WebSockets, once a probe has verified its `websocket_url`."""
+    if WEBSOCKET_URL not in node.options or (found := websocket_endpoint(node, facts)) is None:
+        return {}
+    moved = replace(
+        node, url=checked_websocket_url(str(node.options[WEBSOCKET_URL])), options={WEBSOCKET_URL: ""}
+    )
+    server = replace(server, address=found[0], port=found[1])
+    return {
+        header_key(node.id, WEBSOCKET_ENTRY): _map_entry(moved, server, facts, replace(traffic, api_path=""))
+    }
+
+
+def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
     """The node's map entry, with the fields of `rewriting.Upstream`."""
+    settings, upstream = facts.settings, upstream_of(node)
     target, pool = endpoint(node.url), settings.pool(node.pool)
-    path, socket = path.replace("|", "%7C"), ""
+    path, socket = upstream.path.replace("|", "%7C"), ""
     cut: str | int = min(_default_path(node.pool, settings, traffic).count("/"), MAX_PATH_SEGMENTS)
     if traffic.method_key is not None:
         api, cut = traffic.api_path, WHOLE_PATH
@@ -143,6 +161,7 @@ def _map_entry(node: Node, server: Server, path: str, settings: Settings, traffi
         socket,
         cut,
         int(node.key is not None or node.provider is not None),
-        websocket_port(node) or server.port,
+        websocket_port(node, facts) or server.port,
+        *([upstream.query] if upstream.query else []),
     )
     return "|".join(map(str, fields))

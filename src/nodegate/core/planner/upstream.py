@@ -16,7 +16,7 @@ from functools import lru_cache
 from hashlib import sha256
 from ipaddress import IPv6Address
 from itertools import count
-from urllib.parse import quote, quote_plus, unquote, urlsplit
+from urllib.parse import SplitResult, quote, quote_plus, unquote, urlsplit
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Node, Server
@@ -119,25 +119,32 @@ _LONG_RUN = re.compile(r"[A-Za-z0-9]{12,}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
-    """The path prefix, the added headers, and the key encoded for a path. All are secret."""
+    """The path prefix, the query, the added headers, and the key encoded for a path. All are secret."""
 
     path: str = field(repr=False)
     headers: Mapping[str, str] = field(repr=False)
     key: str = field(default=KEY, repr=False)
+    query: str = field(default="", repr=False)
 
 
 def upstream_of(node: Node) -> Upstream:
     """Fill in the node's key. Raises Malformed, without revealing the key, if it is missing or cannot be sent."""
-    path, key = urlsplit(node.url).path, node.secret.value
+    url, key = urlsplit(node.url), node.secret.value
     if node.key is None:
-        return Upstream(path=path, headers=node.headers)
+        return Upstream(path=url.path, query=url.query, headers=node.headers)
     if not key:
         raise Malformed(f"its key is missing: {node.secret.fault or 'it was not read yet'}")
     headers = {name: _header(value, key) for name, value in node.headers.items()}
     if not all(value.isascii() and value.isprintable() and "  " not in value for value in headers.values()):
         raise Malformed("its key has characters that are not allowed in a header")
     quoted = quote(key, safe=_PATH_SAFE_CHARS)
-    return Upstream(path=path.replace(KEY, quoted), headers=headers, key=quoted)
+    path, query = with_key(url, quoted)
+    return Upstream(path=path, query=query, headers=headers, key=quoted)
+
+
+def with_key(url: SplitResult, key: str) -> tuple[str, str]:
+    """The path and the query of `url` with `key`, which is encoded for a path."""
+    return url.path.replace(KEY, key), url.query.replace(KEY, key.replace("&", "%26").replace("+", "%2B"))
 
 
 def _header(value: str, key: str) -> str:
@@ -151,8 +158,10 @@ def key_forms(node: Node) -> tuple[str, ...]:
     """The strings that reveal the node's key when the node repeats a request, the most important first: the key, the password of
     `USER:PASSWORD`, and their usual encodings. A key that could occur in data by chance counts only together with the path or
     header around it, because masking it would corrupt results."""
-    key = node.secret.value
-    return _key_forms(key, (urlsplit(node.url).path, *node.headers.values())) if key else ()
+    if not (key := node.secret.value):
+        return ()
+    url = urlsplit(node.url)
+    return _key_forms(key, (url.path, *url.query.split("&"), *node.headers.values()))
 
 
 @lru_cache(maxsize=4096)  # called in every reconciliation

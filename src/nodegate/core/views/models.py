@@ -96,6 +96,9 @@ class NodeRow(View):
         None, description="the node's earliest block with receipts and logs, if reported"
     )
     features: tuple[str, ...] | None = Field(None, description="optional features that the node offers")
+    websocket: str | None = Field(
+        None, description="IP:PORT of a separate WebSocket endpoint that probes verified"
+    )
     address: str | None = Field(description="the IP address that was verified by probes and serves")
     pinned_address: str | None = Field(
         None, description="the only IP address that may serve; null: whatever the name in the URL resolves to"
@@ -106,6 +109,7 @@ class NodeRow(View):
     tier: int = Field(
         1, description="nodes of a higher tier serve when lower ones have too few healthy nodes"
     )
+    labels: Mapping[str, str] = Field(default_factory=dict, description="the operator's own labels")
     provider: ProviderView | None = Field(
         None, description="the provider's limits and price; null for a self-hosted node"
     )

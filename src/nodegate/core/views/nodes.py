@@ -59,7 +59,12 @@ def status_of(snapshot: Snapshot, node_id: str) -> Status:
 
 
 def node_rows(
-    snapshot: Snapshot, *, pool: str | None = None, kind: str | None = None, status: Status | None = None
+    snapshot: Snapshot,
+    *,
+    pool: str | None = None,
+    kind: str | None = None,
+    status: Status | None = None,
+    labels: Mapping[str, str] | None = None,
 ) -> list[dict[str, Any]]:
     """The inventory's nodes that match the filters (None: any), with the fields of NodeRow.
 
@@ -71,6 +76,7 @@ def node_rows(
         for node in snapshot.nodes
         if pool in (None, node.pool)
         and kind in (None, node.kind)
+        and (not labels or labels.items() <= node.labels.items())
         and status in (None, status_of(snapshot, node.id))
     ]
 
@@ -190,6 +196,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "pruned": reading.pruned,
         "first_block": reading.first_block,
         "first_receipt": reading.first_receipt,
+        "websocket": reading.websocket,
         "features": _features(reading),
         "address": health.address,
         "pinned_address": node.address,

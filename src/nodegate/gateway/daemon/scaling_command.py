@@ -11,7 +11,8 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from nodegate.common import programs
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.settings import Scalar, Url
+from nodegate.common.settings import Scalar
+from nodegate.common.settings.checks import NodeUrl
 from nodegate.core.scaling.values import Action, ScalingDecision, ScalingFacts
 
 VERSION = 1
@@ -24,7 +25,7 @@ class Started(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True, allow_inf_nan=False)
 
-    url: Url | None = None
+    url: NodeUrl | None = None
     kind: str | None = None
     weight: int = Field(100, ge=0, le=256)
     maxconn: int | None = Field(None, ge=1)

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 
 from nodegate.common.model import Instant, Snapshot, Standing, Status
 from nodegate.common.ports import Clock
+from nodegate.common.settings.labels import FIELD_PREFIX
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.costs import costs_document
 from nodegate.core.views.models import SubscriptionsView
@@ -155,6 +156,12 @@ def _pools(snapshot: Snapshot) -> Iterator[Metric]:
         if health and health.status.is_healthy and health.standing in _SERVING:
             tiers[node.pool] = max(tiers[node.pool], node.tier)
     yield _gauges("nodegate_pool_tier", "Worst tier that serves now.", ("pool",), tiers)
+    labelled = GaugeMetricFamily("nodegate_node_labels", "Always 1; carries a node's labels, for joins.")
+    for node in nodes:
+        if node.labels:
+            own = {FIELD_PREFIX + name: value for name, value in node.labels.items()}
+            labelled.add_sample(labelled.name, {"node": node.id, "pool": node.pool, **own}, 1)
+    yield labelled
     withheld = Counter(sorted(item.rule for item in snapshot.plan.withheld))
     text = "Changes currently withheld by safety checks, by rule."
     yield _gauges("nodegate_withheld_changes", text, ("rule",), withheld)

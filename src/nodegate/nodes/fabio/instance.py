@@ -15,7 +15,9 @@ from pydantic import ValidationError
 from nodegate.common.addresses import bracketed, is_address
 from nodegate.common.model import Intent, Node, Provider, Scalar, Source, provider_of
 from nodegate.common.settings import NAME, ProviderSettings, checked_url, provider_value
+from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.fabio import FabioSettings
+from nodegate.common.settings.labels import checked_labels, pop_labels
 from nodegate.common.settings.nodes import check_key_usage, checked_headers, checked_key
 from nodegate.nodes.catalog import CRITICAL, Instance
 from nodegate.nodes.fabio import tags
@@ -247,8 +249,10 @@ def _node(
     name = next((host for host in hosts if host not in {"", UPSTREAM}), "")
     named = https and name and re.fullmatch(r"[0-9.]+|.*:.*", name) is None and is_address(instance.address)
     tier, provider = instance.meta.get(f"{META_PREFIX}tier", ""), None
+    labels = {}
     try:
         provider = pop_provider(own_meta(instance))
+        labels = checked_labels(pop_labels(own_meta(instance)))
     except ValueError as error:
         errors.append(f"{label}: {error}")
     try:
@@ -261,7 +265,7 @@ def _node(
         options=options, failing=health.failing, source=Source.SERVICE,
         intent=Intent.DRAIN if health.maintenance else Intent.SERVE,
         address=instance.address if named else None, tier=int(tier) if re.fullmatch("[1-9]", tier) else 1,
-        provider=provider,
+        provider=provider, labels=labels,
     )  # fmt: skip
 
 
@@ -272,6 +276,7 @@ def _from_meta(
     meta = own_meta(instance)
     for key in (*_GIVEN_BY_TAGS, "tier", *ProviderSettings.model_fields):
         meta.pop(key, None)
+    pop_labels(meta)
     limit = meta.pop("maxconn", "")
     maxconn = legacy.maxconn if legacy is not None else None
     if re.fullmatch(r"[1-9][0-9]{0,6}", limit):
@@ -356,12 +361,12 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
             numbers[key] = int(text)
     name = meta.pop("host", None)  # a host name that is used only to verify the certificate
     host = bracketed(name or instance.address)
-    url = checked_url(f"{meta.pop('scheme', 'http')}://{host}:{instance.port}{meta.pop('path', '')}")
+    url = checked_node_url(f"{meta.pop('scheme', 'http')}://{host}:{instance.port}{meta.pop('path', '')}")
     kind, pool = meta.pop("kind"), meta.pop("pool", "main")
     for key, text in (("kind", kind), ("pool", pool)):
         if NAME.fullmatch(text) is None:
             raise ValueError(f"meta {META_PREFIX}{key}: {text!r} is not a valid name")
-    provider = pop_provider(meta)
+    provider, labels = pop_provider(meta), checked_labels(pop_labels(meta))
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))
     health = instance_health(instance, settings)
     return Node(
@@ -372,7 +377,7 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
         intent=Intent.DRAIN if health.maintenance else Intent.SERVE, failing=health.failing, source=Source.SERVICE,
         options={"path" if key == OPTION_PATH else key: parse_scalar(text) for key, text in meta.items()},
         address=instance.address if name else None, tier=numbers.get("tier", 1), headers=headers, key=secret,
-        provider=provider,
+        provider=provider, labels=labels,
     )  # fmt: skip
 
 

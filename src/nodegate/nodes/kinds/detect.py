@@ -12,8 +12,8 @@ from nodegate.common.kind_names import package_of
 from nodegate.common.model import Failure, FailureKind, Node, Reading, Scalar, Secret
 from nodegate.common.ports import Adapter
 from nodegate.common.redaction import without_secrets
-from nodegate.common.settings import checked_url
-from nodegate.common.settings.nodes import extract_key
+from nodegate.common.settings.checks import checked_node_url
+from nodegate.common.settings.nodes import extract_key, options_without_key
 from nodegate.common.suggestions import suggest_url
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
 
@@ -44,7 +44,8 @@ def candidates(
             f"{without_secrets(typed)!r} is not a valid address; did you mean {without_secrets(suggestion)!r}?"
         )
     given = typed_node(typed)
-    schemes, host, path = _split_address(given.url)
+    address, mark, query = given.url.partition("?")
+    schemes, host, path = _split_address(address)
     ports: dict[int | None, list[str]] = {None: sorted(adapters() if kinds is None else kinds, key=_rank)}
     if re.search(r":[0-9]*$", host.rpartition("]")[2]) is None:
         for kind in ports[None]:
@@ -53,13 +54,22 @@ def candidates(
     found: list[Node] = []
     for port, port_kinds in ports.items():
         for scheme in schemes:
-            url = checked_url(f"{scheme}://{host}{'' if port is None else f':{port}'}{path}")
+            url = checked_node_url(
+                f"{scheme}://{host}{'' if port is None else f':{port}'}{path}{mark}{query}"
+            )
             found += [
                 replace(
-                    given, id=endpoint, url=endpoint, kind=kind, tls_verify=tls_verify, options=options(kind)
+                    given,
+                    id=endpoint,
+                    url=endpoint,
+                    kind=kind,
+                    tls_verify=tls_verify,
+                    options=options_without_key(options(kind), given.key),
                 )
                 for kind in port_kinds
-                for endpoint in dict.fromkeys((url, url if path else url + adapter_of(kind).traffic.api_path))
+                for endpoint in dict.fromkeys(
+                    (url, url if path or query else url + adapter_of(kind).traffic.api_path)
+                )
             ]
     nodes = tuple(node for node in found if _accepts_options(adapter_of(node.kind), node))
     if not nodes:

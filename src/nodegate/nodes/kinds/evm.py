@@ -4,8 +4,8 @@ Each probe is one batch, with single calls as a fallback. The chain id and the l
 client needs them. Anything else is unknown if it is blocked, missing or malformed.
 
 Options: `peers` (default true) calls net_peerCount, disable it where the result is meaningless; `batch` (default true)
-tries a batch first, disable it for nodes that refuse batches; `websocket_port` is the node's WebSocket port, if it
-differs from the URL's; and those of `evm_history`. IOTA's wasp is probed for its health instead of its peers."""
+tries a batch first, disable it for nodes that refuse batches; and those of `evm_history` and `evm_websocket`.
+IOTA's wasp is probed for its health instead of its peers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Reading, Scalar, Seconds, Traffic
 from nodegate.common.ports import Conventions
-from nodegate.nodes.kinds import evm_history
+from nodegate.nodes.kinds import evm_history, evm_websocket
 from nodegate.nodes.kinds.adapter import (
     Conversation,
     KindAdapter,
@@ -27,7 +27,6 @@ from nodegate.nodes.kinds.adapter import (
     ProbeResult,
     boolean,
     is_on,
-    must_be,
 )
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse, quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
@@ -84,9 +83,7 @@ class Evm(KindAdapter):
     _options: Mapping[str, OptionValidator] = {
         "peers": boolean,
         "batch": boolean,
-        "websocket_port": must_be(
-            "a port such as 8546", lambda port: type(port) is int and 0 < port < 65_536
-        ),
+        **evm_websocket.OPTIONS,
         **evm_history.OPTIONS,
     }
 
@@ -127,6 +124,7 @@ class Evm(KindAdapter):
         if not evm_history.is_known(options):
             # Providers may not allow a batch larger than the regular probe's.
             learned |= yield from evm_history.probe_history(options, height, batches=batched and not metered)
+        learned |= yield from evm_websocket.probe_websocket(node, chain)
         history = {**learned, **options}
         reading = Reading(
             height=height,
@@ -145,6 +143,7 @@ class Evm(KindAdapter):
             first_block=evm_history.first(history, evm_history.FIRST_BLOCK, height),
             first_receipt=evm_history.first(history, evm_history.FIRST_RECEIPT, height),
             first_indexed=evm_history.first(history, evm_history.FIRST_INDEXED, height),
+            websocket=str(history.get(evm_websocket.ENDPOINT, "")) or None,
             unsettled=evm_history.count(history, evm_history.UNSETTLED),
         )
         return ProbeResult(reading, {**options, **learned} if learned else {})
@@ -181,7 +180,7 @@ def _send_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool]]:
 
 
 def _is_wasp(node: Node) -> bool:
-    return node.url.endswith(WASP_API)
+    return urlsplit(node.url).path.endswith(WASP_API)
 
 
 def _health_request(node: Node) -> Question:

@@ -19,7 +19,7 @@ import aiohttp
 from yarl import URL
 
 from nodegate import __version__
-from nodegate.common.addresses import host_port
+from nodegate.common.addresses import host_port, with_query
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import Answer, Failure, FailureKind, Question, Seconds
 from nodegate.common.settings.nodes import KEY
@@ -101,6 +101,10 @@ class Exchanger:
     async def send(self, target: Target, request: Question, deadline: Deadline) -> ExchangeResult:
         """Send one request to one node. Node and network errors are returned as a Failure. Raises Unavailable if
         this machine cannot probe (out of file descriptors or memory)."""
+        if request.websocket:
+            # A filtered port must not use up the time of the probe's other requests.
+            remaining = deadline.at - asyncio.get_running_loop().time()
+            target, deadline = target.at(request.websocket), Deadline.within(Seconds(remaining / 2))
         stage = _Stage(timeout_message=f"the name {target.host} was not resolved")
         try:
             async with asyncio.timeout(None) as timeout:
@@ -114,9 +118,8 @@ class Exchanger:
                 self._addresses.record_failure(target.connect_host, target.port, stage.address)
             text = f"{stage.timeout_message} within {deadline.seconds:g} s"
             outcome = Failure(kind=FailureKind.TIMEOUT, text=text)
-        return ExchangeResult(
-            outcome=outcome, address=stage.address, connected=stage.connected_at is not None
-        )
+        address = None if request.websocket else stage.address
+        return ExchangeResult(outcome=outcome, address=address, connected=stage.connected_at is not None)
 
     async def _try_addresses(self, target: Target, request: Question, stage: _Stage) -> Answer | Failure:
         candidates: tuple[str, ...] | Failure = (target.connect_host,)
@@ -147,6 +150,9 @@ class Exchanger:
     ) -> Answer | Failure:
         assert self._session is not None, "enter the Exchanger first"
         path = request.path.replace(KEY, target.key) if request.absolute else target.path + request.path
+        path = with_query(path, target.query)
+        if request.websocket:
+            return await self._over_websocket(target, address, path, request)
         if request.http2:
             return await self._over_http2(target, address, path, request, stage)
         started = perf_counter()
@@ -180,6 +186,21 @@ class Exchanger:
                 location=location,
                 partial=len(body) > self._max_bytes,
             )
+
+    async def _over_websocket(self, target: Target, address: str, path: str, request: Question) -> Answer:
+        assert self._session is not None
+        started, peer = perf_counter(), host_port(address, target.port)
+        async with self._session.ws_connect(
+            _url(target.scheme, peer, path),
+            headers={**target.headers, "Host": target.host_header},
+            ssl=system_context() if target.tls is True else target.tls,
+            server_hostname=None if target.literal else target.host,
+            max_msg_size=self._max_bytes,
+        ) as socket:
+            await socket.send_str(request.body.decode())
+            message = await socket.receive()
+        body = message.data.encode() if message.type is aiohttp.WSMsgType.TEXT else b""
+        return Answer(status=200, body=body, duration=Seconds(perf_counter() - started), peer=peer)
 
     async def _over_http2(
         self, target: Target, address: str, path: str, request: Question, stage: _Stage
@@ -228,14 +249,20 @@ def _expire(timeout: asyncio.Timeout, at: float) -> None:
 
 
 def _connection_trace() -> aiohttp.TraceConfig:
+    async def redirected(*_: object) -> None:
+        # `ws_connect` has no switch for this, and a node must not direct probes to other hosts.
+        raise aiohttp.ClientConnectionError("redirects are not followed")
+
     trace = aiohttp.TraceConfig()
+    trace.on_request_redirect.append(redirected)
 
     async def connected(
         session: aiohttp.ClientSession,
         context: SimpleNamespace,
         params: aiohttp.TraceConnectionCreateEndParams,
     ) -> None:
-        context.trace_request_ctx.connect()
+        if context.trace_request_ctx is not None:  # WebSockets have none
+            context.trace_request_ctx.connect()
 
     trace.on_connection_create_end.append(connected)
     return trace

@@ -19,7 +19,7 @@ from nodegate.common.settings import Settings
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.systemfile.pem import client_context
 from nodegate.common.systemfile.text import UnusableFile
-from nodegate.core.planner.upstream import host_header, upstream_of
+from nodegate.core.planner.upstream import host_header, upstream_of, with_key
 from nodegate.nodes.kinds import adapters, option_faults
 
 
@@ -63,6 +63,7 @@ class Target:
     pinned: str | None = None
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     key: str = field(default=KEY, repr=False)
+    query: str = field(default="", repr=False)
 
     @property
     def connect_host(self) -> str:
@@ -86,7 +87,18 @@ class Target:
             pinned=node.address,
             headers=sent.headers,
             key=sent.key,
+            query=sent.query,
         )
+
+    def at(self, url: str) -> Target:
+        """The same node at another of its URLs."""
+        parts = urlsplit(url)
+        host = parts.hostname or ""
+        path, query = with_key(parts, self.key)
+        moved = replace(self, scheme=parts.scheme, port=url_port(parts), path=path, query=query)
+        if host == self.host:
+            return moved
+        return replace(moved, host=host, host_header=host_header(url), literal=is_address(host), pinned=None)
 
 
 LEARNED_OPTIONS_TTL = Seconds(3600.0)

@@ -8,6 +8,7 @@ from hashlib import sha256
 
 from nodegate.common.addresses import host_port
 from nodegate.common.settings import SourceSettings
+from nodegate.common.settings.labels import FIELD_PREFIX, pop_labels
 from nodegate.nodes.kinds import adapters, conventions_of
 
 LABEL_PREFIX = "nodegate."
@@ -73,9 +74,13 @@ def node_at(
     kind: str | None,
 ) -> dict[str, object]:
     """The node `name` at `address`. `port` and `kind` are defaults that `labels` override."""
+    labels = dict(labels)
+    node_labels = pop_labels(labels)
     try:
         if unknown := sorted(labels.keys() - _FIELDS - _URL_LABELS):
-            known = ", ".join(LABEL_PREFIX + key for key in sorted(_FIELDS | _URL_LABELS))
+            known = ", ".join(
+                LABEL_PREFIX + key for key in (*sorted(_FIELDS | _URL_LABELS), f"{FIELD_PREFIX}NAME")
+            )
             raise ValueError(f"the label {LABEL_PREFIX}{unknown[0]} is not one of {known}")
         found = choose_port(ports, labels.get("port", port), labels.get("kind", kind))
     except ValueError as error:
@@ -84,6 +89,7 @@ def node_at(
     return {
         "id": make_node_id(name, found), "url": f"http://{host_port(address, found)}{'/' if path else ''}{path}",
         **{key: text for key, text in labels.items() if key in _FIELDS},
+        **({"labels": node_labels} if node_labels else {}),
     }  # fmt: skip
 
 

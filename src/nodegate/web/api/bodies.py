@@ -15,7 +15,8 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from nodegate.common.errors import Malformed
-from nodegate.common.settings import Kind, Url
+from nodegate.common.settings import Kind
+from nodegate.common.settings.checks import NodeUrl
 from nodegate.nodes.registry.records.node import NodeDocument
 from nodegate.nodes.registry.records.strictjson import strict_json
 
@@ -29,10 +30,10 @@ class Body(BaseModel):
 class NodeChanges(NodeDocument):
     """The fields of a node to change; those that are left out stay as they are.
 
-    The id cannot be changed: add a new node instead. `options` and `provider` are replaced as a whole.
+    The id cannot be changed: add a new node instead. `labels`, `options` and `provider` are replaced as a whole.
     """
 
-    url: Url = ""
+    url: NodeUrl = ""
     kind: Kind = ""
 
     @field_validator("key")

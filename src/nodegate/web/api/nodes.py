@@ -16,6 +16,7 @@ from starlette.responses import Response
 
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable
 from nodegate.common.model import Intent, Node, Status
+from nodegate.common.settings.labels import parse_labels
 from nodegate.context import GatewayContext
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.models import LossSettled, NodeDetail, NodesDocument
@@ -49,6 +50,7 @@ _responses = documented(
         503: "the registry cannot be reached",
     }
 )
+LabelFilter = Annotated[str, Field(pattern="=")]
 _JSON = "application/json"
 
 
@@ -61,10 +63,15 @@ def list_nodes(
     pool: Annotated[str | None, Query(description="only this pool")] = None,
     kind: Annotated[str | None, Query(description="only this kind")] = None,
     status: Annotated[Status | None, Query(description="only this status")] = None,
+    label: Annotated[
+        list[LabelFilter] | None, Query(description="only with this NAME=VALUE; repeatable")
+    ] = None,
 ) -> Response:
     """All nodes of the inventory that match the filters, sorted by id."""
     # Not a coroutine: the framework runs it in a thread, so that 10,000 rows do not hold up the probes.
-    rows = node_rows(context.snapshot(), pool=pool, kind=kind, status=status)
+    rows = node_rows(
+        context.snapshot(), pool=pool, kind=kind, status=status, labels=parse_labels(label or ())
+    )
     return Response(json.dumps({"nodes": rows}), media_type=_JSON)
 
 

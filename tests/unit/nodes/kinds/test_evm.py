@@ -35,7 +35,7 @@ PAST = {"archive": True, "debug": False, "trace": False, "first_block": 1}
 
 
 def a_node(**options: str | int | float | bool) -> Node:
-    return Node(id="n", url="http://192.0.2.1:8545", kind="evm", options={**PAST, **options})
+    return Node(id="n", url="http://192.0.2.1:9545", kind="evm", options={**PAST, **options})
 
 
 def an_answer(body: Any, status: int = 200) -> Answer:

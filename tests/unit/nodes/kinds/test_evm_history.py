@@ -43,7 +43,7 @@ def probed(
 ) -> tuple[Reading, Node, list[Question]]:
     """The reading, the node with what was learned, and what it was asked about the past. What is `refused` as a whole has
     an answer of its own."""
-    node = Node(id="n", url="http://192.0.2.1:8545", kind="evm", options=options)
+    node = Node(id="n", url="http://192.0.2.1:9545", kind="evm", options=options)
     answers: tuple[Answer, ...] = ()
     asked: list[Question] = []
     while questions := evm.ask(node, answers):

@@ -14,6 +14,7 @@ from nodegate.common.model.runtime_maps import (
     MAX_PATH_SEGMENTS,
     NO_NAME,
     SECRETS,
+    WEBSOCKET_ENTRY,
     WHOLE_PATH,
     transport_name,
 )
@@ -61,6 +62,7 @@ class Upstream(IntEnum):
     STRIP = 8  # leading path segments to strip, which belong to the pool's other nodes, or WHOLE
     EXTERNAL = 9  # 1: a third party's node, which must not learn the client's identity
     SOCKET_PORT = 10  # the port for WebSockets
+    QUERY = 11
 
 
 def upstream(field: Upstream) -> str:
@@ -86,6 +88,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             words("http-request", "del-header", SERVER),
             set_var(Var.UPSTREAM, f"var({Var.NODE}),map_str({map_reference(SECRETS)})"),
             words("http-request", "reject", "if", *unless_found(Var.UPSTREAM)),
+            set_var(Var.UPSTREAM, _entry(WEBSOCKET_ENTRY), *upgrade),
             *quotas.request_lines(map_reference(SECRETS), has_lua=has_lua),
             *quotas.response_lines(external, has_lua=has_lua),
             *key_mask.frontend_lines(map_reference(SECRETS)),
@@ -95,6 +98,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             words("http-request", "set-header", "Host", f"%[{upstream(Upstream.HOST)}]"),
             set_var(Var.TLS_NAME, name, "!", *cond(name, "-m", "str", NO_NAME)),
             *_path(),
+            *_query(),
             *(words("http-request", "del-header", header, "if", *external) for header in _PRIVATE_HEADERS),
             words("http-request", "del-header", "X-Forwarded-", "-m", "beg", "if", *external),
             words("http-request", "del-header", _ADDRESS_HEADERS, "-m", "reg", "if", *external),
@@ -124,8 +128,21 @@ def _path() -> tuple[Words, ...]:
     )
 
 
+def _query() -> tuple[Words, ...]:
+    """Add the node's own query in front of the client's."""
+    own, has_own = f"%[{upstream(Upstream.QUERY)}]", cond(upstream(Upstream.QUERY), "-m", "len", "1:")
+    return (
+        words("http-request", "set-query", f"{own}&%[query]", "if", *cond("query", "-m", "found"), *has_own),
+        words("http-request", "set-query", own, "if", *has_own, "!", *cond("query", "-m", "found")),
+    )
+
+
+def _entry(name: str) -> str:
+    return f"var({Var.NODE}),concat(/{name}),map_str({map_reference(SECRETS)})"
+
+
 def _header(name: str) -> Words:
-    value = f"var({Var.NODE}),concat(/{name}),map_str({map_reference(SECRETS)})"
+    value = _entry(name)
     return words("http-request", "set-header", name, f"%[{value}]", "if", *cond(value, "-m", "found"))
 
 

@@ -12,6 +12,7 @@ from typing import Any
 from nodegate.common.model import Intent, Node, Source
 from nodegate.common.routes import Route, RouteActions
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
+from nodegate.common.settings.labels import FIELD_PREFIX
 from nodegate.nodes.catalog import Instance
 from nodegate.nodes.fabio.instance import META_PREFIX, as_name, provider_meta
 from nodegate.nodes.kinds import adapters
@@ -134,6 +135,7 @@ def _extra_meta(node: Node) -> dict[str, str]:
     meta = {f"{META_PREFIX}weight": str(node.weight)}
     if node.maxconn is not None:
         meta[f"{META_PREFIX}maxconn"] = str(node.maxconn)
+    meta |= {META_PREFIX + FIELD_PREFIX + name: value for name, value in node.labels.items()}
     if node.tier != 1:
         meta[f"{META_PREFIX}tier"] = str(node.tier)
     if not node.tls_verify:

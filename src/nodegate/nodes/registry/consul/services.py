@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import host_port, split_host_port, url_port
+from nodegate.common.addresses import host_port, split_host_port, url_port, with_query
 from nodegate.common.model import Node, NodeHealth, Status
 from nodegate.common.ports import Adapter
 from nodegate.common.settings import ProbeSettings, RegistrySettings, Settings
@@ -50,7 +50,7 @@ def definition(
         "Address": parts.hostname,
         "Port": url_port(parts),
         "Tags": [node.pool],
-        "Meta": _meta(node, parts.scheme, parts.path),
+        "Meta": _meta(node, parts.scheme, with_query(parts.path, parts.query)),
         "Weights": {"Passing": max(1, node.weight), "Warning": max(1, node.weight // 10)},
         "EnableTagOverride": False,
     }
@@ -120,7 +120,7 @@ def _check(
         }
     return shared | {
         "Name": f"{node.kind} answers",
-        "HTTP": node.url + request.path,
+        "HTTP": with_query(node.url.partition("?")[0] + request.path, urlsplit(node.url).query),
         "Method": request.method,
         "Header": {key: [value] for key, value in request.headers.items()},
         "Body": request.body.decode("utf-8", "replace"),

@@ -77,6 +77,7 @@ _NEWER_FIELDS: Mapping[str, object] = {
     "address": None,
     "tier": 1,
     "provider": None,
+    "labels": {},
     "headers": {},
     "key": None,
 }
@@ -91,7 +92,8 @@ def _node(given: NodeSettings, **others: Any) -> Node:
 
 def document_of(node: Node) -> dict[str, Any]:
     document = {name: getattr(node, name) for name in FIELDS}
-    document |= {"intent": node.intent.value, "options": dict(node.options), "headers": dict(node.headers)}
+    document |= {name: dict(document[name]) for name in ("labels", "options", "headers")}
+    document["intent"] = node.intent.value
     if node.provider is not None:
         document["provider"] = _provider_document(node.provider)
     return {

@@ -45,7 +45,7 @@ def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str
 def endpoint_key(node: Node) -> Hashable:
     """The key under which two ids are the same node. A different API key, or headers, may mean another account."""
     return (
-        node.pool, url_host_port(node.url), url_path(node.url).rstrip("/"), node.address,
+        node.pool, url_host_port(node.url), url_path(node.url).rstrip("/"), node.url.partition("?")[2], node.address,
         node.secret.value or node.key, frozenset(node.headers.items()),
     )  # fmt: skip
 

@@ -9,6 +9,7 @@ from typing import Any
 from nicegui import ui
 
 from nodegate.common.model import Instant, Intent
+from nodegate.common.settings.labels import format_labels
 from nodegate.monitoring.history import HEIGHT, LATENCY
 from nodegate.web.dashboard.dialogs import ask_change
 from nodegate.web.dashboard.elements import ROOT, card, link, node_page
@@ -41,7 +42,7 @@ def _columns(frame: Frame) -> tuple[Column, ...]:
             "state", "Status", "status", key=lambda row: (ORDER[row["status"]], row["id"]),
             text=lambda row: state(row["status"], row["intent"], row["serving"]),
         ),
-        Column("pool", "Pool", key=lambda row: (row["pool"], row["id"]), under="kind", extra=True),
+        Column("pool", "Pool", key=lambda row: (row["pool"], row["id"]), under=_kind_and_labels, extra=True),
         Column(
             "height_text", "Height", "count", text="height", key="height", line=partial(line, HEIGHT),
             under=lambda row: height_age(row, clock.now()), ages=True,
@@ -60,7 +61,7 @@ async def build(frame: Frame) -> None:
     with card("All nodes"):
         grid = Grid(
             frame, "Nodes", "node", _columns(frame), key="id", sort=("state", False),
-            search_text=lambda row: f"{row['id']} {row['alias']} {row['url']} {row['kind']} {row['pool']} {row['status']} {' '.join(row['reasons'])}",
+            search_text=lambda row: f"{row['id']} {row['alias']} {row['url']} {_kind_and_labels(row)} {row['pool']} {row['status']} {' '.join(row['reasons'])}",
             act=lambda row: RowAction("Change", f"Change {row['id']}", partial(ask_change, frame, row)),
             empty="No node is declared yet; `nodegate nodes add` declares one.",
         )  # fmt: skip
@@ -72,6 +73,10 @@ async def build(frame: Frame) -> None:
     providers_card(frame)
     grid.row_filter = lambda row: _is_chosen(chosen(), row)
     frame.on_update(lambda data: grid.show(data.rows.values()))
+
+
+def _kind_and_labels(row: Mapping[str, Any]) -> str:
+    return ", ".join(filter(None, (row["kind"], format_labels(row["labels"]))))
 
 
 def _is_chosen(choice: str, row: Mapping[str, Any]) -> bool:

@@ -99,3 +99,13 @@ def test_an_invalid_upstream_is_an_error_with_its_line():
     with pytest.raises(BadDocument) as caught:
         erpc(f"endpoint: {A}", "endpoint: http://192.0.2.2:99999")
     assert [(fault.line, fault.key) for fault in caught.value.faults] == [(4, "nodes[1].url")]
+
+
+def test_a_websocket_url_and_labels_are_imported():
+    text = f'[backends.a]\nrpc_url = "{B}/${{KEY}}"\nws_url = "wss://ws.example.org/${{KEY}}"\n'
+    (node,) = read_list(text, "proxyd.toml").nodes
+    assert node.options == {"websocket_url": "wss://ws.example.org/{key}"}
+    (node,) = read_list(
+        f'url,labels,Label Rack\n{A},"region=eu; owner=Ann",4\n', "nodes.csv", kind="evm"
+    ).nodes
+    assert node.labels == {"owner": "Ann", "rack": "4", "region": "eu"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from pydantic import ValidationError
@@ -11,7 +12,8 @@ from pydantic import ValidationError
 from nodegate.common.addresses import bracketed
 from nodegate.common.model import Intent
 from nodegate.common.settings import NAME, ProviderSettings, provider_value
-from nodegate.common.settings.nodes import KEY
+from nodegate.common.settings.labels import parse_labels, pop_labels
+from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL
 from nodegate.nodes.registry.records.node import NodeDocument
 
 BACKUP_TIER = 2
@@ -27,12 +29,13 @@ _ALIASES: Mapping[str, Sequence[str]] = {
 }
 """Aliases of each field. Some mean other things in other lists, so they apply only if the value fits."""
 
+_WEBSOCKETS = (WEBSOCKET_URL, "ws_url", "websocket", "ws", "wss")
 _HOSTS = ("host", "hostname", "address", "ip", "ip_address", "domain", "fqdn", "server")
 _HOST_PORT = re.compile(r"(?:\[[0-9A-Fa-f:]+\]|[A-Za-z0-9_.-]+):([0-9]{1,5})(?:/\S*)?")
 
 
 def fields_of(
-    entry: Mapping[str, object] | str, kinds: Container[str] = ()
+    entry: Mapping[str, object] | str, kinds: Container[str] = (), default_kind: str | None = None
 ) -> tuple[dict[str, object], tuple[str, ...]]:
     """Map an entry to NodeDocument's fields, without validation; also return the names that have no field."""
     if isinstance(entry, str):
@@ -42,7 +45,7 @@ def fields_of(
     given = {name: value for name, value in values if value not in (None, "")}
     if "reasons" in given:  # a row of `nodes list --json`, where the address is the one that was seen last
         given["address"] = given.pop("pinned_address", "")
-    fields = {}
+    fields: dict[str, object] = {"labels": found} if (found := _labels(given)) else {}
     for field in _fields_for(given):
         names = (field, *_ALIASES.get(field, ()))
         name = next((name for name in names if _fits(field, name, given.get(name), kinds)), None)
@@ -50,6 +53,8 @@ def fields_of(
             fields[field] = given.pop(name)
         elif field == "url":
             fields |= _by_host(given)
+    if fields.get("kind", default_kind) == "evm" and "options" not in fields:
+        fields |= _websocket_option(given)
     if provider := _provider(given):
         fields["provider"] = provider
     secure = any(_is_true(given.pop(name, "")) for name in ("ssl", "tls", "scheme", "protocol"))
@@ -109,10 +114,28 @@ def _value(name: str, value: object) -> object:
     return value.strip()
 
 
+def _labels(given: dict[str, object]) -> dict[str, str]:
+    """Remove the labels from `given` and return them: a mapping, a cell of `NAME=VALUE` pairs, or a column each."""
+    found = given.get("labels")
+    if isinstance(found, str):
+        with suppress(ValueError):  # other lists have tags here
+            found = parse_labels(re.split(r"[,;]", found))
+    if not isinstance(found, Mapping):
+        return pop_labels(given)
+    del given["labels"]
+    return {normalise_name(name): str(value) for name, value in found.items()} | pop_labels(given)
+
+
+def _websocket_option(given: dict[str, object]) -> dict[str, object]:
+    """Remove a WebSocket URL from `given` and return it as the field `options`."""
+    name = next((name for name in _WEBSOCKETS if str(given.get(name)).startswith(("ws://", "wss://"))), None)
+    return {} if name is None else {"options": {WEBSOCKET_URL: given.pop(name)}}
+
+
 def _fields_for(given: Mapping[str, object]) -> Iterable[str]:
     """The fields to look for. `key` is an API key only if the URL or headers have a placeholder for it."""
     has_key = any(KEY in str(given.get(name)) for name in ("url", "headers"))
-    return (field for field in NodeDocument.model_fields if field != "key" or has_key)
+    return (field for field in NodeDocument.model_fields if field != "labels" and (field != "key" or has_key))
 
 
 def normalise_name(name: object) -> str:

@@ -46,6 +46,9 @@ def read_upstreams(data: Mapping[str, Any], line_of: Callable[[KeyPath], int | N
             # Not by its URL: alchemy://… and the like are keys.
             unusable.append(f"{fields.get('name', 'the upstream')} in line {line}")
             continue
+        if "$" in str(fields.get("ws_url")):
+            unusable.append(f"the WebSocket URL in line {line}")
+            del fields["ws_url"]
         if upstream.backup:
             fields["tier"] = BACKUP_TIER
         if has_pools and upstream.chain:
@@ -70,8 +73,12 @@ def _with_key(fields: dict[str, Any]) -> dict[str, Any]:
     else:
         return fields
     headers = {name: value.replace(secret, KEY) for name, value in headers.items()}
-    url = url if variable is None else url.replace(secret, KEY)
-    return fields | {"url": url, "key": key} | ({"headers": headers} if headers else {})
+    urls = {
+        name: str(fields[name]).replace(secret, KEY)
+        for name in ("url", "ws_url")
+        if variable and name in fields
+    }
+    return fields | urls | {"key": key} | ({"headers": headers} if headers else {})
 
 
 def _with_login(url: object, login: Mapping[str, Any]) -> object:

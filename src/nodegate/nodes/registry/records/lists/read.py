@@ -171,7 +171,7 @@ def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> Node
                 Fault(file=file, line=entry.line, key=f"nodes[{len(entries)}].{name}", message=message)
                 for name, message in errors.items()
             ]
-            value, more = fields_of(cells, adapters())
+            value, more = fields_of(cells, adapters(), defaults.get("kind"))
             ignored |= dict.fromkeys(more)
             lines["nodes", len(entries)] = entry.line
             entries.append({**defaults, **value})
