@@ -14,6 +14,7 @@ from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
 from nodegate.core.policy.active import Policies
+from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.models import OpenCounts, StatusDocument, SubscriptionsView
 from nodegate.core.views.registrations import (
@@ -97,6 +98,16 @@ class Reloader:
         return ()
 
 
+class PersistentCache(Protocol):
+    """The cache of finalized data (`nodegate.relay.cache.service`)."""
+
+    async def figures(self) -> PersistentFigures | None:
+        """Its state; None if it is disabled."""
+
+    async def purge(self, method: str | None, text: str | None) -> int:
+        """Like `Cache.purge`. Raises Unavailable."""
+
+
 @dataclass(eq=False, slots=True, kw_only=True)
 class GatewayContext:
     """Shared services of a running gateway. The daemon creates one instance; optional parts add themselves to it."""
@@ -121,6 +132,7 @@ class GatewayContext:
     haproxy_metrics: Callable[[], Awaitable[bytes]]
     """Returns the output of HAProxy's own exporter. Raises Unavailable if HAProxy does not respond."""
     subscriptions: Subscriptions
+    persistent_cache: PersistentCache | None = None
     lost_lines: Callable[[], int] = lambda: 0
     """Returns the number of access log lines that could not be written."""
     scaling: Callable[[], ScalingDocument] = lambda: ScalingDocument(pools=())

@@ -156,6 +156,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "ms": milliseconds(method.timeout),
         "cache": policy.cached(name, method),
         **{key: _argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
+        "persist": _argument(policy.persisted(method)),
         "rates": [
             limit or 0 for rate in (method.rate, method.rate_overall) for limit in (rate.per_10s, rate.per_1m)
         ],

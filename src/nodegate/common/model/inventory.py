@@ -155,3 +155,5 @@ class Heights:
     blocks: Retention = _FULL_HISTORY
     receipts: Retention = _FULL_HISTORY
     final: int | None = None
+    cacheable: int | None = None
+    """The highest block whose data the persistent cache may hold; None while that cache is not in use."""

@@ -4,6 +4,7 @@ Unknown keys and contradictory settings are errors: a file that loads also runs.
 """
 
 from nodegate.common.settings.alerts import *  # noqa: F403
+from nodegate.common.settings.cache import *  # noqa: F403
 from nodegate.common.settings.checks import *  # noqa: F403
 from nodegate.common.settings.fabio import *  # noqa: F403
 from nodegate.common.settings.load import *  # noqa: F403

@@ -12,6 +12,7 @@ from typing import Annotated, Literal, Self
 from pydantic import AfterValidator, Field, model_validator
 
 from nodegate.common.settings.alerts import AlertsSettings
+from nodegate.common.settings.cache import CacheSettings
 from nodegate.common.settings.checks import (
     Address,
     AdminAddress,
@@ -248,6 +249,7 @@ class Settings(Section):
     probe: ProbeSettings = Field(default_factory=ProbeSettings)
     health: HealthSettings = Field(default_factory=HealthSettings)
     safety: SafetySettings = Field(default_factory=SafetySettings)
+    cache: CacheSettings = Field(default_factory=CacheSettings)
     cluster: ClusterSettings = Field(default_factory=ClusterSettings)
     dashboard: DashboardSettings = Field(default_factory=DashboardSettings)
     mail: MailSettings = Field(default_factory=MailSettings)

@@ -233,6 +233,7 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("stale while revalidating", lambda method: f"{method.stale} s", None),
     ("height in the response", lambda method: method.height or "none", None),
     ("cached only for the latest block, named by", lambda method: method.block or "nothing", None),
+    ("cached persistently once final, named by", lambda method: method.persist or "nothing", None),
     ("reads the state of the block named by", lambda method: method.state or "nothing", None),
     ("reads the block named by", lambda method: method.blocks or "nothing", None),
     ("reads receipts of what is named by", lambda method: method.receipts or "nothing", None),

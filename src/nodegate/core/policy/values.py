@@ -196,6 +196,9 @@ class Method(Section):
     """Argument that names the (first) block that is read: old ones are routed to nodes that have them (JSON-RPC)."""
     receipts: ArgPath | None = None
     """The same for the transaction or (first) block whose receipts or logs are read (JSON-RPC)."""
+    persist: ArgPath | None = None
+    """Argument, or path segment counted from 0 (REST), that names the block, the last block of a range, or the
+    transaction. Once that is final, the result goes into the persistent cache."""
     batch: bool | None = None  # allowed in a batch; None: yes, unless it has a rate limit
     args: Mapping[ArgPath, ArgRule] = Field(default_factory=dict)
     any_of: tuple[ArgPath, ...] = ()  # at least one of these must be given
@@ -418,6 +421,10 @@ class Policy(Section):
         limited = [key.methods for key in self.keys.values() if key.methods is not None]
         is_private = self.client.key_required and any(name not in methods for methods in limited)
         return method.cache if self.is_read(method) and not is_private else 0
+
+    def persisted(self, method: Method) -> str | None:
+        """A method's `persist`, if that has an effect: it is an idempotent read from one node."""
+        return method.persist if self.is_read(method) and method.idempotent and method.nodes == 1 else None
 
     @property
     def has_subscriptions(self) -> bool:

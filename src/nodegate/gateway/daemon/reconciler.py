@@ -58,6 +58,7 @@ from nodegate.nodes.kinds import adapters
 from nodegate.nodes.probe.target import upstreams_of
 from nodegate.nodes.probe.worker import Prober
 from nodegate.nodes.registry.records.pools import enforce_pool_kinds
+from nodegate.relay.cache.service import CacheService
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -86,6 +87,7 @@ class Reconciler:
     policies: Policies
     quotas: Quotas
     chains: ChainMemory
+    cache: CacheService
     sharing: Callable[[], Sharing] = Sharing
     on_snapshot: Callable[[Snapshot], None] = lambda snapshot: None
     cached_inventory: Callable[[], Inventory | None] = lambda: None
@@ -253,7 +255,8 @@ class Reconciler:
         outcome = applied(running.routing, plan.changes)
         refused = await driver.apply(plan, outcome, static_config)
         websockets = await driver.streams.run(outcome, facts.judgement, facts.now)
-        await driver.set_heights(heights_of_pools(facts, static_config.lanes, outcome))
+        heights = heights_of_pools(facts, static_config.lanes, outcome)
+        await driver.set_heights(await self.cache.update(facts, heights))
         await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))
         await driver.set_pools(seen_pools(facts))
         if self.snapshot.registry_error is None:

@@ -45,6 +45,7 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
+from nodegate.relay.cache.service import CacheService
 from nodegate.relay.monitor import RelayMonitor
 from nodegate.relay.process import RelayProcess
 from nodegate.web.portal.service import portal_jobs
@@ -79,6 +80,7 @@ class Daemon:
         self.relay_monitor = RelayMonitor(self.relay.query, lambda: self.driver.pools_with_subscriptions)
         self.policies = Policies(settings, directory.policies, self.driver)
         self.history: History = previous.history if previous else History()
+        self.cache = CacheService(settings.cache, directory.path, self.policies.in_use)
         self.alerting = self._make_alerting()
         self.context = self._make_context()
         self.reconciler = self._make_reconciler()
@@ -102,6 +104,7 @@ class Daemon:
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self.inner.close)
             stack.callback(self.driver.release)
+            stack.callback(self.cache.close)
             portal = await stack.enter_async_context(portal_jobs(self.context))
             remote_firewall = stack.enter_context(remote_firewall_jobs(self.context))
             self.haproxy_state = await self._start()
@@ -124,7 +127,7 @@ class Daemon:
         self.chains = ChainMemory(self.directory.path / "chains.json")
         return Reconciler(
             context=self.context, driver=self.driver, policies=self.policies, quotas=self.quotas, chains=self.chains,
-            on_snapshot=self._on_snapshot, cached_inventory=self._cached_inventory, storage_faults=self._storage_faults,
+            cache=self.cache, on_snapshot=self._on_snapshot, cached_inventory=self._cached_inventory, storage_faults=self._storage_faults,
         )  # fmt: skip
 
     def _make_context(self) -> GatewayContext:
@@ -135,7 +138,7 @@ class Daemon:
             telemetry=self.telemetry, alerting=self.alerting,
             history=self.history, role_of=self._role_of, policies=self.policies, firewall=self.driver.firewall,
             answers=self.driver.cache, haproxy_metrics=self.driver.metrics, subscriptions=self.relay_monitor,
-            lost_lines=self.driver.access_log.lost_lines,
+            persistent_cache=self.cache, lost_lines=self.driver.access_log.lost_lines,
         )  # fmt: skip
 
     def _make_cluster(self) -> Cluster | None:
@@ -265,6 +268,7 @@ class Daemon:
             "subscriptions": lambda: self.relay.run(
                 lambda why: self.alerting.emit(event(self.clock.now(), Kind.RELAY_RESTARTED, "gateway", why))
             ),
+            "persistent cache": self.cache.run,
             "open subscriptions": self.relay_monitor.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
         }

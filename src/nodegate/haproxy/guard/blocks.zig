@@ -11,8 +11,9 @@ const Method = policies.Method;
 const Path = policies.Path;
 
 pub const Past = extern struct { old: i64 = 0, first: i64 = 0 };
-/// The history that a pool's nodes have. `head` and `final` (the newest finalised block) are -1 if unknown.
-pub const Heights = extern struct { head: i64 = -1, state: Past = .{}, blocks: Past = .{}, receipts: Past = .{}, final: i64 = -1 };
+/// The history that a pool's nodes have. `head` and `final` (the newest finalised block) are -1 if unknown, and
+/// `cacheable` (the newest block for the persistent cache) while that is not in use.
+pub const Heights = extern struct { head: i64 = -1, state: Past = .{}, blocks: Past = .{}, receipts: Past = .{}, final: i64 = -1, cacheable: i64 = -1 };
 
 /// Routing constraints of a call: a `lane` if only some nodes have the old blocks, and the `newest` block it needs.
 /// `may_be_missing`: it requires a block beyond the pool's head, and the resulting error must not fail a whole batch.

@@ -60,7 +60,7 @@ class DecisionField(Enum):
     CLIENT_1M = Span(83, 10)
     ALL_10S = Span(93, 10)  # calls of all clients
     ALL_1M = Span(103, 10)
-    NODES = Span(113, 1)  # how many nodes get the call at once
+    NODES = Span(113, 1)  # how many nodes get the call at once; 0: the persistent cache may have the result
     KEY = Span(114, 0)  # POLICY/METHOD, to the end of the line
 
     def of(self, line: str) -> str:

@@ -96,12 +96,19 @@ core.register_fetches("nodegate_policy", function(_, name)
   return state and state.version or "none"
 end)
 
-core.register_cli({ "nodegate", "heights" }, "nodegate heights POOL HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL: set a pool's block heights", function(applet, ...)
+core.register_cli({ "nodegate", "heights" }, "nodegate heights POOL HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL|CACHEABLE: set a pool's block heights", function(applet, ...)
   local words = { ... }
   if not guard.set_heights(words[#words - 1], words[#words]) then applet:send("no such pool\n") end
 end)
 
 core.register_converters("nodegate_heights", guard.get_heights)
+
+-- The relay has found that these hashes are not final yet: see finalized.zig.
+core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
+  for hash, height in string.gmatch(txn.f:res_fhdr("x-nodegate-unfinalized"), "(%w+)=(%d+)") do
+    guard.unfinalized(txn:get_var("txn.pool"), hash, tonumber(height))
+  end
+end)
 
 core.register_init(function() activate_all(1) end)
 

@@ -43,6 +43,7 @@ class _Heights(ctypes.Structure):
         ("blocks", _Past),
         ("receipts", _Past),
         ("final", ctypes.c_int64),
+        ("cacheable", ctypes.c_int64),
     )
 
 
@@ -160,6 +161,7 @@ def _request(
             _past(known.blocks),
             _past(known.receipts),
             _height(known.final),
+            _height(known.cacheable),
         ),
     )
 

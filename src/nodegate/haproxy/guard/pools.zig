@@ -3,6 +3,7 @@
 const std = @import("std");
 const cache_binding = @import("cache/binding.zig");
 const api = @import("lua.zig");
+const finalized = @import("finalized.zig");
 const guard = @import("guard.zig");
 const validation = @import("validator.zig");
 const Lua = api.Lua;
@@ -95,7 +96,7 @@ fn luaLoad(lua: *Lua) callconv(.c) c_int {
 /// set_heights(POOL, HEIGHTS): false for an unknown pool. HEIGHTS is the fields of `Heights`, separated by `|`.
 fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
     const pool = pools.getPtr(api.toString(lua, 1)) orelse return api.pushBoolean(lua, false);
-    var numbers: [8]i64 = .{ -1, 0, 0, 0, 0, 0, 0, -1 };
+    var numbers: [9]i64 = .{ -1, 0, 0, 0, 0, 0, 0, -1, -1 };
     var fields = std.mem.splitScalar(u8, api.toString(lua, 2), '|');
     for (&numbers) |*each| each.* = std.fmt.parseInt(i64, fields.next() orelse break, 10) catch return api.pushBoolean(lua, false);
     while (write_lock.swap(true, .acquire)) std.atomic.spinLoopHint();
@@ -106,6 +107,7 @@ fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
         .blocks = .{ .old = numbers[3], .first = numbers[4] },
         .receipts = .{ .old = numbers[5], .first = numbers[6] },
         .final = numbers[7],
+        .cacheable = numbers[8],
     };
     _ = pool.sequence.fetchAdd(1, .acq_rel);
     write_lock.store(false, .release);
@@ -130,9 +132,9 @@ fn luaHead(lua: *Lua) callconv(.c) c_int {
 /// get_heights(POOL): the heights in the format of `set_heights`.
 fn luaGetHeights(lua: *Lua) callconv(.c) c_int {
     const heights: validation.Heights = if (pools.getPtr(api.toString(lua, 1))) |pool| pool.readHeights() else .{};
-    var buffer: [8 * 21]u8 = undefined;
-    const result = std.fmt.bufPrint(&buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
-        heights.head, heights.state.old, heights.state.first, heights.blocks.old, heights.blocks.first, heights.receipts.old, heights.receipts.first, heights.final,
+    var buffer: [9 * 21]u8 = undefined;
+    const result = std.fmt.bufPrint(&buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
+        heights.head, heights.state.old, heights.state.first, heights.blocks.old, heights.blocks.first, heights.receipts.old, heights.receipts.first, heights.final, heights.cacheable,
     }) catch return 0;
     return api.pushString(lua, result);
 }
@@ -164,4 +166,4 @@ fn luaCalls(lua: *Lua) callconv(.c) c_int {
 }
 
 /// The Lua functions that depend on a pool.
-pub const functions = .{ .{ "pools", luaPools }, .{ "load", luaLoad }, .{ "set_heights", luaSetHeights }, .{ "get_heights", luaGetHeights }, .{ "form", luaForm }, .{ "head", luaHead }, .{ "validate", luaValidate }, .{ "calls", luaCalls } };
+pub const functions = .{ .{ "pools", luaPools }, .{ "load", luaLoad }, .{ "set_heights", luaSetHeights }, .{ "get_heights", luaGetHeights }, .{ "form", luaForm }, .{ "head", luaHead }, .{ "validate", luaValidate }, .{ "calls", luaCalls }, .{ "unfinalized", finalized.luaUnfinalized } };

@@ -7,6 +7,7 @@ const arguments = @import("arguments.zig");
 const batches = @import("batches.zig");
 const blocks = @import("blocks.zig");
 const compare = @import("compare.zig");
+const finalized = @import("finalized.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Client = @import("client.zig").Client;
@@ -53,6 +54,8 @@ pub const Call = struct {
     uncached: bool = false,
     blocks: blocks.Blocks = .{},
     needs_relay: bool = false,
+    /// The persistent cache may have its result.
+    finalized: bool = false,
 
     /// True if it may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
@@ -73,6 +76,7 @@ pub const Totals = struct {
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
     needs_relay: bool = false,
+    finalized: bool = false,
     count: i64 = 0,
 };
 
@@ -148,7 +152,7 @@ pub const Validator = struct {
         const method = posted orelse return self.checkBody(request.body);
         if (compare.matchesAnyGlob(policy.denied, request.body, false)) return self.refuse("body-pattern", "");
         const effective = try self.blockSubmissionMethod(method, request);
-        return self.allowSingle(.{ .method = effective, .cost = effective.cost });
+        return self.allowSingle(.{ .method = effective, .cost = effective.cost, .finalized = finalized.isPath(self, effective, request.verb, request.target) });
     }
 
     pub fn writeRefusal(self: *Validator) void {
@@ -281,6 +285,7 @@ pub const Validator = struct {
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
         totals.needs_relay = totals.needs_relay or call.needs_relay;
+        totals.finalized = totals.finalized or call.finalized;
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         if (call.blocks.lane) |lane| if (totals.blocks.lane == null or !eql(u8, totals.blocks.lane.?, self.policy.archive_lane)) {
             totals.blocks.lane = lane;
@@ -302,7 +307,8 @@ pub const Validator = struct {
         const special = for (special_lanes) |name| {
             if (eql(u8, lane, name)) break true;
         } else false;
-        self.writePrefix(if (totals.needs_relay) "os" else if (rated or special or self.client.key != null or self.headers.needs_stripping or self.may_have_trailers) "oa" else if (other_lane) "ol" else "ok");
+        const to_cache = totals.finalized and totals.idempotent;
+        self.writePrefix(if (totals.needs_relay or to_cache) "os" else if (rated or special or self.client.key != null or self.headers.needs_stripping or self.may_have_trailers) "oa" else if (other_lane) "ol" else "ok");
         out.put(if (totals.idempotent) "1" else "0");
         out.put(if (!totals.any_cached) "0" else if (!totals.all_cached) "p" else if (totals.count == 1) method.cached_for[0..1] else "b");
         out.put(if (rated) "1" else "0");
@@ -312,7 +318,7 @@ pub const Validator = struct {
         out.fixed(7, totals.ms);
         out.fixed(4, totals.count);
         out.put(&method.rates.digits);
-        out.fixed(1, method.nodes);
+        out.fixed(1, if (to_cache) 0 else method.nodes);
         out.put(self.policy.name);
         out.put("/");
         out.put(method.name);
@@ -383,6 +389,7 @@ pub const Validator = struct {
             .method = method,
             .cost = try arguments.price(self, method, params, ""),
             .uncached = is_notification or try blocks.namesOtherBlock(self, method, params),
+            .finalized = !is_notification and try finalized.isCall(self, method, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
             .needs_relay = is_notification or method.nodes > 1 or try self.needsRangeSplit(method, params),
         };

@@ -142,9 +142,9 @@ def set_heights(pool: str, heights: Heights) -> str:
 
 
 def encode_heights(heights: Heights) -> str:
-    """`HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL`; the pairs are the history of state, blocks and receipts."""
-    final = -1 if heights.final is None else heights.final
-    return "|".join(map(str, (heights.head, *heights.state, *heights.blocks, *heights.receipts, final)))
+    """`HEAD|OLD|FIRST|OLD|FIRST|OLD|FIRST|FINAL|CACHEABLE`; the pairs are the history of state, blocks and receipts."""
+    final = (-1 if each is None else each for each in (heights.final, heights.cacheable))
+    return "|".join(map(str, (heights.head, *heights.state, *heights.blocks, *heights.receipts, *final)))
 
 
 SHOW_CACHE = "nodegate answers"

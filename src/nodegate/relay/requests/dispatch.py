@@ -24,6 +24,7 @@ from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.relay.requests.batches import group_by_cache, handle_batch
 from nodegate.relay.requests.block_ranges import BlockRanges
 from nodegate.relay.requests.broadcasts import Broadcasts
+from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.forwarding import NoResponse, client_headers, forward, target
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
 from nodegate.relay.requests.responses import REQUEST_BYTES
@@ -66,10 +67,12 @@ class Dispatcher:
         self._budget = budget
         self._gateway = gateway
         self._ranges = BlockRanges()
+        self._finalized = FinalizedRequests(paths, gateway, self._ranges)
         self._broadcasts = Broadcasts(paths.reads_socket)
 
     async def close(self) -> None:
         await self._broadcasts.close()
+        await self._finalized.close()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from
@@ -106,6 +109,8 @@ class Dispatcher:
             if decision.allowed:
                 calls = group_by_cache(calls, cache_hits)
             return await handle_batch(sender, calls, partial(self._validate, request))
+        if decision.allowed and decision.allowed.nodes == 0:
+            return await self._finalized.handle(sender, decision, body, partial(self._validate, request))
         if decision.outcome is Outcome.FAN_OUT:
             await reservation.grow(parsed_size(body))
             return await self._fan_out(sender, decision, body)

@@ -62,13 +62,15 @@ def avoiding(tried: str) -> dict[str, str]:
 
 def heights_of(request: web.BaseRequest) -> Heights:
     """The pool's heights, from the header that `nodegate.haproxy.protocol.wire` formats; -1 stands for unknown."""
-    head, *past, final = map(int, request.headers[HEIGHTS].split("|"))
+    # An HAProxy of an earlier release, which may still run during an upgrade, omits the last number.
+    head, *past, final, cacheable = map(int, [*request.headers[HEIGHTS].split("|"), "-1"][:9])
     return Heights(
         head=None if head < 0 else head,
         state=Retention(*past[:2]),
         blocks=Retention(*past[2:4]),
         receipts=Retention(*past[4:]),
         final=None if final < 0 else final,
+        cacheable=None if cacheable < 0 else cacheable,
     )
 
 

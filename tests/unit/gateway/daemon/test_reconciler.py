@@ -33,7 +33,7 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.common.routes import Route
-from nodegate.common.settings import Settings
+from nodegate.common.settings import CacheSettings, Settings
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.pools import MAX_NODES_WITH_LANES, pools_of
@@ -43,6 +43,7 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.relay.cache.service import CacheService
 from support.daemon_double import DaemonDouble
 
 
@@ -135,8 +136,14 @@ class Bed:
         context = DaemonDouble(clock=self.clock).context()
         context.registry = self.registry
         chains = ChainMemory(Path("/nowhere/chains.json"))
+        cache = CacheService(CacheSettings(enabled=False), Path("/nowhere"), tuple)
         self.control = Reconciler(
-            context=context, driver=self.data, policies=self.data, quotas=self.data, chains=chains
+            context=context,
+            driver=self.data,
+            policies=self.data,
+            quotas=self.data,
+            chains=chains,
+            cache=cache,
         )
 
     async def declare(self, node: Node) -> Node:

@@ -24,7 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import METHODS, map_reference
-from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
 from nodegate.haproxy.guard.decision import DecisionField, Outcome
 
 DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
@@ -72,6 +72,7 @@ def _by_decision(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     yield _to(f"{pool}:%[{from_guard('lane')}]", *if_outcome(Outcome.OTHER_LANE))
     # Requests for the relay, and the remaining refusals.
     for policy, here in under:
+        yield _to(finalized.BACKEND + policy.name, *finalized.if_finalized(), *here)
         yield _to(large_bodies.BACKEND + policy.name, *if_outcome(*large_bodies.OUTCOMES), *here)
     closed = sorted(name for name in gateway.pools if not gateway.settings.pool(name).websocket)
     opened = ("!", *if_equals(Var.POOL, *closed)) if closed else ()

@@ -17,7 +17,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import CERTIFICATE
-from nodegate.haproxy.config.relay import grpc, handover
+from nodegate.haproxy.config.relay import finalized, grpc, handover
 from nodegate.haproxy.config.relay.headers import DECISION, STREAM
 
 RESERVED_CONNECTIONS = 50
@@ -74,6 +74,7 @@ def calls(gateway: GatewaySpec) -> Frontend:
             set_var(Var.DECISION, f"req.fhdr({DECISION}),b64dec"),
             *failover.header_lines(),
             *handover.client_lines(),
+            *finalized.source_lines(gateway),
             *request_rules(gateway, speaks_grpc=False, returned=True),
         ),
     )

@@ -15,6 +15,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Backend, words
 from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT_KEY, HEIGHTS, LOGGED, RATED
 from nodegate.haproxy.guard.decision import Outcome
@@ -30,7 +31,8 @@ _SERVER_TIMEOUT = "2h"
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    return tuple(_backend(gateway, policy) for policy in gateway.policies)
+    plain = {policy.name: _backend(gateway, policy) for policy in gateway.policies}
+    return (*plain.values(), *(finalized.with_fallback(gateway, *each) for each in plain.items()))
 
 
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
@@ -50,6 +52,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         words("http-response", "set-log-level", "silent", "if", *logged),
         words("http-response", "del-header", LOGGED),
         *failover.relay_lines(),
+        *finalized.hit_lines(),
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
     return relay_backend(BACKEND + policy.name, gateway, headers, *lines)

@@ -1,0 +1,37 @@
+"""`[cache]`: the persistent cache of finalized data."""
+
+from __future__ import annotations
+
+from typing import Annotated
+from urllib.parse import urlsplit
+
+from pydantic import AfterValidator, Field, SecretStr
+
+from nodegate.common.settings.checks import Section
+
+_SCHEMES = ("redis", "rediss", "valkey", "valkeys")
+
+
+def _checked_server(url: SecretStr) -> SecretStr:
+    """The message must not repeat the URL, which may contain a password."""
+    try:
+        parts = urlsplit(url.get_secret_value())
+        database = parts.path.removeprefix("/")
+        if parts.scheme in _SCHEMES and parts.hostname and parts.port != 0 and (database or "0").isdecimal():
+            return url
+    except ValueError:
+        pass
+    raise ValueError(
+        "must be a URL such as redis://:PASSWORD@cache.example.org:6379/0, or rediss://… for TLS"
+    )
+
+
+class CacheSettings(Section):
+    """`[cache]`: where finalized data is cached, and how much of it."""
+
+    enabled: bool = True
+    """Cache finalized data across restarts"""
+    max_size_mb: int = Field(1024, ge=1, le=100_000_000)
+    """Size limit in MiB, after compression; the least recently used entries are evicted"""
+    url: Annotated[SecretStr, AfterValidator(_checked_server)] | None = None
+    """A Valkey or Redis 7 server that gateways share, as `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS; none: a file in the state directory"""

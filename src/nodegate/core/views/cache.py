@@ -1,0 +1,167 @@
+"""The caches as documents of the admin API: hit rates, sizes, and the calls and money saved. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Literal
+
+from pydantic import Field
+
+from nodegate.common.model import Intent, Snapshot, Standing
+from nodegate.core.views.costs import cost
+from nodegate.core.views.models import View
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PersistentFigures:
+    """The persistent cache. `sizes` are (entries, bytes) by pool and method, `counts` (hits, misses) by pool, and
+    `finalized` the pools' highest cacheable blocks. `limit` is in bytes; `fault` is empty while the cache works."""
+
+    shared: bool = False
+    fault: str = ""
+    limit: int = 0
+    sizes: Mapping[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
+    counts: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    finalized: Mapping[str, int | None] = field(default_factory=dict)
+
+
+class PoolCacheRow(View):
+    """One cache of one pool."""
+
+    pool: str
+    cache: Literal["head", "persistent"]
+    hits: int = Field(description="calls saved: served without a node")
+    misses: int = Field(description="cacheable calls that went to a node")
+    entries: int
+    bytes: int
+    saved: Mapping[str, str] = Field(
+        description="money saved, by currency: the hits at the mean price of the nodes that serve now"
+    )
+
+    @property
+    def hit_rate(self) -> float | None:
+        return self.hits / (self.hits + self.misses) if self.hits + self.misses else None
+
+    @property
+    def money(self) -> str:
+        return ", ".join(
+            f"{Decimal(amount):,.2f} {currency}".strip() for currency, amount in self.saved.items()
+        )
+
+
+class PersistentCacheView(View):
+    """The state of the persistent cache."""
+
+    shared: bool = Field(description="it is in Valkey or Redis; sizes then cover all gateways")
+    fault: str | None = Field(description="why it is bypassed")
+    bytes: int
+    max_bytes: int = Field(description="the configured limit, or less if space is short")
+    finalized: Mapping[str, int | None] = Field(
+        description="the highest cacheable block by pool; null while the nodes do not agree on one"
+    )
+
+    @property
+    def text(self) -> str:
+        if self.fault:
+            return f"bypassed: {self.fault}"
+        place = "in the shared server" if self.shared else "on disk"
+        pools = (
+            f"{pool} has no agreed finalized block" if height is None else f"{pool} up to {height:,}"
+            for pool, height in self.finalized.items()
+        )
+        return "; ".join((f"{self.bytes / 2**20:,.1f} of {self.max_bytes / 2**20:,.0f} MiB {place}", *pools))
+
+
+class CacheRow(View):
+    """Statistics of both caches for one method."""
+
+    kind: str
+    method: str
+    requests: int = Field(description="calls since HAProxy began counting, including cache misses")
+    hits: int = Field(description="cache hits among them")
+    answers: int = Field(description="current cache entries")
+    bytes: int = Field(description="their size, including keys")
+
+
+class CacheDocument(View):
+    """The head cache and the persistent cache."""
+
+    answers: int = Field(description="entries of both")
+    bytes: int
+    methods: tuple[CacheRow, ...] = Field(description="methods with hits or entries, most hits first")
+    pools: tuple[PoolCacheRow, ...] = ()
+    persistent: PersistentCacheView | None = Field(None, description="null: it is disabled")
+
+
+class CachePurged(View):
+    """The number of purged cache entries."""
+
+    purged: int
+
+
+def pool_rows(
+    head: Mapping[str, tuple[int, int, int, int]], persistent: PersistentFigures | None, snapshot: Snapshot
+) -> tuple[PoolCacheRow, ...]:
+    """`head` has the head cache's hits, misses, entries and bytes by pool."""
+    figures: dict[tuple[str, Literal["head", "persistent"]], tuple[int, ...]]
+    figures = {(pool, "head"): numbers for pool, numbers in head.items()}
+    if persistent is not None:
+        for pool in persistent.finalized:
+            sizes = [size for (name, _), size in persistent.sizes.items() if name == pool]
+            totals = sum(entries for entries, _ in sizes), sum(size for _, size in sizes)
+            figures[pool, "persistent"] = (*persistent.counts.get(pool, (0, 0)), *totals)
+    prices = _mean_prices(snapshot)
+    return tuple(
+        PoolCacheRow(
+            pool=pool, cache=cache, hits=hits, misses=misses, entries=entries, bytes=size,
+            saved={currency: str(cost(hits, price)) for currency, price in prices.get(pool, {}).items()},
+        )
+        for (pool, cache), (hits, misses, entries, size) in sorted(figures.items())
+    )  # fmt: skip
+
+
+def persistent_view(figures: PersistentFigures | None) -> PersistentCacheView | None:
+    if figures is None:
+        return None
+    return PersistentCacheView(
+        shared=figures.shared, fault=figures.fault or None, bytes=sum(size for _, size in figures.sizes.values()),
+        max_bytes=figures.limit, finalized=figures.finalized,
+    )  # fmt: skip
+
+
+def method_rows(
+    sizes: Iterable[tuple[str, str, int, int]], counts: Mapping[tuple[str, str], tuple[int, int]]
+) -> tuple[CacheRow, ...]:
+    """`sizes` are (kind, method, entries, bytes), and add up. `counts` are (requests, hits) by kind and method."""
+    totals: defaultdict[tuple[str, str], tuple[int, int]] = defaultdict(lambda: (0, 0))
+    for kind, method, entries, size in sizes:
+        totals[kind, method] = totals[kind, method][0] + entries, totals[kind, method][1] + size
+    rows = []
+    for key in {*totals, *(key for key, (_, hits) in counts.items() if hits)}:
+        (requests, hits), (entries, size) = counts.get(key, (0, 0)), totals[key]
+        rows.append(
+            CacheRow(kind=key[0], method=key[1], requests=requests, hits=hits, answers=entries, bytes=size)
+        )
+    return tuple(sorted(rows, key=lambda row: (-row.hits, row.kind, row.method)))
+
+
+def _mean_prices(snapshot: Snapshot) -> dict[str, dict[str, Decimal]]:
+    """What 1,000,000 calls cost in each pool, by currency, if they are spread over its serving nodes by weight."""
+    weights: defaultdict[str, int] = defaultdict(int)
+    sums: defaultdict[str, defaultdict[str, Decimal]] = defaultdict(lambda: defaultdict(Decimal))
+    for node in snapshot.nodes:
+        health = snapshot.judgement.verdicts.get(node.id)
+        serves = (
+            health and health.status.is_healthy and health.standing in {Standing.SERVES, Standing.REPLACES}
+        )
+        if serves and node.intent is Intent.SERVE and node.weight:
+            weights[node.pool] += node.weight
+            if node.provider is not None and node.provider.price is not None:
+                sums[node.pool][node.provider.currency] += node.provider.price * node.weight
+    return {
+        pool: {currency: round(total / weights[pool], 6) for currency, total in totals.items()}
+        for pool, totals in sums.items()
+    }

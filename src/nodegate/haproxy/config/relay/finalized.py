@@ -1,0 +1,81 @@
+"""Calls about finalized blocks: the relay serves them from its persistent cache. See docs/decisions/0023-cache.md.
+
+A miss returns through the frontend `calls`, where it is charged and logged like any request. Hits are charged and logged
+when the relay's response passes, by the decision that it attaches.
+"""
+
+from __future__ import annotations
+
+from nodegate.haproxy.config.firewall.counters import METHODS, TRACK_LONG, TRACK_METHOD, TRACK_SHORT
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, from_guard, guard_flag, if_outcome
+from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.config.relay.headers import DECISION
+from nodegate.haproxy.guard.decision import DecisionField, Outcome
+
+BACKEND = "bodies:finalized."
+"""The name prefix of the backends, one per policy: those for large bodies, with a fallback."""
+
+SOURCE = "x-nodegate-source"
+"""To the relay: the id of the node that responded. The header for clients may be disabled, or show an alias."""
+
+HITS = "x-nodegate-hits"
+"""From the relay: the decision on the calls that it has served from the cache, in base64."""
+
+UNFINALIZED = "x-nodegate-unfinalized"
+"""From the relay: `HASH=HEIGHT` for each requested hash that is not final yet."""
+
+UNITS = "x-nodegate-units"
+"""To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""
+
+MAX_REQUEST_BYTES = 12_288
+"""A larger request leaves no room in HAProxy's buffer for the fallback's headers, and goes the way of large bodies."""
+
+_FALLBACK = "direct"
+
+
+def if_finalized() -> Words:
+    return (
+        *if_outcome(Outcome.FAN_OUT),
+        *cond(guard_flag(DecisionField.NODES), "-m", "str", 0),
+        *cond("req.len", "lt", MAX_REQUEST_BYTES),
+    )
+
+
+def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """For the frontend `calls`: name the node that responded, which a cache entry has to remember."""
+    return (
+        words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]"),
+        *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED)),  # a node's
+    )
+
+
+def hit_lines() -> tuple[Words, ...]:
+    """For every backend whose responses may come from the cache."""
+    hit = ("if", *cond(f"res.hdr({HITS})", "-m", "found"))
+    return (
+        words("http-response", f"set-var({Var.DECISION})", f"res.fhdr({HITS}),b64dec", *hit),
+        *(words("http-response", f"sc-add-gpc(0,{each})", from_guard("cost"), *hit) for each in (TRACK_SHORT, TRACK_LONG)),
+        words("http-response", f"track-sc{TRACK_METHOD}", from_guard("key"), "table", METHODS, *hit),
+        words("http-response", f"sc-inc-gpc(0,{TRACK_METHOD})", *hit),
+        words("http-response", "lua.nodegate_unfinalized", "if", *cond(f"res.hdr({UNFINALIZED})", "-m", "found")),
+        *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED, SOURCE)),
+    )  # fmt: skip
+
+
+def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
+    """The `relay` backend with a second server. If the relay refuses the connection or dies, the request is retried
+    through `calls`, with a decision that leads to a node. That needs no health check, so no request fails."""
+    direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
+    lines = (
+        *relay.lines,
+        words("balance", "first"),
+        words("retry-on", "conn-failure", "empty-response"),
+        words("timeout", "connect", "100ms"),  # also the pause before a retry
+        words("http-request", "set-header", DECISION, direct),
+        words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
+        words("http-response", "set-log-level", "silent", "if", *cond("srv_name", "-m", "beg", _FALLBACK)),
+        words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}"),
+    )
+    return Backend(name=BACKEND + policy, lines=lines)

@@ -1,0 +1,55 @@
+//! Recognises calls about finalized blocks, which the relay serves from its persistent cache.
+//!
+//! A hash does not say whether its block is final. So the first call for one goes to the relay, which reports the hashes
+//! that are not. Further calls for those go straight to nodes, until finality has reached them.
+
+const std = @import("std");
+const api = @import("lua.zig");
+const json = @import("json.zig");
+const Method = @import("policy.zig").Method;
+const Validator = @import("validator.zig").Validator;
+const Value = json.Value;
+
+/// Direct-mapped: each slot has a hash's fingerprint and its block's height. A collision only costs a detour or a miss.
+var unfinalized: [32_768]std.atomic.Value(u64) = @splat(.init(0));
+const height_mask = (1 << 40) - 1;
+
+/// True if the JSON-RPC call may be about a cacheable block.
+pub fn isCall(self: *Validator, method: *const Method, params: ?*const Value) json.Error!bool {
+    const path = method.persist orelse return false;
+    if (self.heights.cacheable < 0) return false;
+    const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(params, unless) else null else null;
+    var value = by_hash orelse try self.lookup(params, path) orelse return false;
+    if (value.kind == .object) value = self.field(value, "blockNumber") orelse self.field(value, "blockHash") orelse return false;
+    return value.kind == .string and isBlock(self, value.text);
+}
+
+/// The same for a REST request, whose block is a segment of its path.
+pub fn isPath(self: *const Validator, method: *const Method, verb: []const u8, target: []const u8) bool {
+    const path = method.persist orelse return false;
+    if (self.heights.cacheable < 0 or !std.mem.eql(u8, verb, "GET")) return false;
+    var segments = std.mem.tokenizeScalar(u8, std.mem.sliceTo(target, '?'), '/');
+    for (0..path.parts[0].index orelse return false) |_| _ = segments.next();
+    return isBlock(self, segments.next() orelse return false);
+}
+
+fn isBlock(self: *const Validator, text: []const u8) bool {
+    if (text.len == 0 or (text.len < 32 and !std.ascii.isDigit(text[0]))) return false; // a tag
+    if (text.len < 32) return (std.fmt.parseUnsigned(u63, text, 0) catch return false) <= self.heights.cacheable;
+    if (self.is_new) |isNew| if (text.len == 66 and isNew(self.pool, text)) return false;
+    const slot, const fingerprint = locate(self.pool, text);
+    const known = slot.load(.monotonic);
+    return known & ~@as(u64, height_mask) != fingerprint or known & height_mask <= self.heights.cacheable;
+}
+
+fn locate(pool: []const u8, hash: []const u8) struct { *std.atomic.Value(u64), u64 } {
+    const digest = std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, pool), hash);
+    return .{ &unfinalized[digest % unfinalized.len], digest & ~@as(u64, height_mask) };
+}
+
+/// unfinalized(POOL, HASH, HEIGHT): calls for this hash are not cacheable until the block at that height is.
+pub fn luaUnfinalized(lua: *api.Lua) callconv(.c) c_int {
+    const slot, const fingerprint = locate(api.toString(lua, 1), api.toString(lua, 2));
+    slot.store(fingerprint | @as(u64, @intCast(std.math.clamp(api.toInteger(lua, 3), 0, height_mask))), .monotonic);
+    return 0;
+}

@@ -1,0 +1,136 @@
+"""Log ranges as cache entries, so that a range hits however it is cut. Pure.
+
+The logs that match one filter are stored in segments of consecutive blocks. Keys sort by filter and then by block, so the
+segments that overlap a range are found by one scan."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import Raw
+
+from nodegate.relay.cache.calls import Call, Item, canonical, key_of, number_of
+from nodegate.relay.jsonrpc import Buffer
+
+METHOD = "eth_getLogs"
+
+SEGMENT_BLOCKS = 500
+"""No segment spans a multiple of this, which bounds both the scan and the logs that are read in vain."""
+
+_FIELDS = {"fromBlock", "toBlock", "address", "topics"}
+
+
+class Span(NamedTuple):
+    """The blocks from `first` to `last`, inclusive."""
+
+    first: int
+    last: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogQuery:
+    """A call for the logs in `span`. `series` is the key of its filter without the range."""
+
+    series: str
+    span: Span
+
+    def key(self, segment: Span) -> str:
+        return f"{self.series}{segment.first:014x}{segment.last:014x}"
+
+    @property
+    def key_range(self) -> tuple[str, str]:
+        """Bounds for the keys of all segments that may overlap the span."""
+        first, last = self.span
+        return self.key(Span(first - first % SEGMENT_BLOCKS, 0)), self.key(Span(last + 1, 0))
+
+
+class Step(NamedTuple):
+    """A part of a range, and the stored segment that contains it; None for a gap."""
+
+    span: Span
+    segment: Span | None
+
+
+def parse_query(call: Call) -> LogQuery | None:
+    """None unless the call is for the logs of a range of final blocks, with a standard filter."""
+    if call.method != METHOD or not isinstance(call.block, int):
+        return None
+    criteria = call.params[0] if isinstance(call.params, list) and len(call.params) == 1 else None
+    if not isinstance(criteria, dict):
+        return None
+    criteria = {name: value for name, value in criteria.items() if value is not None}
+    ends = [criteria.get(name) for name in ("fromBlock", "toBlock")]
+    first, last = (number_of(end) if str(end).startswith("0x") else None for end in ends)
+    topics = criteria.get("topics", [])
+    if first is None or last != call.block or first > call.block or criteria.keys() - _FIELDS:
+        return None
+    if not isinstance(topics, list):
+        return None
+    # A trailing wildcard stays: it requires that a log has that many topics.
+    parts = (_alternatives(each) for each in (criteria.get("address"), *topics))
+    return LogQuery(series=key_of(METHOD, *parts), span=Span(first, call.block))
+
+
+def _alternatives(value: Any) -> str:
+    return ",".join(sorted({canonical(each) for each in (value if isinstance(value, list) else [value])}))
+
+
+def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
+    """Cover the query's span with the fewest of the segments that have these `keys`, and with gaps."""
+    segments = sorted((Span(int(key[-28:-14], 16), int(key[-14:], 16)) for key in keys), reverse=True)
+    steps, (position, last) = [], query.span
+    while position <= last:
+        begun = []
+        while segments and segments[-1].first <= position:
+            begun.append(segments.pop())
+        best = max(
+            (each for each in begun if each.last >= position), key=lambda each: each.last, default=None
+        )
+        end = min(last, best.last if best else segments[-1].first - 1 if segments else last)
+        steps.append(Step(Span(position, end), best))
+        position = end + 1
+    return steps
+
+
+def segments_of(result: Buffer | Raw, span: Span) -> list[tuple[Span, bytes]] | None:
+    """Split a node's logs for `span` into segments. None unless they are all in that span, and in order."""
+    try:
+        items = msgspec.json.decode(result, type=list[Item])
+        logs = msgspec.json.decode(result, type=list[Raw])
+    except (ValueError, RecursionError):
+        return None
+    heights = [height for item in items if (height := item.height) is not None and not item.removed]
+    bounded = [span.first, *heights, span.last]
+    if len(heights) != len(logs) or bounded != sorted(bounded):
+        return None
+    return [(part, _encode(heights, logs, part)) for part in _aligned(span)]
+
+
+def _aligned(span: Span) -> Iterator[Span]:
+    for start in range(span.first - span.first % SEGMENT_BLOCKS, span.last + 1, SEGMENT_BLOCKS):
+        yield Span(max(start, span.first), min(start + SEGMENT_BLOCKS - 1, span.last))
+
+
+def _encode(heights: list[int], logs: list[Raw], span: Span) -> bytes:
+    """A line that lists each block with logs and the offset of its first one; then the logs, each followed by a comma."""
+    start, end = bisect_left(heights, span.first), bisect_right(heights, span.last)
+    offsets: dict[int, int] = {}
+    text = bytearray()
+    for height, log in zip(heights[start:end], logs[start:end], strict=True):
+        offsets.setdefault(height, len(text))
+        text += memoryview(log)
+        text += b","
+    return msgspec.json.encode([list(offsets), list(offsets.values())]) + b"\n" + text
+
+
+def logs_in(segment: memoryview, span: Span) -> memoryview:
+    """The comma-separated logs of a stored segment that are in `span`."""
+    index, _, _ = bytes(segment[: 32 * SEGMENT_BLOCKS]).partition(b"\n")
+    heights, offsets = msgspec.json.decode(index)
+    text = segment[len(index) + 1 :]
+    offsets.append(len(text))
+    return text[offsets[bisect_left(heights, span.first)] : offsets[bisect_right(heights, span.last)]][:-1]

@@ -1,0 +1,206 @@
+"""The shared backend: a Valkey or Redis server. Scripts keep the values and their bookkeeping consistent."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import msgspec
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from nodegate.common.errors import Unavailable
+from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
+
+PREFIX = "nodegate:1:"
+"""Of all keys. The number is the format's version."""
+
+TIMEOUT = 1.0
+"""Seconds to connect, and for each response."""
+
+SCAN_COUNT = 500
+
+# Keys: `value:KEY`; `origins`, a hash of `SIZE ORIGIN` by key; the sorted sets `used` (by time) and `keys` (by name); and
+# the hash `sizes`. A value without its origin is never served, because it could not be deleted along with its node.
+_COMMON = """#!lua flags=allow-oom
+local prefix = ARGV[1]
+local origins, used, keys, sizes = prefix .. 'origins', prefix .. 'used', prefix .. 'keys', prefix .. 'sizes'
+local function account(record, sign)
+  local size, text = string.match(record, '^(%d+) (.*)$')
+  local origin = cjson.decode(text)
+  local name = origin.pool .. ' ' .. origin.method
+  redis.call('HINCRBY', sizes, 'entries ' .. name, sign)
+  redis.call('HINCRBY', sizes, 'bytes ' .. name, sign * size)
+  redis.call('HINCRBY', sizes, 'total', sign * size)
+end
+local function remove(key)
+  local record = redis.call('HGET', origins, key)
+  if record then pcall(account, record, -1) end
+  redis.call('ZREM', used, key)
+  redis.call('ZREM', keys, key)
+  redis.call('UNLINK', prefix .. 'value:' .. key)
+  return redis.call('HDEL', origins, key)
+end
+local function evict(limit)
+  for _ = 1, 1000 do
+    if (tonumber(redis.call('HGET', sizes, 'total')) or 0) <= limit then return true end
+    local oldest = redis.call('ZRANGE', used, 0, 0)[1] or redis.call('HRANDFIELD', origins)
+    if oldest then remove(oldest) else redis.call('DEL', sizes) end
+  end
+end
+"""
+
+_PUT = """
+local limit, key, size, origin, now, value = tonumber(ARGV[2]), ARGV[3], tonumber(ARGV[4]), ARGV[5], ARGV[6], ARGV[7]
+remove(key)
+if size > limit or not evict(limit - size) then return end
+local record = size .. ' ' .. origin
+redis.call('SET', prefix .. 'value:' .. key, value)
+redis.call('HSET', origins, key, record)
+redis.call('ZADD', used, now, key)
+redis.call('ZADD', keys, 0, key)
+account(record, 1)
+"""
+
+_REMOVE = """
+local removed = 0
+for index = 2, #ARGV do removed = removed + remove(ARGV[index]) end
+return removed
+"""
+
+_SHRINK = "evict(tonumber(ARGV[2]))"
+
+_GET = """#!lua flags=no-writes
+local prefix, room, found = ARGV[1], tonumber(ARGV[2]), {}
+for index = 3, #ARGV do
+  local record = redis.call('HGET', prefix .. 'origins', ARGV[index])
+  local value = record and room > 0 and (redis.call('GET', prefix .. 'value:' .. ARGV[index]) or '')
+  if value then room = room - #value end
+  found[index - 2] = { record, value }
+end
+return found
+"""
+
+_ENTRY_BYTES = 500
+"""What an entry takes in the server's memory, besides its value and origin."""
+
+
+class ValkeyBackend:
+    """See `Backend`. It uses at most `max_bytes`, or half of the server's `maxmemory`."""
+
+    def __init__(self, url: str, max_bytes: int, gateway: str) -> None:
+        self._client: Any = redis.Redis.from_url(
+            url.replace("valkey", "redis", 1) if url.startswith("valkey") else url,
+            socket_timeout=TIMEOUT,
+            socket_connect_timeout=TIMEOUT,
+            retry=Retry(NoBackoff(), 0),
+        )
+        self._max_bytes = max_bytes
+        self._known_limit: int | None = None
+        self._counts = f"{PREFIX}counts:{gateway}"
+        self._get = self._client.register_script(_GET)
+        self._put, self._remove, self._shrink = (
+            self._client.register_script(_COMMON + script) for script in (_PUT, _REMOVE, _SHRINK)
+        )
+
+    def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
+        with _translated_errors():
+            rows = self._get(args=(PREFIX, max_bytes, *keys))
+        origins = (_origin(record) if record else None for record, _ in rows)
+        return [
+            Stored(origin.node, origin.stored_at, row[1] if isinstance(row[1], bytes) else None)
+            if origin
+            else None
+            for origin, row in zip(origins, rows, strict=True)
+        ]
+
+    def keys_between(self, low: str, high: str, limit: int) -> list[str]:
+        with _translated_errors():
+            return [
+                key.decode()
+                for key in self._client.zrangebylex(f"{PREFIX}keys", f"[{low}", f"({high}", 0, limit)
+            ]
+
+    def put(self, entries: Sequence[tuple[str, Origin, bytes]]) -> None:
+        with _translated_errors():
+            limit = self._limit() if self._known_limit is None else self._known_limit
+            pipeline = self._client.pipeline(transaction=False)
+            for key, origin, value in entries:
+                text = msgspec.json.encode(origin)
+                size = len(value) + len(text) + _ENTRY_BYTES
+                self._put(args=(PREFIX, limit, key, size, text, origin.stored_at, value), client=pipeline)
+            pipeline.execute()
+
+    def record(self, counts: Mapping[str, Counts], used: Sequence[str], now: float) -> None:
+        with _translated_errors():
+            self._limit()
+            pipeline = self._client.pipeline(transaction=False)
+            if used:
+                pipeline.zadd(f"{PREFIX}used", dict.fromkeys(used, now), xx=True)
+            for pool, each in counts.items():
+                pipeline.hincrby(self._counts, f"hits {pool}", each.hits)
+                pipeline.hincrby(self._counts, f"misses {pool}", each.misses)
+            pipeline.execute()
+
+    def delete(self, selection: Selection) -> int:
+        deleted = cursor = 0
+        with _translated_errors():
+            while True:
+                cursor, records = self._client.hscan(f"{PREFIX}origins", cursor, count=SCAN_COUNT)
+                origins = {key: _origin(record) for key, record in records.items()}
+                if keys := [
+                    key for key, origin in origins.items() if not origin or selection.matches(origin)
+                ]:
+                    deleted += self._remove(args=(PREFIX, *keys))
+                if not cursor:
+                    return deleted
+
+    def usage(self) -> Usage:
+        with _translated_errors():
+            sizes, counts = self._numbers(f"{PREFIX}sizes"), self._numbers(self._counts)
+            return Usage(
+                sizes={
+                    (name.partition(" ")[0], name.partition(" ")[2]): Size(number, sizes.get(("bytes", name), 0))
+                    for (field, name), number in sizes.items()
+                    if field == "entries" and number > 0
+                },
+                counts={pool: Counts(counts.get(("hits", pool), 0), counts.get(("misses", pool), 0)) for _, pool in counts},
+                limit=self._limit(),
+            )  # fmt: skip
+
+    def shrink(self) -> None:
+        with _translated_errors():
+            self._shrink(args=(PREFIX, self._limit()))
+
+    def close(self) -> None:
+        self._client.close()
+
+    def _limit(self) -> int:
+        server = int(self._client.info("memory").get("maxmemory", 0))
+        self._known_limit = min(self._max_bytes, server // 2) if server else self._max_bytes
+        return self._known_limit
+
+    def _numbers(self, key: str) -> dict[tuple[str, str], int]:
+        """The values of a hash, by the first word of each field and the rest."""
+        fields = {
+            name.decode().partition(" "): int(value) for name, value in self._client.hgetall(key).items()
+        }
+        return {(first, rest): value for (first, _, rest), value in fields.items()}
+
+
+def _origin(record: bytes) -> Origin | None:
+    """None for a damaged record."""
+    try:
+        return msgspec.json.decode(record.partition(b" ")[2], type=Origin)
+    except ValueError:
+        return None
+
+
+@contextmanager
+def _translated_errors() -> Iterator[None]:
+    try:
+        yield
+    except (redis.RedisError, OSError, ValueError) as error:
+        raise Unavailable(f"the cache server: {error}") from error

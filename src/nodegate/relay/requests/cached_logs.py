@@ -1,0 +1,175 @@
+"""Log ranges from the persistent cache: stored segments are combined with the gaps between them, which nodes supply."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Any
+
+import aiohttp
+import msgspec
+
+from nodegate.haproxy.config.relay.finalized import SOURCE
+from nodegate.haproxy.guard.decision import Decision
+from nodegate.relay.cache import logs
+from nodegate.relay.cache.admission import Admission
+from nodegate.relay.cache.calls import Call, parse_calls, result_of
+from nodegate.relay.cache.store import MAX_VALUE_BYTES, Compressed, PoolCache
+from nodegate.relay.jsonrpc import Buffer
+from nodegate.relay.memory.budget import OverBudget, Reservation
+from nodegate.relay.requests.responses import CHUNK_BYTES, HttpResponse
+from nodegate.relay.requests.sender import Sender
+
+MAX_SEGMENTS = 12_000
+"""Per range: enough for the longest one that the shipped policy allows, stored block by block."""
+
+MAX_GAPS = 4
+"""Calls to nodes for one range. With more gaps, everything from the first to the last is fetched at once."""
+
+
+def with_results(call_id: bytes, *parts: Buffer) -> list[Buffer]:
+    """A response in parts, whose result consists of `parts`."""
+    return [b'{"jsonrpc":"2.0","id":%b,"result":' % call_id, *parts, b"}"]
+
+
+def with_headers(response: HttpResponse, defaults: Mapping[str, str]) -> HttpResponse:
+    """A successful response with these headers added, unless it has them. Their names are in lower case."""
+    if response.status != HTTPStatus.OK:
+        return response
+    return replace(
+        response, headers={**defaults, **{name.lower(): text for name, text in response.headers.items()}}
+    )
+
+
+async def read_ahead(response: HttpResponse, reservation: Reservation, limit: int) -> HttpResponse:
+    """Read the rest of a response, as far as `limit` bytes and the memory budget allow. Raises aiohttp's errors."""
+    if response.rest is None:
+        return response
+    body = bytearray(response.body)
+    while len(body) <= limit and reservation.try_grow(CHUNK_BYTES):
+        chunk = await response.rest.read(CHUNK_BYTES)
+        reservation.release(CHUNK_BYTES - len(chunk))
+        body += chunk
+        if not chunk:
+            return replace(response, body=body, rest=None)
+    return replace(response, body=body)
+
+
+async def read_logs(cache: PoolCache, query: logs.LogQuery, reservation: Reservation) -> list[Buffer] | None:
+    """The query's result in parts; None unless all of it is cached."""
+    steps = await _plan(cache, query)
+    found = await _read(cache, query, steps, reservation) if all(step.segment for step in steps) else None
+    return None if found is None else _as_array(found.values())
+
+
+async def _plan(cache: PoolCache, query: logs.LogQuery) -> list[logs.Step]:
+    return logs.plan(query, await cache.keys_between(*query.key_range, MAX_SEGMENTS))
+
+
+async def _read(
+    cache: PoolCache, query: logs.LogQuery, steps: Sequence[logs.Step], reservation: Reservation
+) -> dict[logs.Span, Buffer] | None:
+    """The logs of the steps that have a segment, in order. None if one is unusable, or if they exceed the budget."""
+    wanted = [(step.span, query.key(step.segment)) for step in steps if step.segment]
+    entries: Mapping[str, Compressed | None] = {}
+    found: dict[logs.Span, Buffer] = {}
+    reserved = reservation.size
+    for index, (span, key) in enumerate(wanted):
+        if entries.get(key) is None:
+            entries = await cache.get([each for _, each in wanted[index : index + 1000]])
+        entry = entries.get(key)
+        if entry is None or not reservation.try_grow(entry.size) or (segment := entry.decompress()) is None:
+            reservation.try_resize(reserved)
+            return None
+        found[span] = logs.logs_in(segment, span)
+    return found
+
+
+def _as_array(items: Iterable[Buffer]) -> list[Buffer]:
+    parts = [part for each in items if len(each) for part in (b",", each)]
+    return [b"[", *parts[1:], b"]"]
+
+
+class LogSender(Sender):
+    """Sends only those parts of a range that are not cached, and stores the results. `BlockRanges` uses it for the range,
+    and for its parts if a node refuses that. `fetched` is called when the first result has been stored."""
+
+    def __init__(
+        self,
+        gateway: aiohttp.ClientSession,
+        sender: Sender,
+        cache: PoolCache,
+        admission: Admission,
+        *,
+        fetched: Callable[[], None],
+    ) -> None:
+        super().__init__(gateway, sender.request, sender.reservation)
+        self._cache = cache
+        self._admission = admission
+        self._fetched = fetched
+
+    @asynccontextmanager
+    async def send(
+        self, body: bytes, decision: Decision | None = None, **options: Any
+    ) -> AsyncIterator[HttpResponse]:
+        """See `Sender.send`. Responses are never encoded."""
+        calls = parse_calls(body, self._cache.state.methods, self._cache.finalized) or []
+        if calls and (combined := await self._combine(calls[0], decision)) is not None:
+            self._fetched()
+            yield combined
+            return
+        async with super().send(body, decision, **{**options, "encoded": False}) as begun:
+            response = await read_ahead(begun, self.reservation, MAX_VALUE_BYTES)
+            if calls and response.rest is None:
+                await self._offer(calls[0], response)
+            self._fetched()
+            yield with_headers(response, {"x-cache": "miss"})
+
+    async def _combine(self, call: Call, decision: Decision | None) -> HttpResponse | None:
+        """The response from cached segments and fetched gaps, or a gap's error. None if the cache does not help."""
+        query = logs.parse_query(call)
+        steps = _merge_gaps(await _plan(self._cache, query)) if query else []
+        reserved = self.reservation.size
+        found = await _read(self._cache, query, steps, self.reservation) if query else None
+        if not found:
+            return None
+        try:
+            for gap in (step.span for step in steps if step.segment is None):
+                part = _with_span(call, gap)
+                async with super().send(part.text, decision, whole=True) as response:
+                    result = result_of(response.body, call.id)
+                if result is None or (items := memoryview(result))[0] != ord("["):
+                    return response
+                await self._offer(part, response)
+                found[gap] = bytes(items[1:-1]).strip()
+                decision = decision and decision.without_cost()
+            await self.reservation.grow(sum(map(len, found.values())))
+        except OverBudget:
+            self.reservation.try_resize(reserved)
+            return None
+        body = b"".join(with_results(call.id, *_as_array(found[step.span] for step in steps)))
+        return HttpResponse(status=HTTPStatus.OK, headers={"content-type": "application/json", "x-cache": "partial"}, body=body)  # fmt: skip
+
+    async def _offer(self, call: Call, response: HttpResponse) -> None:
+        if response.status == HTTPStatus.OK:
+            await self._admission.offer(
+                self._cache, response.headers.get(SOURCE, ""), [(call, response.body)]
+            )
+
+
+def _merge_gaps(steps: list[logs.Step]) -> list[logs.Step]:
+    gaps = [index for index, step in enumerate(steps) if step.segment is None]
+    if len(gaps) <= MAX_GAPS:
+        return steps
+    merged = logs.Step(logs.Span(steps[gaps[0]].span.first, steps[gaps[-1]].span.last), None)
+    return [*steps[: gaps[0]], merged, *steps[gaps[-1] + 1 :]]
+
+
+def _with_span(call: Call, span: logs.Span) -> Call:
+    params = [{**call.params[0], "fromBlock": hex(span.first), "toBlock": hex(span.last)}]
+    text = msgspec.json.encode(
+        {"jsonrpc": "2.0", "id": msgspec.Raw(call.id), "method": call.method, "params": params}
+    )
+    return replace(call, text=text, params=params, block=span.last)

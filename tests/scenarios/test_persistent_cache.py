@@ -1,0 +1,356 @@
+"""The persistent cache behind a real HAProxy. Every response is compared with the node's."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from hashlib import sha256
+from typing import Any
+
+import aiohttp
+import pytest
+
+from nodegate.haproxy.runtime import changes
+from nodegate.relay.cache import service, store
+from nodegate.relay.cache.sqlite import FILE_NAME
+from support import free_port, until
+from support.cache_rig import FINALIZED, HEAD, TOKEN, CacheRig, ChainNode, get_logs, hash_of, rpc
+from support.dataplane_support import Request, http
+from support.policy_rig import BEHIND, rule
+
+pytestmark = pytest.mark.scenario
+
+OTHER = "0x" + "cd" * 20
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine must not turn hits into misses."""
+    monkeypatch.setattr(store, "WRITE_WAIT", 30.0)
+    monkeypatch.setattr(store, "READ_TIMEOUT", 30.0)
+    monkeypatch.setattr(store, "RETRY_DELAY", 0.0)
+    monkeypatch.setattr(store, "RECORD_INTERVAL", 0.05)
+    monkeypatch.setattr(changes, "HEIGHTS_INTERVAL", 0.0)
+    monkeypatch.setattr(service, "MAINTENANCE_INTERVAL", 0.0)
+
+
+def block(number: int, id: object = 1) -> dict[str, Any]:
+    return rpc("eth_getBlockByNumber", hex(number), True, id=id)
+
+
+async def reaching(rig: CacheRig, node: ChainNode, request: Any, **headers: str) -> list[dict[str, Any]]:
+    """The calls that reach the node for a request, whose response must be the node's."""
+    before = len(node.calls)
+    response = await rig.post(request, **headers)
+    assert (response.status, response.json) == (200, ChainNode(node.transactions).respond(request))
+    return node.calls[before:]
+
+
+async def is_cached(rig: CacheRig, request: Any) -> bool:
+    """Whether a request is served without a node, and without the head cache."""
+    await rig.driver.cache.purge()
+    return (await rig.post(request)).headers.get("x-cache") == "hit"
+
+
+async def test_finalized_data_reaches_a_node_once_even_across_a_restart_of_the_relay() -> None:
+    calls = [
+        block(101),
+        rpc("eth_getBlockByHash", hash_of(102), False),
+        rpc("eth_getBlockReceipts", hex(FINALIZED - 1)),
+        rpc("eth_getTransactionReceipt", hash_of(103, 1)),
+        rpc(
+            "eth_call", {"to": TOKEN, "data": "0x" + "12" * 20_000}, hex(FINALIZED)
+        ),  # exceeds HAProxy's buffer
+        rpc("eth_getBalance", TOKEN, {"blockHash": hash_of(104)}),
+        rpc("debug_traceTransaction", hash_of(105, 0)),
+        rpc("eth_getLogs", {"blockHash": hash_of(106)}),
+        get_logs(1, 12),
+    ]
+    async with CacheRig() as rig:
+        node = await rig.chain_node(transactions=300)
+        for call in calls:
+            assert call in await reaching(rig, node, call)
+        await rig.stop_relay()
+        await rig.start_relay()
+        await rig.driver.cache.purge()
+        for call in calls:
+            assert await reaching(rig, node, {**call, "id": "other"}) == []
+        assert await reaching(rig, node, calls[0], Cache_Control="no-cache") == [calls[0]]
+        assert await rig.cache.purge("eth_call", TOKEN.upper()) == 1
+        assert not await is_cached(rig, calls[4])
+
+
+async def test_hits_are_logged_counted_and_charged_a_tenth() -> None:
+    async with CacheRig(
+        BEHIND + "[budget]\nper_10s = 6000\nper_1m = 6000\n[methods.eth_getBlockReceipts]\ncost = 2900\n"
+    ) as rig:
+        await rig.chain_node()
+        call = rpc("eth_getBlockReceipts", "0x1")
+        assert (await rig.post(call)).headers["x-cache"] == "miss"
+        line = await rig.last_line()
+        assert (line["node"], line["cost"], line.get("cache")) == ("one", 2900, None)
+        hit = await rig.post(call)
+        line = await rig.last_line()
+        assert (line["method"], line["cost"], line["cache"], line["verdict"]) == (
+            call["method"],
+            290,
+            "hit",
+            "served",
+        )
+        assert hit.headers["x-cache"] == "hit"
+        assert len(rig.lines()) == 2
+        (counted,) = (await rig.driver.firewall.tables()).methods
+        assert (counted.requests, counted.cached) == (2, 1)
+        assert rule(await rig.post(call)) in {"budget-10s", "budget-1m"}
+
+        async def counts() -> object:
+            figures = await rig.cache.figures()
+            return figures and figures.counts == {"main": (1, 1)}
+
+        await until(counts, what="the relay has recorded its counts")
+
+
+async def test_a_key_gets_no_cached_result_of_a_method_that_it_may_not_call() -> None:
+    key = f'[keys.narrow]\nhash = "{sha256(b"narrow").hexdigest()}"\nmethods = ["eth_getBalance"]\n'
+    async with CacheRig(BEHIND + key) as rig:
+        node = await rig.chain_node()
+        balance = rpc("eth_getBalance", TOKEN, "0x1", id=2)
+        await reaching(rig, node, [block(1), balance])
+        assert rule(await rig.post(block(1), X_Api_Key="narrow")) == "key-method"
+        refused, allowed = (await rig.post([block(1), balance], X_Api_Key="narrow")).json
+        assert ("error" in refused, allowed) == (True, node.respond(balance))
+        assert len(node.calls) == 2
+        assert await reaching(rig, node, rpc("eth_getBalance", TOKEN, "0x2"), X_Api_Key="narrow")
+        assert not any("x-api-key" in request.headers for request in rig.nodes[0].requests)
+
+
+async def test_only_the_misses_of_a_batch_reach_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store, "MAX_READ_BYTES", 2000)  # so that the entries are loaded in several steps
+    async with CacheRig() as rig:
+        node = await rig.chain_node()
+        first = [*(block(number, id=number) for number in range(1, 40)), {**get_logs(1, 9), "id": "logs"}]
+        assert await reaching(rig, node, first) == first
+        assert await reaching(rig, node, first[::-1]) == []
+        others = [block(HEAD, id="head"), block(77, id="new")]
+        assert await reaching(rig, node, [first[0], *others, *first[1:]]) == others
+        large = [block(number, id=number) for number in range(1, 400)]
+        assert len(await reaching(rig, node, large)) == len(large) - 40
+        assert await reaching(rig, node, large) == []
+
+
+async def test_a_batch_with_equal_ids_cannot_store_one_result_for_another_call() -> None:
+    async with CacheRig() as rig:
+        node = ChainNode()
+        await rig.serve(
+            "one", lambda request: http(json.dumps(node.respond(json.loads(request.body))[::-1]).encode())
+        )
+        await rig.agree()
+        for ids in ((1, 1), (1, 1.0)):
+            await rig.post(
+                [
+                    rpc("eth_getBalance", each, "0x1", id=id)
+                    for each, id in zip((TOKEN, OTHER), ids, strict=True)
+                ]
+            )
+        figures = await rig.cache.figures()
+        assert figures is not None
+        assert not figures.sizes
+
+
+async def test_log_ranges_hit_however_they_are_cut() -> None:
+    async with CacheRig() as rig:
+        node = await rig.chain_node(transactions=1)
+        node.max_range = 700
+        for first, last in ((1, 1500), (1501, 1600), (1700, 1800)):
+            assert await reaching(rig, node, get_logs(first, last, address=TOKEN))
+        for first, last in ((1, 1600), (499, 501), (20, 20), (1490, 1555)):
+            assert await reaching(rig, node, get_logs(first, last, address="0x" + "AB" * 20)) == []
+        gaps = await reaching(rig, node, get_logs(1550, 1850, address=TOKEN))
+        assert gaps == [get_logs(1601, 1699, address=TOKEN), get_logs(1801, 1850, address=TOKEN)]
+        assert await reaching(rig, node, get_logs(1, 1850, address=TOKEN)) == []
+        assert await reaching(rig, node, get_logs(1, 10))  # another filter
+
+
+async def test_nothing_is_stored_that_is_not_final_or_could_be_a_fault() -> None:
+    receipt = rpc("eth_getTransactionReceipt", hash_of(FINALIZED + 1, 0))
+    faulty = {
+        "eth_getTransactionReceipt": (rpc("eth_getTransactionReceipt", hash_of(1, 0)), None),
+        "eth_getBlockReceipts": (rpc("eth_getBlockReceipts", "0x1"), []),
+        "eth_getLogs": (get_logs(1, 9), []),
+        "eth_call": (rpc("eth_call", {"to": TOKEN}, "0x1"), "0x"),
+        "eth_getBlockByHash": (
+            rpc("eth_getBlockByHash", hash_of(1), True),
+            ChainNode().respond(block(2))["result"],
+        ),
+    }
+    async with CacheRig() as rig:
+        node = await rig.chain_node()
+        for call in (block(FINALIZED + 1), receipt, rpc("debug_traceTransaction", hash_of(HEAD - 1, 0)), get_logs(FINALIZED, HEAD)):  # fmt: skip
+            await reaching(rig, node, call)
+        for method, (call, result) in faulty.items():
+            node.faults[method] = lambda _, result=result: result
+            await rig.post(call)
+        await until(
+            lambda: rpc("eth_getBlockByNumber", "0x1", False) in node.calls, what="the block is consulted"
+        )
+        await rig.stop_relay()
+        figures = await rig.cache.figures()
+        assert figures is not None
+        assert not figures.sizes
+        await rig.start_relay()
+        node.faults.clear()
+        await rig.agree(finalized=FINALIZED + 1)
+        assert [await is_cached(rig, receipt) for _ in range(2)] == [False, True]
+
+
+async def test_a_hash_that_is_not_final_stops_passing_through_the_relay() -> None:
+    async with CacheRig() as rig:
+        node = await rig.chain_node()
+        for call in (rpc("eth_getTransactionReceipt", hash_of(number, 0)) for number in (HEAD - 1, HEAD + 1)):
+            for _ in range(2):
+                await rig.driver.cache.purge()
+                await reaching(rig, node, call)
+        await rig.last_line()
+        assert ["websocket" in line for line in rig.lines()] == [
+            True,
+            False,
+        ] * 2  # a field of the frontend `calls`
+
+
+async def test_an_empty_result_is_stored_once_the_block_or_a_second_node_confirms_it() -> None:
+    async with CacheRig() as rig:
+        node = await rig.chain_node()
+        for call in (rpc("eth_getBlockReceipts", hex(10)), get_logs(20, 20)):
+            await reaching(rig, node, call)
+            await until(lambda call=call: is_cached(rig, call), what="an empty block confirms the result")
+        await rig.chain_node("two")
+        await until(
+            lambda: is_cached(rig, get_logs(1, 600, address=OTHER)), what="both nodes have no such logs"
+        )
+
+
+async def test_identical_calls_are_coalesced() -> None:
+    async with CacheRig() as rig:
+        node = await rig.chain_node(transactions=300)
+        rig.nodes[0].gate.clear()
+        calls = asyncio.gather(
+            *(rig.post(block(1, id=number), f"192.0.2.{number}") for number in range(1, 21))
+        )
+
+        async def all_arrived() -> bool:
+            return len((await rig.driver.firewall.tables()).clients) == 20
+
+        await until(all_arrived, what="all clients wait")
+        rig.nodes[0].gate.set()
+        assert [each.json for each in await calls] == [
+            node.respond(block(1, id=number)) for number in range(1, 21)
+        ]
+        assert len(node.calls) == 1
+
+
+async def test_entries_go_with_their_node_and_their_chain() -> None:
+    async with CacheRig() as rig:
+        await rig.chain_node()
+
+        async def twice(number: int) -> list[bool]:
+            return [await is_cached(rig, block(number)) for _ in range(2)]
+
+        assert await twice(1) == [False, True]
+        await rig.agree(unverified={"one"})
+        assert await twice(1) == await twice(2) == [False, False]
+        await rig.agree()  # it was a reorg
+        assert await twice(1) == [True, True]
+        await rig.agree(wrong={"one"})
+        await rig.cache.maintain()
+        await rig.agree()
+        assert await twice(1) == [False, True]
+        await rig.agree(identity=None)
+        assert await twice(1) == [False, False]
+        await rig.agree(identity="b" * 16)
+        assert await twice(1) == [False, True]
+        await rig.cache.maintain()
+        assert await rig.cache.purge(None, None) == 1
+
+
+async def test_a_dead_relay_a_damaged_file_and_an_unreachable_server_cost_only_speed() -> None:
+    async with CacheRig() as rig:
+        node = await rig.chain_node()
+        await reaching(rig, node, block(1))
+        await rig.stop_relay()
+        for request in (block(1), [block(1), block(2, id=2)], get_logs(1, 5)):
+            assert await reaching(rig, node, request)
+        assert (await rig.last_line())["node"] == "one"
+        assert len(rig.lines()) == 4
+        rig.cache.close()
+        (rig.state / "cache" / FILE_NAME).write_bytes(os.urandom(50_000))
+        await rig.start_relay()
+        assert await reaching(rig, node, block(1))
+        await until(lambda: is_cached(rig, block(1)), what="the cache starts afresh")
+    async with CacheRig(url=f"redis://127.0.0.1:{free_port()}") as rig:
+        node = await rig.chain_node()
+        assert await reaching(rig, node, block(1))
+        await rig.cache.maintain()
+        await rig.agree()
+        assert "cache server" in rig.cache.fault
+        assert await reaching(rig, node, block(1))
+        assert "websocket" not in await rig.last_line()
+
+
+async def test_calls_over_a_websocket_use_the_cache() -> None:
+    async with CacheRig() as rig, aiohttp.ClientSession() as session:
+        node = await rig.chain_node()
+        async with session.ws_connect(f"http://127.0.0.1:{rig.port}") as socket:
+            for number in range(2):
+                await socket.send_json(block(1, id=number))
+                assert await socket.receive_json() == node.respond(block(1, id=number))
+        assert node.calls.count(block(1, id=1)) == 0
+
+
+async def test_finalized_beacon_data_is_cached_in_each_format() -> None:
+    def respond(request: Request) -> bytes:
+        if request.headers.get("accept") == "application/octet-stream":
+            return http(bytes(range(256)) * 400, headers="Content-Type: application/octet-stream\r\nEth-Consensus-Version: fulu\r\n")  # fmt: skip
+        document = {
+            "finalized": "ff" not in request.path,
+            "data": [] if "blobs" in request.path else {"at": request.path},
+        }
+        return http(json.dumps(document).encode(), headers="Content-Type: application/json\r\n")
+
+    blocks = "/eth/v2/beacon/blocks/"
+    async with CacheRig(kind="beacon") as rig:
+        node = await rig.serve("one", respond)
+        await rig.agree()
+        for path, accept, calls in (
+            (f"{blocks}100", "application/json", 1),
+            (f"{blocks}100", "application/octet-stream", 1),
+            (f"{blocks}0x{'aa' * 32}", "application/json", 1),
+            (f"{blocks}0x{'ff' * 32}", "application/json", 2),
+            (f"{blocks}{FINALIZED + 1}", "application/json", 2),
+            (f"{blocks}finalized", "application/json", 2),
+            ("/eth/v1/beacon/blobs/100", "application/json", 2),
+        ):
+            node.requests.clear()
+            first, second = [await rig.fetch(path, Accept=accept) for _ in range(2)]
+            assert (first.status, second.status, first.body, len(node.requests)) == (
+                200,
+                200,
+                second.body,
+                calls,
+            )
+            for header in ("content-type", "eth-consensus-version"):
+                assert first.headers.get(header) == second.headers.get(header)
+
+
+async def test_iota_checkpoints_are_cached_by_number_and_digest() -> None:
+    digest = "9zA7Q9Ka1ykvYjSQGhQCdCf32FZkcWNWx7L22JczXGsk"
+    response = {"jsonrpc": "2.0", "id": 1, "result": {"sequenceNumber": "77", "digest": digest}}
+    async with CacheRig(kind="rebased") as rig:
+        node = await rig.serve("one", lambda _: http(json.dumps(response).encode()))
+        await rig.agree()
+        for name, calls in (("77", 1), (digest, 1), ("78", 2)):  # the node returns the wrong one for 78
+            node.requests.clear()
+            assert [(await rig.post(rpc("iota_getCheckpoint", name))).json for _ in range(2)] == [
+                response
+            ] * 2
+            assert len(node.requests) == calls
