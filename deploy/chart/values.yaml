@@ -41,6 +41,8 @@ image:
 # The Service for clients.
 service:
   type: ClusterIP
+  # For NodePort and LoadBalancer. With Cluster, all clients have the address of a machine, and share its limits.
+  externalTrafficPolicy: Local
   port: 14267
   annotations: {}
 

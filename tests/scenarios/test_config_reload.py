@@ -80,7 +80,7 @@ async def test_a_file_that_cannot_be_applied_changes_nothing() -> None:
                 }.items():
                     gateway.config.write_text(text + both)
                     failed = await gateway.cli("reload")
-                    assert failed.code == 9
+                    assert failed.code == 3
                     assert reason in failed.err
                     assert "the previous configuration stays active" in failed.err
                     status = await gateway.status()

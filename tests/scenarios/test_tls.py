@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from support import PATIENCE, until
+from nodegate.tools.host.certificate import GatewayPaths, install
+from support import PATIENCE, free_port, until
+from support.certificates import Authority
 from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
@@ -105,3 +107,60 @@ async def _listens(gateway: Gateway) -> bool:
         return bool(await served_certificate(gateway))
     except OSError:
         return False
+
+
+async def test_http_and_https_side_by_side_with_a_key_file_and_certificates_by_name() -> None:
+    authority, port = Authority(), free_port()
+    toml = f"""
+        [gateway]
+        tls_listen = ["127.0.0.1:{port}"]
+        tls_certificate = "a.crt"
+        tls_key = "a.key"
+        [[gateway.certificates]]
+        certificate = "b.pem"
+        {QUICK}"""
+
+    async def accepts(name: str, trusted: Authority = authority) -> bool:
+        context = ssl.create_default_context(cadata=trusted.pem)
+        try:
+            _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=name)
+        except ssl.SSLCertVerificationError:
+            return False
+        writer.close()
+        return True
+
+    async with quick_lab() as lab:
+        await lab.start(1)
+        async with Gateway(lab.nodes, toml=toml, start=False) as gateway:
+            paths = GatewayPaths(config=gateway.config, state=gateway.state)
+            (gateway.home / "new.pem").write_text(authority.issue("a.example"))
+            install([gateway.home / "new.pem"], paths)
+            assert "PRIVATE" not in (gateway.home / "a.crt").read_text()
+            (gateway.home / "b.pem").write_text(authority.issue("*.b.example"))
+            await gateway.start()
+            await gateway.until_serving("iri-1")
+            assert [await accepts(name) for name in ("a.example", "x.b.example", "c.example")] == [
+                True,
+                True,
+                False,
+            ]
+
+            context = ssl.create_default_context(cadata=authority.pem)
+            context.check_hostname = False
+            async with (
+                gateway.load() as plain,
+                gateway.load(url=f"https://127.0.0.1:{port}", tls=context) as secure,
+            ):
+                await flowing(plain)
+                (gateway.home / "c.pem").write_text(authority.issue("c.example"))
+                with gateway.config.open("a") as file:
+                    file.write('[[gateway.certificates]]\ncertificate = "c.pem"\n')
+                await gateway.api("POST", "/api/v1/reload")
+                await until(lambda: accepts("c.example"))
+
+                renewed = Authority()
+                (gateway.home / "b.pem").write_text(renewed.issue("*.b.example"))
+                await until(lambda: accepts("x.b.example", renewed))
+                await flowing(secure)
+            unharmed(plain.report())
+            unharmed(secure.report())

@@ -77,3 +77,14 @@ def test_a_value_that_the_chart_does_not_know_is_refused() -> None:
     said = helm("template", "gw", str(CHART), "--set", "nodes.selector=x")
     assert said.returncode != 0
     assert "selector" in said.stderr
+
+
+@needs_helm
+def test_a_service_for_the_outside_preserves_client_addresses_unless_told_otherwise() -> None:
+    def policy(*values: str) -> object:
+        options = (word for value in values for word in ("--set", f"service.{value}"))
+        return rendered(*NODES, *options)["Service", "gw-nodegate"]["spec"].get("externalTrafficPolicy")
+
+    assert policy() is None
+    assert policy("type=NodePort") == "Local"
+    assert policy("type=LoadBalancer", "externalTrafficPolicy=Cluster") == "Cluster"

@@ -11,9 +11,9 @@ import typer
 from typer import Option
 
 from nodegate.cli.common.options import State
-from nodegate.common.errors import BadDocument, NotFound
+from nodegate.common.errors import BadDocument, NotFound, Refused
 from nodegate.core.access import PASSWORD_ROLES, Role
-from nodegate.gateway.daemon.state import StateDir, default_state_dir
+from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
 from nodegate.web.dashboard.passwords import Passwords
 
 password = typer.Typer(no_args_is_help=True)
@@ -74,5 +74,12 @@ def _role(name: str) -> Role:
 
 def _passwords(state: Path | None) -> Passwords:
     directory = StateDir(state or default_state_dir(os.environ))
+    if (
+        state is None
+        and not directory.path.exists()
+        and directory.path != SERVICE_STATE
+        and (advice := directory.service_advice())
+    ):
+        raise Refused(f"no gateway has used {directory.path}; {advice}")
     directory.prepare()
     return Passwords(directory.path)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.output import note
+from nodegate.common.errors import BadDocument, Unsafe
 from nodegate.core.views.formats import plural
 from nodegate.core.views.reload import ReloadDocument
 
@@ -16,7 +17,11 @@ def reload(*, options: JsonOptions) -> None:
 
     SIGHUP and `systemctl reload nodegate` do the same.
     """
-    document = options.call(ReloadDocument, "POST", "reload", timeout=TIMEOUT)
+    try:
+        document = options.call(ReloadDocument, "POST", "reload", timeout=TIMEOUT)
+    except Unsafe as error:
+        error.exit_code = BadDocument.exit_code  # errors in a file, as for `config check`
+        raise
     if options.printed(document):
         return
     note(f"{document.file} is reloaded: {plural(len(document.changes), 'change')}")

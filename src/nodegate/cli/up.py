@@ -20,7 +20,7 @@ from nodegate.cli.status import status
 from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.redaction import without_secrets
-from nodegate.gateway.daemon.state import StateDir, default_state_dir
+from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
 from nodegate.monitoring.telemetry.logs import configure_logging
 from nodegate.web.api.listen import bind_listener
 
@@ -131,7 +131,6 @@ def down(state: State = None) -> None:
     print(asyncio.run(shut_down(state or default_state_dir(os.environ))))
 
 
-STATE = Path("/var/lib/nodegate")
 READY_TIMEOUT = 30.0
 """Seconds to wait for the gateway to become healthy before its status is shown anyway."""
 
@@ -150,20 +149,22 @@ def install(
     """
     from nodegate.tools.host.services import install as install_services
 
-    install_services(file, replace=force, report=note)
-    _wait_for(DaemonOptions(state=STATE))
-    status(options=JsonOptions(state=STATE))
+    install_services(
+        file, replace=force, report=note, responds=partial(_wait_for, DaemonOptions(state=SERVICE_STATE))
+    )
+    status(options=JsonOptions(state=SERVICE_STATE))
 
 
-def _wait_for(gateway: DaemonOptions) -> None:
-    """Wait until the gateway is healthy and has no pending changes, or until the timeout."""
-    deadline = time.monotonic() + READY_TIMEOUT
+def _wait_for(gateway: DaemonOptions) -> bool:
+    """Wait until the gateway is healthy and has no pending changes, or until the timeout. False if it never responded."""
+    deadline, status = time.monotonic() + READY_TIMEOUT, None
     while time.monotonic() < deadline:
         with suppress(Unavailable), gateway.client() as daemon:
             status = daemon.status()
             if status.state == "ok" and not status.changes:
-                return
+                break
         time.sleep(0.2)
+    return status is not None
 
 
 def _second_gateway_options(settings: Settings, directory: Path) -> str:

@@ -46,11 +46,26 @@ class Unsafe(NodegateError, code=422, exit_code=9):
     """The action would endanger service; the message explains what to change or which option overrides."""
 
 
-def install_command(requirement: str) -> str:
-    """The command that adds a Python package to this installation (pipx or pip)."""
+ORIGIN_FILE = "copied-from"
+"""In the services' copy of an installation: the original's `installer_command`, and its program, one per line."""
+
+
+def installer_command() -> str:
+    """The command that adds the packages after it to this installation (pipx, uv or pip)."""
     if (Path(sys.prefix) / "pipx_metadata.json").exists():
-        return f"pipx inject nodegate '{requirement}'"
-    return f"{sys.executable} -m pip install '{requirement}'"
+        return "pipx inject nodegate"
+    if (Path(sys.prefix) / "uv-receipt.toml").exists():
+        return f"uv pip install --python {sys.executable}"
+    return f"{sys.executable} -m pip install"
+
+
+def install_command(requirement: str) -> str:
+    """The command that adds a Python package. The services' copy has no installer, and is made again from its original."""
+    try:
+        installer, program = (Path(sys.prefix) / ORIGIN_FILE).read_text().splitlines()
+    except (OSError, ValueError):
+        return f"{installer_command()} '{requirement}'"
+    return f"{installer} '{requirement}' && sudo {program} install"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,6 +27,7 @@ from nodegate.haproxy.config.firewall.policies import (
     EnforcedPolicy,
     policy_map,
 )
+from nodegate.haproxy.config.frontend.client_address import ipv4_lookalikes
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 
 BUFFER_RESERVE_BYTES = 2048
@@ -47,6 +48,7 @@ def compile_policy(policy: Policy, name: str | None = None) -> EnforcedPolicy:
         maps=_maps(policy, name, program),
         buffer=request_buffer_bytes(policy) + BUFFER_RESERVE_BYTES,
         proxied=bool(policy.client.trusted_proxies),
+        restricted=policy.has_restricted_methods,
         cached=frozenset(
             policy.lane(name, method)
             for name, method in policy.methods.items()
@@ -134,7 +136,7 @@ def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, di
             **_cors_headers(policy, name),
         },
         policy_map("networks", name): _networks(policy),
-        policy_map("proxies", name): {**_ipv4_lookalikes(proxies), **proxies},
+        policy_map("proxies", name): {**ipv4_lookalikes(proxies), **proxies},
         policy_map("cors", name): _cors_origins(policy.cors),
     }
 
@@ -143,15 +145,9 @@ def _networks(policy: Policy) -> dict[str, str]:
     """The status of each network. With an allowlist, all other networks are closed."""
     listed = {network: status for status, networks in policy.client.networks.items() for network in networks}
     others = (
-        dict.fromkeys(("0.0.0.0/0", "::/0"), "closed") if policy.client.allowed else _ipv4_lookalikes(listed)
+        dict.fromkeys(("0.0.0.0/0", "::/0"), "closed") if policy.client.allowed else ipv4_lookalikes(listed)
     )
     return {**others, **listed}
-
-
-def _ipv4_lookalikes(listed: Mapping[str, str]) -> dict[str, str]:
-    """Entries that keep IPv6 addresses from matching IPv4 networks. If no IPv6 network matches, HAProxy retries with
-    the embedded IPv4 address, also for 6to4 (RFC 3056) and IPv4-compatible addresses (RFC 4291)."""
-    return dict.fromkeys(("2002::/16", "::/96"), "open") if any("." in network for network in listed) else {}
 
 
 def _cors_headers(policy: Policy, name: str) -> dict[str, str]:

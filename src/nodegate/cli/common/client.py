@@ -22,6 +22,7 @@ from nodegate.common.errors import (
     Unsafe,
 )
 from nodegate.core.views.models import NodeDetail, NodesDocument, StatusDocument
+from nodegate.gateway.daemon.state import SERVICE_STATE
 
 M = TypeVar("M", bound=BaseModel)
 
@@ -98,6 +99,8 @@ class AdminClient:
             raise Unavailable(f"nodegate at {self.url} did not respond within {timeout:g} s") from error
         except httpx.ConnectError as error:
             advice = "start it with `nodegate up`, or name another with --state DIR or --admin URL"
+            if SERVICE_STATE.is_dir():
+                advice = "if it is this host's service, see `sudo systemctl status nodegate`"
             if urlsplit(self.url).port is None:
                 advice = f"did you mean {self.url}:{ADMIN_PORT}?"
             raise Unavailable(f"cannot connect to nodegate at {self.url} ({error}); {advice}") from error

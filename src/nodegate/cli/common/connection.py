@@ -74,8 +74,9 @@ def read_state_file(path: Path, directory: StateDir) -> str:
         option = "--metrics --new" if path == directory.metrics_token else "--new"
         raise Unavailable(f"{path} is gone; `nodegate token {option}` makes a new one")
     if not text:
-        raise Unavailable(
-            f"no nodegate runs with the state directory {directory.path}; "
-            "start one with `nodegate up`, or name another with --state DIR or --admin URL"
+        advice = (
+            directory.service_advice()
+            or "start one with `nodegate up`, or name another with --state DIR or --admin URL"
         )
+        raise Unavailable(f"no nodegate runs with the state directory {directory.path}; {advice}")
     return text

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
+from nodegate.common.addresses import split_host_port
 from nodegate.common.documents import Document, KeyPath
 from nodegate.common.errors import Fault
 from nodegate.common.kind_names import installed_plugins, unknown_kind_message
@@ -22,7 +24,7 @@ Found = Iterator[tuple[KeyPath, str]]
 
 def cross_faults(settings: Settings, document: Document) -> list[Fault]:
     """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds."""
-    checks = (_kinds, _nodes, _routes, _policies, _pools, _ages, _portal, _acme, _alerts, _gateways)
+    checks = (_kinds, _nodes, _routes, _policies, _pools, _ages, _portal, _listeners, _alerts, _gateways)
     return [document.fault(key, message) for check in checks for key, message in check(settings, document)]
 
 
@@ -69,14 +71,31 @@ def _portal(settings: Settings, _: Document) -> Found:
             yield ("portal", "pools", number), f"pool {name!r} has no kind: set pools.{name}.kind"
 
 
-def _acme(settings: Settings, _: Document) -> Found:
-    """ACME challenges use plain HTTP."""
+def _listeners(settings: Settings, _: Document) -> Found:
+    """Listener settings that contradict each other, or that would have no effect."""
     gateway = settings.gateway
-    if gateway.tls_certificate is not None and gateway.acme in gateway.listen:
+    if gateway.acme in gateway.https_addresses:
+        key = "tls_listen" if gateway.tls_listen else "listen"
         message = (
-            f"{gateway.acme} is in gateway.listen too, where clients speak TLS with gateway.tls_certificate"
+            f"{gateway.acme} is in gateway.{key} too, where clients speak TLS with gateway.tls_certificate"
         )
         yield ("gateway", "acme"), message
+    for key in ("tls_listen", "tls_key", "certificates"):
+        if getattr(gateway, key) and gateway.tls_certificate is None:
+            yield ("gateway", key), "set gateway.tls_certificate too: it is the default certificate"
+    for number, address in enumerate(gateway.tls_listen):
+        if any(_overlap(address, other) for other in gateway.listen):
+            yield ("gateway", "tls_listen", number), f"gateway.listen serves plain HTTP on {address}"
+    if gateway.client_header.lower() == "forwarded":
+        yield ("gateway", "client_header"), "name a header with bare addresses, such as X-Forwarded-For"
+    elif gateway.client_header.lower() != "x-forwarded-for" and not gateway.trusted_proxies:
+        yield ("gateway", "client_header"), "set gateway.trusted_proxies too: only their header is read"
+
+
+def _overlap(first: str, second: str) -> bool:
+    """Whether two listen addresses would receive the same connections."""
+    (host, port), (other_host, other_port) = split_host_port(first), split_host_port(second)
+    return port == other_port and (host == other_host or bool({host, other_host} & {"*", "0.0.0.0", "::"}))  # noqa: S104
 
 
 def _alerts(settings: Settings, _: Document) -> Found:
@@ -167,7 +186,7 @@ def _routes(settings: Settings, _: Document) -> Found:
 def file_faults(settings: Settings, document: Document) -> list[Fault]:
     """Errors in the files that the settings name, each loaded as it will be at run time."""
     named: list[tuple[KeyPath, Path | None, Callable[[Path], object]]] = [
-        (("gateway", "tls_certificate"), _certificate(settings), read_chain),
+        *_certificates(settings),
         (("gateway", "haproxy"), settings.gateway.haproxy, _check_program),
         (("cluster", "peers_certificate"), settings.cluster.peers_certificate, _check_haproxy_chain),
         (("cluster", "peers_ca"), settings.cluster.peers_ca, _check_haproxy_ca),
@@ -206,10 +225,36 @@ def file_faults(settings: Settings, document: Document) -> list[Fault]:
     return faults
 
 
-def _certificate(settings: Settings) -> Path | None:
-    """The listener's certificate file; None also while ACME has not issued the first one."""
-    path = settings.gateway.tls_certificate
-    return None if path is None or (settings.gateway.acme and is_missing(path)) else path
+def _certificates(settings: Settings) -> Iterator[tuple[KeyPath, Path | None, Callable[[Path], object]]]:
+    """The checks of the listeners' certificates, except for a default one that ACME has not issued yet."""
+    for number, each in enumerate(settings.gateway.all_certificates):
+        if number == 0 and settings.gateway.acme and is_missing(each.certificate):
+            continue
+        table: KeyPath = ("gateway", "certificates", number - 1) if number else ("gateway",)
+        prefix = "" if number else "tls_"
+        if each.key is None:
+            yield (*table, f"{prefix}certificate"), each.certificate, read_chain
+        else:
+            yield (*table, f"{prefix}certificate"), each.certificate, _check_certificate
+            yield (*table, f"{prefix}key"), each.key, partial(_check_key, each.certificate)
+
+
+def _check_certificate(path: Path) -> None:
+    if "BEGIN CERTIFICATE-----" not in read_pem(path):
+        raise UnusableFile("no certificate in it; it must hold the certificate chain, in PEM")
+
+
+def _check_key(certificate: Path, key: Path) -> None:
+    if "PRIVATE KEY-----" not in read_pem(key):
+        raise UnusableFile("no private key in it, in PEM")
+    try:
+        _check_certificate(certificate)
+    except UnusableFile:
+        return  # reported for the certificate
+    try:
+        read_chain(certificate, key)
+    except UnusableFile as error:
+        raise UnusableFile(f"together with {certificate}: {error}") from error
 
 
 def _check_haproxy_chain(path: Path) -> None:

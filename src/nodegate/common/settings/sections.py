@@ -129,15 +129,39 @@ class ClusterSettings(Section):
         return self
 
 
+class CertificateSettings(Section):
+    """`[[gateway.certificates]]`: a further certificate, for clients that ask for one of its names (SNI)."""
+
+    certificate: Path
+    """PEM file with the certificate chain"""
+    key: Path | None = None
+    """PEM file with the private key; none: it is in the certificate's file"""
+
+    @property
+    def files(self) -> tuple[Path, ...]:
+        return (self.certificate, self.key) if self.key else (self.certificate,)
+
+
 class GatewaySettings(Section):
     """`[gateway]`: listeners and HAProxy."""
 
     listen: tuple[ClientAddress, ...] = Field(("127.0.0.1:14267",), min_length=1)
-    """Addresses for clients; 14267 is where the IRI playbook put its public API"""
+    """Addresses for clients; 14267 is where the IRI playbook put its public API. They use HTTPS if `tls_certificate` is set and `tls_listen` is not"""
+    tls_listen: tuple[ClientAddress, ...] = ()
+    """Addresses for [HTTPS](https.md), beside plain HTTP on those of `listen`"""
     admin: AdminAddress = "127.0.0.1:9780"
     """Address of the admin API; keep it off the internet"""
     tls_certificate: Path | None = None
-    """PEM file with certificate chain and key; none: plain HTTP. A changed file takes effect without a reload"""
+    """PEM file with the default certificate chain; none: plain HTTP. A changed file takes effect without a reload"""
+    tls_key: Path | None = None
+    """PEM file with its private key; none: the key is in the file of `tls_certificate`"""
+    certificates: tuple[CertificateSettings, ...] = Field((), max_length=24)
+    trusted_proxies: tuple[Network, ...] = ()
+    """Networks of the [proxies in front](proxies.md), whose `client_header` names the client"""
+    client_header: str = Field("X-Forwarded-For", pattern=r"^[A-Za-z0-9-]+$")
+    """Header with the client's address, such as CF-Connecting-IP or X-Real-IP. A list is read from the right, past at most four trusted proxies"""
+    proxy_protocol: tuple[Network, ...] = ()
+    """Networks of the load balancers that begin each connection with a PROXY protocol header, version 1 or 2"""
     acme: Address | None = None
     """Address on which HAProxy answers ACME challenges, such as Let's Encrypt's, over plain HTTP: `"*:80"`. The file of `tls_certificate` may be missing then, until there is [a certificate](first-node.md#certificate). None: disabled"""
     health: Address | None = None
@@ -170,7 +194,23 @@ class GatewaySettings(Section):
     @property
     def listen_addresses(self) -> tuple[str, ...]:
         """All of HAProxy's public listen addresses: for clients, health checks and ACME."""
-        return tuple(dict.fromkeys((*self.listen, *filter(None, (self.health, self.acme)))))
+        return tuple(dict.fromkeys((*self.client_addresses, *filter(None, (self.health, self.acme)))))
+
+    @property
+    def client_addresses(self) -> tuple[str, ...]:
+        return (*self.listen, *self.tls_listen)
+
+    @property
+    def https_addresses(self) -> tuple[str, ...]:
+        """The client addresses that use TLS."""
+        return (self.tls_listen or self.listen) if self.tls_certificate else ()
+
+    @property
+    def all_certificates(self) -> tuple[CertificateSettings, ...]:
+        """The default certificate, then those that SNI selects."""
+        if self.tls_certificate is None:
+            return ()
+        return (CertificateSettings(certificate=self.tls_certificate, key=self.tls_key), *self.certificates)
 
 
 class ProbeSettings(Section):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import pwd
 import secrets
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
@@ -40,6 +42,20 @@ def write_private(path: Path, text: str | bytes, *, owner: tuple[int, int] | Non
         with suppress(OSError):
             draft.unlink()
         raise Unavailable(f"{path} cannot be written: {error.strerror}") from error
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Serialise a read-modify-write of a file in `directory` with other processes and threads. The directory is locked
+    because its files are replaced. Raises Unavailable."""
+    with ExitStack() as stack:
+        try:
+            handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            stack.callback(os.close, handle)
+            fcntl.flock(handle, fcntl.LOCK_EX)
+        except OSError as error:
+            raise Unavailable(f"{directory} cannot be locked: {error.strerror}") from error
+        yield
 
 
 def owner_for(path: Path) -> tuple[int, int] | None:

@@ -427,6 +427,12 @@ class Policy(Section):
         return method.persist if self.is_read(method) and method.idempotent and method.nodes == 1 else None
 
     @property
+    def has_restricted_methods(self) -> bool:
+        return any(
+            method.restricted and not method.deny for method in (*self.methods.values(), self.unlisted)
+        )
+
+    @property
     def has_subscriptions(self) -> bool:
         return any(method.subscription and not method.deny for method in self.methods.values())
 

@@ -34,8 +34,8 @@ def crowded_pools(inventory: Inventory) -> frozenset[str]:
 
 
 def pools_of(settings: Settings, inventory: Inventory) -> dict[str, str]:
-    """All pools with their kinds: the declared ones, and those that nodes name. `main` always exists, unless the
-    registry can supply routes: then a request that matches no route has no pool."""
+    """All pools with their kinds: the declared ones, and those that nodes name. An empty `main` is added where
+    nodes are expected in it, unless the registry can supply routes. Without it, an unknown path has no pool and gets 404."""
     pools = {name: pool.kind for name, pool in settings.pools.items()}
     leaving: dict[str, str | None] = {}
     for node in inventory.nodes:
@@ -44,7 +44,8 @@ def pools_of(settings: Settings, inventory: Inventory) -> dict[str, str]:
             known[node.pool] = node.kind
     for name, kind in leaving.items():  # a node being removed may differ in kind from its pool
         pools[name] = pools.get(name) or kind
-    always = {"main": "http"} if inventory.routes is None else {}
+    expected = not pools or any(source.pool == "main" for source in settings.sources)
+    always = {"main": "http"} if expected and inventory.routes is None else {}
     return always | {name: kind or "http" for name, kind in pools.items()}
 
 

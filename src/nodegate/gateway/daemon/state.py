@@ -12,6 +12,9 @@ from pathlib import Path
 from nodegate.common.errors import Conflict, Refused, Unavailable
 from nodegate.common.systemfile.private import owner_name, write_private
 
+SERVICE_STATE = Path("/var/lib/nodegate")
+"""The state directory of the gateway that `nodegate install` or `provision` sets up."""
+
 
 def default_state_dir(environ: Mapping[str, str]) -> Path:
     """`NODEGATE_STATE`, else `nodegate` under the XDG state directory."""
@@ -129,6 +132,15 @@ class StateDir:
             return None
         finally:
             os.close(handle)
+
+    def service_advice(self) -> str:
+        """Advice for a command that finds no gateway here, on a host whose gateway is a service; else empty."""
+        if self.path == SERVICE_STATE:
+            return "it is this host's service: see `sudo systemctl status nodegate`"
+        if SERVICE_STATE.is_dir() and self.path == default_state_dir(os.environ).absolute():
+            how = f"--state {SERVICE_STATE}" if os.geteuid() == 0 else "sudo"
+            return f"this host's gateway is a service, with its state in {SERVICE_STATE}: run this command with {how}"
+        return ""
 
     def permission_error(self) -> Refused:
         owner = owner_name(self.path)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from nodegate.common.errors import Malformed, NodegateError
 from nodegate.common.model import Instant
+from nodegate.common.settings import CertificateSettings
 from nodegate.common.systemfile.pem import read_pem
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.context import GatewayContext
 from nodegate.core.access_line import AccessLine, parse_line
+from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.certificate import certificate_expiry
 
@@ -31,6 +34,7 @@ class Watch:
     context: GatewayContext
     policies: Policies
     access_log: Path | None
+    dominant: DominantClient | None = None
 
     def __post_init__(self) -> None:
         self._tail = None if self.access_log is None else LogTail(self.access_log)
@@ -53,12 +57,16 @@ class Watch:
         if sample is not None:
             context.history.add_latencies(sample.latencies, now)
             context.alerting.outcomes.add(sample.ended, sample.failed, now)
+            if self.dominant is not None:
+                self.dominant.observe(sample.clients)
         if context.snapshot().running is None:
             return
         try:
             tables = await context.firewall.refusals()
         except NodegateError:
             return
+        if self.dominant is not None:
+            await self.dominant.lift_automatic_ban(tables.bans)
         totals: Counter[str] = Counter()
         for rule in tables.rules:
             totals[rule.rule] += rule.refused
@@ -68,7 +76,7 @@ class Watch:
     async def update_facts(self) -> None:
         """Update the facts that rarely change."""
         policies, alerting, gateways = self.policies, self.context.alerting, self.context.gateways()
-        ends = await asyncio.to_thread(_certificate_expiry, self.context.settings.gateway.tls_certificate)
+        ends = await asyncio.to_thread(_first_expiry, self.context.settings.gateway.all_certificates)
         others = {row.name: row.alive for row in gateways.gateways if not row.this}
         facts = replace(
             alerting.facts,
@@ -80,9 +88,13 @@ class Watch:
         alerting.update_facts(facts)
 
 
-def _certificate_expiry(path: Path | None) -> Instant | None:
+def _first_expiry(certificates: Iterable[CertificateSettings]) -> Instant | None:
+    return min(filter(None, (_certificate_expiry(each.certificate) for each in certificates)), default=None)
+
+
+def _certificate_expiry(path: Path) -> Instant | None:
     with suppress(UnusableFile):  # `watch_certificate` reports what is wrong with the file
-        return None if path is None else certificate_expiry(read_pem(path))
+        return certificate_expiry(read_pem(path))
     return None
 
 
@@ -97,8 +109,12 @@ class Sample:
     latencies: list[float] = field(default_factory=list)
     ended: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
+    clients: list[str] = field(default_factory=list)
+    """The client of each request, except for health checks."""
 
     def add(self, line: AccessLine) -> None:
+        if line.http is not None and (line.http not in {"GET", "HEAD"} or line.path != "/"):
+            self.clients.append(line.client)
         if line.verdict == "served" and line.total_ms is not None:
             self.latencies.append(line.total_ms / 1000)
         aborted = (line.termination or "").startswith("C")  # a client abort is not a node failure

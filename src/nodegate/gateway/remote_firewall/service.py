@@ -120,6 +120,8 @@ class RemoteFirewall:
             proxies=[
                 *(network for rule in rules for network in rule.trusted_proxies),
                 *context.settings.fabio.trusted_proxies,
+                *context.settings.gateway.trusted_proxies,
+                *context.settings.gateway.proxy_protocol,
             ],
         )
 

@@ -64,4 +64,4 @@ async def shut_down(state: Path) -> str:
     await RelayProcess(driver.paths, lambda: False).stop()
     if await driver.stop():
         return "HAProxy is stopped; nodegate was not running"
-    return f"nothing runs on {directory.path}"
+    return "; ".join(filter(None, (f"nothing runs on {directory.path}", directory.service_advice())))

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from nodegate import __version__
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.model import Inventory, Snapshot
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import TokenFile
@@ -18,6 +18,7 @@ from nodegate.core.access import Role, role_of
 from nodegate.gateway.cluster.cluster import Cluster
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.quotas import Quotas
@@ -92,7 +93,8 @@ class Daemon:
         self.cluster = self._make_cluster()
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
         log = self.driver.paths.access_log if settings.gateway.access_log else None
-        self.watch = Watch(self.context, self.policies, log)
+        dominant = None if log is None else DominantClient(self.context, self.driver)
+        self.watch = Watch(self.context, self.policies, log, dominant)
         self.haproxy_state = ""
 
     @asynccontextmanager
@@ -234,6 +236,8 @@ class Daemon:
             self.policies.inherit(previous.policies)
         else:
             await self.driver.all_or_nothing(self.reconciler.reconcile)
+            with suppress(NodegateError):  # `watch_certificate` tries again and reports it
+                await self.driver.refresh_certificate()
 
     async def report_start(self) -> None:
         """Restore the events and node statuses of earlier runs, and report this start."""

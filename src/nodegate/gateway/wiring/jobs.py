@@ -101,11 +101,14 @@ async def watch_certificate(driver: HaproxyDriver, alerting: Alerting, clock: Cl
 
 def banner(settings: Settings, directory: StateDir, url: str, haproxy_state: str) -> list[str]:
     """The startup banner: addresses, token and state directory."""
-    scheme = "https" if settings.gateway.tls_certificate else "http"
+    https = settings.gateway.https_addresses
     portal, firewall = settings.portal, settings.remote_firewall.listen
     return [
         f"nodegate {__version__}: {haproxy_state}",
-        *(f"  clients  {scheme}://{address}" for address in settings.gateway.listen),
+        *(
+            f"  clients  http{'s' * (address in https)}://{address}"
+            for address in settings.gateway.client_addresses
+        ),
         f"  admin    {url}  (token in {directory.token})",
         *([f"  portal   http://{portal.listen} as {portal.public_url}"] if portal.listen else []),
         *([f"  nodes    http://{firewall}  (their remote-fw-url)"] if firewall else []),

@@ -31,6 +31,8 @@ class GatewaySpec:
     guarded: GuardedPools = field(default_factory=GuardedPools)
     services: Services | None = None
     """The routes declared by services, None if service routes are off."""
+    dominant_client: Mapping[str, str] = field(default_factory=dict)
+    """The entries of the map `client_address.DOMINANT_CLIENT`."""
 
     @cached_property
     def pools(self) -> tuple[str, ...]:
@@ -110,12 +112,20 @@ class GatewaySpec:
     @property
     def has_ipv6(self) -> bool:
         """Whether a listener accepts IPv6. IPv4 clients then appear as `::ffff:192.0.2.1`, which no IPv4 network matches."""
-        return any(address.startswith("[") for address in self.settings.gateway.listen)
+        options = self.settings.gateway
+        return bool(options.proxy_protocol) or any(each.startswith("[") for each in options.client_addresses)
+
+    def by_scheme(self, https: object, http: object) -> str:
+        """The sample that is `https` on a connection with TLS, and `http` on one without."""
+        options = self.settings.gateway
+        if options.tls_listen:
+            return f"ssl_fc,iif({https},{http})"
+        return f"str({https if options.tls_certificate else http})"
 
     @cached_property
     def proxied(self) -> bool:
-        """Whether any policy trusts a proxy, so that requests on one connection may have different clients."""
-        return any(policy.proxied for policy in self.policies)
+        """Whether any proxy is trusted, so that requests on one connection may have different clients."""
+        return bool(self.settings.gateway.trusted_proxies) or any(policy.proxied for policy in self.policies)
 
     @property
     def client(self) -> Var:

@@ -6,6 +6,7 @@ from nodegate.common.model.runtime_maps import ISSUERS, STANDBY
 from nodegate.common.settings import routes_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall import tokens
+from nodegate.haproxy.config.frontend import client_address
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.paths import METHODS, ROUTES
 from nodegate.haproxy.config.service_routes.maps import CATCH_ALL, maps_of
@@ -20,7 +21,7 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
     if tokens.is_enabled(gateway.guarded):
         maps[ISSUERS] = {}  # filled from the nodes (`planner.features`)
     services = maps_of(gateway.services, gateway.guarded) if gateway.services is not None else {}
-    return maps | services | gateway.guarded.maps()
+    return maps | client_address.map_entries(gateway) | services | gateway.guarded.maps()
 
 
 def route_entries(gateway: GatewaySpec) -> dict[str, str]:

@@ -22,6 +22,11 @@ HUNG_SERVERS = "silent"
 CERTIFICATE = "certificate.pem"
 
 
+def certificate_name(number: int) -> str:
+    """The file name of a listener's certificate; number 0 is the default one."""
+    return f"certificate-{number}.pem" if number else CERTIFICATE
+
+
 class _File:
     """A descriptor for a file in the directory of `Paths`, or `beside` that directory."""
 

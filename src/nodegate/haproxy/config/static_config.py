@@ -49,10 +49,12 @@ def build_static_config(
     paths: Paths,
     guarded: GuardedPools | None = None,
     services: Services | None = None,
+    *,
+    dominant_client: Mapping[str, str] | None = None,
 ) -> StaticConfig:
     """Build the static config for the pools of `settings` and `names`. Raises Unsafe as `build`."""
     guarded = guarded or GuardedPools()
-    gateway = GatewaySpec(settings, tuple(names), traffic, paths, guarded, services)
+    gateway = GatewaySpec(settings, tuple(names), traffic, paths, guarded, services, dominant_client or {})
     config = build(gateway)
     return StaticConfig(
         pools=gateway.pools,
@@ -93,6 +95,11 @@ class StaticConfigBuilder:
         self._services: Services | None = None
         self._inputs: tuple[object, ...] = ()
         self._last: StaticConfig | None = None
+        self._dominant_client: Mapping[str, str] = {}
+
+    def set_dominant_client(self, entries: Mapping[str, str]) -> None:
+        """Set the entries of the map `client_address.DOMINANT_CLIENT`; the next reconciliation applies them."""
+        self._dominant_client, self._last = entries, None
 
     def get(
         self,
@@ -107,14 +114,28 @@ class StaticConfigBuilder:
         services = None if routes is None else self._services_of(names, routes)
         inputs = (pools.pool_names(self._settings, names), dict(traffic), guarded or GuardedPools(), services)
         if self._last is None or inputs != self._inputs:
-            self._last = build_static_config(self._settings, names, traffic, self._paths, guarded, services)
+            self._last = build_static_config(
+                self._settings,
+                names,
+                traffic,
+                self._paths,
+                guarded,
+                services,
+                dominant_client=self._dominant_client,
+            )
             self._inputs = inputs
         return self._last
 
     def with_policies(self, guarded: GuardedPools, static: StaticConfig) -> StaticConfig:
         guarded = replace(guarded, plain=static.guarded.plain, sharing=static.guarded.sharing)
         return build_static_config(
-            self._settings, static.pools, static.traffic, self._paths, guarded, static.services
+            self._settings,
+            static.pools,
+            static.traffic,
+            self._paths,
+            guarded,
+            static.services,
+            dominant_client=self._dominant_client,
         )
 
     def _services_of(self, names: Sequence[str], routes: Sequence[PlacedRoute]) -> Services:

@@ -21,12 +21,12 @@ def system_ca_bundle() -> Path | None:
     return None if cafile is None else Path(cafile)
 
 
-def read_certificate(path: Path) -> str:
+def read_certificate(*files: Path, setting: str = "gateway.tls_certificate") -> str:
     """Read a PEM chain and its key. Raises BadDocument, naming the setting, if unreadable or incomplete."""
     try:
-        return read_chain(path)
+        return read_chain(*files)
     except UnusableFile as error:
-        raise error.of(path, "gateway.tls_certificate") from error
+        raise error.of(" + ".join(map(str, files)), setting) from error
 
 
 PLACEHOLDER_HEADER = "# Nobody trusts this certificate. It stands in until there is one.\n"

@@ -83,6 +83,7 @@ class HaproxyDriver:
         users = read_users(settings.fabio)
         self._builder = StaticConfigBuilder(settings, self.paths, users)
         self.static_config = self._builder.get
+        self.set_dominant_client = self._builder.set_dominant_client
         self._bare = self._static = build_static_config(settings, (), {}, self.paths)
         self._store = Store(self.paths, users, aliases=has_aliases(settings.gateway))
         self._process = HaproxyProcess(binary or find_haproxy(settings.gateway.haproxy), self.paths)

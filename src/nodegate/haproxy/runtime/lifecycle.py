@@ -20,16 +20,14 @@ from nodegate.common.errors import (
 )
 from nodegate.common.model import Routing
 from nodegate.common.settings import GatewaySettings
-from nodegate.common.systemfile.text import is_missing
-from nodegate.haproxy.config.paths import CERTIFICATE
 from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import reports, wire
-from nodegate.haproxy.runtime.certificate import PLACEHOLDER_HEADER, make_placeholder, read_certificate
 from nodegate.haproxy.runtime.firewall import HaproxyFirewall
 from nodegate.haproxy.runtime.listeners import offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.process import HaproxyProcess
-from nodegate.haproxy.runtime.store import Store, read_text, write_text
+from nodegate.haproxy.runtime.served_certificate import ServedCertificate
+from nodegate.haproxy.runtime.store import Store, write_text
 
 log = logging.getLogger("nodegate.dataplane")
 
@@ -49,7 +47,10 @@ class Lifecycle:
         self._store = store
         self._firewall = firewall
         self._gateway = gateway
-        self._certificate, self._served = gateway.tls_certificate, process.paths.certificate
+        self._certificates = [
+            ServedCertificate(gateway, number, process.paths)
+            for number in range(len(gateway.all_certificates))
+        ]
         self._adopted = False
         self._initialized_pid: int | None = None
         self._lost_at: float | None = None
@@ -143,6 +144,7 @@ class Lifecycle:
         BadDocument (certificate), and then leaves everything unchanged."""
         store = self._store
         before = await asyncio.to_thread(store.config)
+        copies = await asyncio.to_thread(store.certificates)
         # HAProxy shares a port with its predecessor, also if the host changes: from 127.0.0.1 to *, say.
         ports = {split_host_port(address)[1] for address in parse_binds(before or "")}
         new = [address for address in static.listen if split_host_port(address)[1] not in ports]
@@ -157,6 +159,8 @@ class Lifecycle:
             await self._process.reload()
         except (Unsafe, Refused):
             await asyncio.to_thread(store.put_maps, maps_before)
+            for path, pem in copies.items():
+                await asyncio.to_thread(write_text, path, pem)
             if before is not None:
                 await asyncio.to_thread(store.put, before)
             raise
@@ -173,52 +177,21 @@ class Lifecycle:
         return ran
 
     def copy_certificate(self) -> None:
-        """Copy the listener's certificate to where HAProxy reads it at startup. Blocks. If the file is invalid, the last
-        good copy stays in use. Raises BadDocument if there is none, and Unavailable as `make_placeholder`."""
-        if self._certificate is None:
-            return
-        if self._awaits_acme():
-            if read_text(self._served) is None:
-                write_text(self._served, make_placeholder())
-            log.warning(
-                "%s does not exist yet: clients will not trust the gateway until `nodegate certificate get` has obtained it",
-                self._certificate,
-            )
-            return
-        try:
-            write_text(self._served, read_certificate(self._certificate))
-        except BadDocument as error:
-            if read_text(self._served) is None:
-                raise
-            log.error("%s; the last good certificate stays in use", error)
+        """As `ServedCertificate.copy`, for all certificates."""
+        for certificate in self._certificates:
+            certificate.copy()
 
     async def refresh_certificate(self) -> bool:
-        """Load the current certificate file into the running HAProxy, and return True if it had changed. Raises BadDocument
-        or Refused if it is invalid; the old one then stays, also for the next start."""
-        if self._certificate is None or await asyncio.to_thread(self._awaits_acme):
-            return False
-        pem = await asyncio.to_thread(read_certificate, self._certificate)
-        if pem == await asyncio.to_thread(read_text, self._served):
-            return False
-        runtime = self._process.runtime
-        commands = (*wire.set_certificate(CERTIFICATE, pem), wire.commit_certificate(CERTIFICATE))
-        try:
-            for reply in await runtime.send(commands):
-                wire.check_reply(reply)
-        except Refused as error:
-            await runtime.send([wire.abort_certificate(CERTIFICATE)])
-            raise Refused(
-                f"HAProxy rejected {self._certificate} (gateway.tls_certificate): {error}"
-            ) from error
-        await asyncio.to_thread(write_text, self._served, pem)
-        return True
-
-    def _awaits_acme(self) -> bool:
-        """Whether the first certificate has yet to be issued by an ACME server."""
-        if self._gateway.acme is None or self._certificate is None or not is_missing(self._certificate):
-            return False
-        served = read_text(self._served)
-        return served is None or served.startswith(PLACEHOLDER_HEADER)
+        """As `ServedCertificate.refresh`, for all certificates. An invalid one does not hold back the others."""
+        changed, errors = False, []
+        for certificate in self._certificates:
+            try:
+                changed |= await certificate.refresh(self._process.runtime)
+            except (BadDocument, Refused) as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        return changed
 
     async def info(self) -> reports.Info:
         """HAProxy's `show info`. Raises Unavailable if it does not respond."""

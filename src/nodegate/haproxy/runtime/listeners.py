@@ -156,7 +156,11 @@ LISTEN_ERRORS = {
 
 
 async def wait_for_addresses(
-    listen: Iterable[str], held: Addresses = frozenset(), *, same_privileges: bool = True
+    listen: Iterable[str],
+    held: Addresses = frozenset(),
+    *,
+    same_privileges: bool = True,
+    key: str = "gateway.listen",
 ) -> None:
     """Wait until all addresses can be bound or are `held` for HAProxy. Raises Conflict, naming the address, otherwise.
     Without `same_privileges`, HAProxy may bind ports that this process cannot, so permission errors are ignored.
@@ -170,7 +174,7 @@ async def wait_for_addresses(
                 break
             if error.errno != errno.EADDRINUSE or loop.time() > deadline:
                 reason = LISTEN_ERRORS.get(error.errno or 0) or f"cannot be bound: {error.strerror}"
-                raise Conflict(f"gateway.listen: {address} {reason}") from error
+                raise Conflict(f"{key}: {address} {reason}") from error
             await asyncio.sleep(_POLL_INTERVAL)
 
 

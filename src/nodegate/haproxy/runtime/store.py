@@ -63,6 +63,10 @@ class Store:
         """The configuration that the next start reads, None when there is none."""
         return read_text(self.paths.config)
 
+    def certificates(self) -> dict[Path, str]:
+        """The copies of the listeners' certificates."""
+        return {path: read_text(path) or "" for path in self.paths.directory.glob("certificate*.pem")}
+
     def candidates(
         self, text: str, maps: Mapping[str, Mapping[str, str]], *, unchanged: bool
     ) -> Iterable[str]:

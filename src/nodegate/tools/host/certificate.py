@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
 import shlex
 import subprocess
 import sys
@@ -25,6 +26,7 @@ from nodegate.tools.host.doctor.gather.base import Unknown, show
 
 CERTBOT = Path("/etc/letsencrypt/live")
 """certbot's directory with the latest certificate per name."""
+_PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?PRIVATE KEY-----\n", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,8 +36,8 @@ class GatewayPaths:
     config: Path
     state: Path
 
-    def file(self, *, acme: bool = False) -> Path:
-        """Return `gateway.tls_certificate`. Raises BadDocument if it is unset, or if `acme` and `gateway.acme` is."""
+    def files(self, *, acme: bool = False) -> tuple[Path, ...]:
+        """Return `gateway.tls_certificate` and any `tls_key`. Raises BadDocument if it is unset, or if `acme` and `gateway.acme` is."""
         gateway = load_settings(self.config, {}, try_files=False).gateway
         if gateway.tls_certificate is None:
             message = 'is not set: name the certificate file, such as "certificate.pem"'
@@ -43,7 +45,7 @@ class GatewayPaths:
         if acme and gateway.acme is None:
             message = 'is not set: the ACME server connects to port 80, so write "*:80"'
             raise BadDocument.at(str(self.config), message, key="gateway.acme")
-        return gateway.tls_certificate
+        return gateway.all_certificates[0].files
 
 
 def request(
@@ -54,7 +56,7 @@ def request(
     `server` is the ACME directory URL (None: Let's Encrypt). certbot writes directly to the terminal.
     Raises BadDocument for missing settings, Refused unless run as root, and Unavailable if certbot fails.
     """
-    paths.file(acme=True)
+    paths.files(acme=True)
     if os.geteuid() != 0:
         raise Refused("certbot needs root: try with sudo")
     host, port = ACME_CLIENT
@@ -84,17 +86,20 @@ def request(
 def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
     """Install the certificate chain and private key from `files`, and return the expiry time.
     Raises BadDocument if the gateway could not use them; the old certificate then stays."""
-    target = paths.file()
+    targets = paths.files()
     try:
         text = read_chain(*files)
     except UnusableFile as error:
         raise error.of(" + ".join(map(str, files))) from error
     reader = _gateway_owner(paths)
-    if reader is None and target.exists():
-        write(target, text)  # keeps owner and mode
-    else:
-        config = paths.config.stat()
-        write_private(target, text, owner=reader or (config.st_uid, config.st_gid))
+    parts = (_PRIVATE_KEY.sub("", text), "".join(_PRIVATE_KEY.findall(text))) if len(targets) > 1 else (text,)
+    # The key first: the gateway waits for ACME only while the certificate's file is missing.
+    for target, part in reversed(list(zip(targets, parts, strict=True))):
+        if reader is None and target.exists():
+            write(target, part)  # keeps owner and mode
+        else:
+            config = paths.config.stat()
+            write_private(target, part, owner=reader or (config.st_uid, config.st_gid))
     return certificate_expiry(text)
 
 

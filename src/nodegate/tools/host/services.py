@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import platform
 import pwd
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
 import sysconfig
@@ -18,10 +20,26 @@ from contextlib import suppress
 from pathlib import Path
 
 import nodegate
+from nodegate.common.addresses import split_host_port
 from nodegate.common.documents import load
-from nodegate.common.errors import BadDocument, Conflict, Fault, NotFound, Refused, Unavailable, Unsafe
-from nodegate.common.settings import GatewaySettings, load_settings, relative_files
+from nodegate.common.errors import (
+    ORIGIN_FILE,
+    BadDocument,
+    Conflict,
+    Fault,
+    NotFound,
+    Refused,
+    Unavailable,
+    Unsafe,
+    installer_command,
+)
+from nodegate.common.settings import GatewaySettings, Settings, load_settings, relative_files
+from nodegate.common.systemfile.private import read_private
+from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.runtime.binary import find_haproxy
+from nodegate.haproxy.runtime.listeners import wait_for_addresses
 from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY, HAPROXY_SYSTEMS
 from nodegate.tools.render import Rendered
 from nodegate.tools.render.systemd import Host, render_systemd
@@ -64,13 +82,19 @@ def closed_to(user: str, path: Path) -> Path | None:
     return None
 
 
-def install(given: Path | None, *, replace: bool, report: Callable[[str], None]) -> None:
-    """Start and enable both services, sending progress messages to `report`.
+def install(
+    given: Path | None,
+    *,
+    replace: bool,
+    report: Callable[[str], None],
+    responds: Callable[[], bool] = lambda: True,
+) -> None:
+    """Start and enable both services, sending progress messages to `report`. `responds` waits for the gateway.
 
     `given` is a nodegate.toml to copy to /etc/nodegate, with the adjacent files that it names; None keeps the current
     one. Raises Refused unless run as root, NotFound without a configuration, Conflict if a different one would be
     overwritten without `replace`, BadDocument if the services could not use it, Unsafe if nodegate cannot be
-    copied, and Unavailable, with the last log lines, if a service does not stay up.
+    copied, and Unavailable, with the last log lines, if a service does not stay up. An address in use is a Conflict, too.
     """
     if os.geteuid() != 0:
         argv = ["sudo", str(own_program()), "install", *([str(given)] if given else [])]
@@ -88,6 +112,7 @@ def install(given: Path | None, *, replace: bool, report: Callable[[str], None])
     ):
         reason = "there already, with other content; edit that and leave FILE out, or add --force"
         raise Conflict(f"{', '.join(other)}: {reason}")
+    check_addresses(settings, SERVICE_STATE)
 
     program = _runnable_program(report)
     if settings.gateway.haproxy is None:
@@ -100,8 +125,38 @@ def install(given: Path | None, *, replace: bool, report: Callable[[str], None])
     _check(program)
     changed = {unit.path for unit in units if _write(unit)}
     _write_command(program, report)
-    _start(changed)
+    _start(changed, responds)
     report(f"{CONTROL} and {TRAFFIC} run, with {CONFIG}")
+
+
+def check_addresses(settings: Settings, state: Path) -> None:
+    """Raise Conflict if an address is used by another program than the services on `state`."""
+    paths = Paths(directory=state / "haproxy")
+    binds = parse_binds(read_private(paths.config) or "") if _accepts(paths.runtime_socket) else ()
+    own = {split_host_port(address)[1] for address in binds}
+    gateway = settings.gateway
+    addresses = {
+        "gateway.listen": gateway.listen, "gateway.tls_listen": gateway.tls_listen, "gateway.health": (gateway.health,),
+        "gateway.acme": (gateway.acme,), "cluster.peers": (settings.cluster.peers,),
+    }  # fmt: skip
+    if StateDir(state).owner() is None:  # a running daemon frees its addresses when it is restarted
+        addresses |= {
+            "gateway.admin": (gateway.admin,), "portal.listen": (settings.portal.listen,),
+            "remote_firewall.listen": (settings.remote_firewall.listen,), "cluster.exchange": (settings.cluster.exchange,),
+        }  # fmt: skip
+    for key, listed in addresses.items():
+        foreign = [each for each in listed if each and split_host_port(each)[1] not in own]
+        try:
+            asyncio.run(wait_for_addresses(foreign, key=key))
+        except Conflict as error:
+            raise Conflict(
+                f"{error}. If `nodegate up` still runs, end it first. Nothing was installed"
+            ) from error
+
+
+def _accepts(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX) as client:
+        return client.connect_ex(str(path)) == 0
 
 
 def uses_jit(gateway: GatewaySettings) -> bool:
@@ -194,6 +249,7 @@ def _populate(draft: Path, packages: Path, python: Path) -> None:
     program = draft / "bin/nodegate"
     program.write_text(f"#!{python}\nfrom nodegate.cli import main\n\nmain()\n")
     program.chmod(0o755)
+    (draft / ORIGIN_FILE).write_text(f"{installer_command()}\n{shlex.quote(str(own_program()))}\n")
     _run("chmod", "--recursive", "a+rX,go-w", str(draft))
 
 
@@ -241,7 +297,7 @@ def _check(program: Path) -> None:
         raise BadDocument(Fault(**fault) for fault in faults)
 
 
-def _start(changed: set[str]) -> None:
+def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     """Start both services. A running HAProxy is restarted only if its unit changed."""
     _run("systemctl", "daemon-reload")
     # Failures of an earlier attempt would count against this one.
@@ -252,7 +308,11 @@ def _start(changed: set[str]) -> None:
     services, settled = ((SCRIPTS / name).read_text() for name in ("services.sh", "settled.sh"))
     _run("sh", "-c", services, "services", "restart" if TRAFFIC in changed else "start", TRAFFIC)
     _run("sh", "-c", services, "services", "restart", CONTROL)
-    _run("sh", "-c", settled, "settled", since, TRAFFIC, CONTROL)
+    check = ("sh", "-c", settled, "settled", since, TRAFFIC, CONTROL)
+    _run(*check)
+    if not responds():  # on a slow machine, the first crash may come after that check
+        _run(*check)
+        raise Unavailable(f"{CONTROL} runs but does not respond; see `journalctl -u {CONTROL} -u {TRAFFIC}`")
 
 
 def _run(*command: str) -> None:

@@ -11,7 +11,7 @@ from argon2 import PasswordHasher
 from argon2.exceptions import Argon2Error, InvalidHashError
 
 from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.systemfile.private import owner_for, write_private
+from nodegate.common.systemfile.private import locked, owner_for, write_private
 from nodegate.core.access import Role
 
 FILE = "passwords"
@@ -60,16 +60,18 @@ class Passwords:
 
     def put(self, role: Role, password: str) -> None:
         """Set a role's password. Raises as `check`, and Unavailable."""
-        self.check(role, password)
-        self._write({**self.hashes(), role: _HASHER.hash(password)})
+        with locked(self.path.parent):
+            self.check(role, password)
+            self._write({**self.hashes(), role: _HASHER.hash(password)})
 
     def remove(self, role: Role) -> bool:
         """Remove a role's password; False when it had none. Raises Unavailable."""
-        kept = {other: known for other, known in self.hashes().items() if other is not role}
-        if len(kept) == len(self.hashes()):
-            return False
-        self._write(kept)
-        return True
+        with locked(self.path.parent):
+            hashes = dict(self.hashes())
+            if hashes.pop(role, None) is None:
+                return False
+            self._write(hashes)
+            return True
 
     def _write(self, hashes: Mapping[Role, str]) -> None:
         document = {role.value: known for role, known in sorted(hashes.items())}

@@ -135,7 +135,7 @@ class NodeChecker:
     def _is_gateway(self, address: str, port: int) -> bool:
         """True for this gateway, which would create a request loop, or for a private service on this machine, which the
         host firewall does not protect from local requests. `portal.networks` can allow other nodes on this machine."""
-        listeners = {split_host_port(listen) for listen in self.context.settings.gateway.listen}
+        listeners = {split_host_port(listen) for listen in self.context.settings.gateway.client_addresses}
         if (address, port) in listeners:
             return True
         is_loop = port in {listening for _, listening in listeners}

@@ -15,8 +15,9 @@ from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.protocol.reports import Info, Processes
-from nodegate.haproxy.runtime import lifecycle
+from nodegate.haproxy.runtime import lifecycle, served_certificate
 from nodegate.haproxy.runtime.binary import Binary
+from nodegate.haproxy.runtime.certificate import PLACEHOLDER_HEADER
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.lifecycle import Lifecycle
 from nodegate.haproxy.runtime.listeners import Listeners
@@ -320,14 +321,14 @@ async def test_a_bad_certificate_file_leaves_the_last_good_one_in_use(
 async def test_only_where_an_acme_server_gives_certificates_the_first_one_may_be_missing(
     haproxy: HaproxyDouble, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lifecycle, "make_placeholder", lambda: f"{lifecycle.PLACEHOLDER_HEADER}x")
+    monkeypatch.setattr(served_certificate, "make_placeholder", lambda: f"{PLACEHOLDER_HEADER}x")
     file = tmp_path / "c.pem"
     with pytest.raises(BadDocument):
         Rig(haproxy, tls_certificate=str(file)).life.copy_certificate()
     life = Rig(haproxy, tls_certificate=str(file), acme="127.0.0.1:80").life
     for _ in range(2):
         life.copy_certificate()
-        assert haproxy.paths.certificate.read_text() == f"{lifecycle.PLACEHOLDER_HEADER}x"
+        assert haproxy.paths.certificate.read_text() == f"{PLACEHOLDER_HEADER}x"
         assert await life.refresh_certificate() is False
     file.write_text(Authority().issue("a.example"))
     assert await life.refresh_certificate() is True

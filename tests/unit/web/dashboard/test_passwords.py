@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -156,3 +157,10 @@ def test_never_more_failures_in_a_window_than_allowed(steps: list[tuple[str, flo
         recent = [(name, at) for name, at in tried if now - at < WINDOW]
         assert len(recent) <= MAX_FAILURES_TOTAL
         assert all(sum(name == one for name, _ in recent) <= MAX_FAILURES_PER_CLIENT for one in "abc")
+
+
+def test_two_passwords_that_are_set_at_once_are_both_kept(tmp_path: Path) -> None:
+    wanted = {Role.OPERATOR: "the operator's own", Role.VIEWER: "the viewer's own"}
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(Passwords(tmp_path).put, wanted, wanted.values()))
+    assert Passwords(tmp_path).hashes().keys() == wanted.keys()

@@ -298,7 +298,9 @@ def _forwarding(gateway: GatewaySpec, pool: PoolSettings, traffic: Traffic) -> t
     else:
         if _forwards_host(pool, traffic):
             headers["X-Forwarded-Host"] = "%[req.hdr(host)]"
-        if gateway.settings.gateway.tls_certificate:
+        if gateway.settings.gateway.tls_listen:
+            headers["X-Forwarded-Proto"] = f"%[{gateway.by_scheme('https', 'http')}]"
+        elif gateway.settings.gateway.tls_certificate:
             headers["X-Forwarded-Proto"] = "https"
     return tuple(words("http-request", "set-header", name, text) for name, text in headers.items())
 

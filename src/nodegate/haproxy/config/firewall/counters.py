@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from nodegate.haproxy.config.firewall.policies import LIMITS, PROXY, UNLIMITED, policy_map
 from nodegate.haproxy.config.firewall.sharing import table_words
+from nodegate.haproxy.config.frontend.client_address import connection_rule, is_trusted_proxy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
@@ -106,7 +107,9 @@ def connection_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         for name, value in (("networks", "trusted"), ("proxies", PROXY))
     ]
     bound = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
-    rule, tracked = ("tcp-request", "connection"), f"track-sc{TRACK_CONNECTIONS}"
+    if gateway.settings.gateway.trusted_proxies:
+        exempt.append(is_trusted_proxy(source))
+    rule, tracked = connection_rule(gateway.settings.gateway), f"track-sc{TRACK_CONNECTIONS}"
     return (
         *(words(*rule, "accept", "if", *each) for each in exempt),
         words(*rule, tracked, f"var({Var.SESS_KEY})", "table", CONNECTIONS),

@@ -13,6 +13,8 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_SHORT,
 )
 from nodegate.haproxy.config.firewall.policies import TEXTS, EnforcedPolicy, limit
+from nodegate.haproxy.config.frontend.client_address import may_be_banned
+from nodegate.haproxy.config.frontend.health import empty_get_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -61,6 +63,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.CODE, _field(RefusalField.CODE), *by_guard),
         set_var(Var.REASON, from_guard("reason"), *by_guard),
         set_var(Var.RULE, _field(RefusalField.RULE), *by_guard),
+        *(empty_get_lines() if policy.style is error_responses.Style.JSON_RPC else ()),
         # Refusals by HAProxy's own rules take their message from a map.
         set_var(Var.REASON, f"var({Var.RULE}),map_str({map_reference(TEXTS)})", *by_rule),
         set_var(Var.STATUS, f"var({Var.REASON}),field(1,|),add(0)", *by_rule),
@@ -78,7 +81,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", units, "if", *tracked, *if_found(Var.BY_GUARD)),
         words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *tracked, *suspect),
         set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *tracked, *suspect),
-        set_var(Var.PENALTY, limit(f"str({policy.name}/ban/seconds)"), *cond(bound, "le", 0)),
+        set_var(Var.PENALTY, limit(f"str({policy.name}/ban/seconds)"), *cond(bound, "le", 0), *may_be_banned(gateway)),
         words("http-request", f"track-sc{TRACK_BAN}", f"var({client_key})", "table", BANS, "if", *if_found(Var.PENALTY)),
         # An operator may have set a longer ban while this request was in flight.
         set_var(Var.BANNED, f"sc_get_gpt0({TRACK_BAN})", *if_found(Var.PENALTY)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nodegate.common.settings import GatewaySettings
+from nodegate.haproxy.config.frontend.client_address import proxy_protocol_lines
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
@@ -29,6 +30,7 @@ def listener(gateway: GatewaySettings) -> tuple[Frontend, ...]:
             name="acme",
             lines=(
                 words("bind", gateway.acme),
+                *proxy_protocol_lines(gateway),
                 words("maxconn", MAX_CONNECTIONS),
                 words("timeout", "client", "5s"),
                 words("http-request", "deny", "deny_status", 404, "unless", *IS_CHALLENGE),

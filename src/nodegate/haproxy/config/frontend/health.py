@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from nodegate.common.model.lanes import MAIN_LANE, backend_name
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 
@@ -42,6 +42,27 @@ def _lines(address: str, pools: Sequence[str]) -> tuple[Words, ...]:
         set_var(Var.LEFT, f"var({Var.READY}),sub({Var.WANTED})"),
         _response(503, "if", *cond(f"var({Var.LEFT})", "lt", 0)),
         _response(200),
+    )  # fmt: skip
+
+
+def empty_get_lines() -> tuple[Words, ...]:
+    """Respond to an empty `GET /` for a JSON-RPC pool, which health checks that were written for geth send. The guard
+    refuses it, so these rules are in the refusals' backend and cost other requests nothing."""
+    empty_get = (
+        *if_equals(Var.RULE, "http-method", "key-required"), *cond("method", "GET", "HEAD"), *cond("path", "/"),
+        *cond("req.body_size", "eq", 0), "!", *cond("req.hdr(upgrade)", "-m", "found"),
+    )  # fmt: skip
+    # The main lane's backend has the pool's name alone.
+    ready = f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv"
+    is_check, none_ready = if_found(Var.READY), cond(f"var({Var.READY})", "eq", 0)
+    respond, uncached = ("http-request", "return", "status"), ("hdr", "Cache-Control", "no-store")
+    return (
+        set_var(Var.READY, ready, *empty_get),
+        *(words("http-request", f"unset-var({name})", "if", *is_check) for name in (Var.RULE, Var.REASON)),
+        set_var(Var.RULE, "str(no-node)", *none_ready),
+        words(*respond, 503, *uncached, "hdr", "X-Nodegate-Rule", "no-node", "hdr", "Retry-After", 1, "if", *none_ready),
+        set_var(Var.VERDICT, "str(served)", *is_check),
+        words(*respond, 200, *uncached, "if", *is_check),
     )  # fmt: skip
 
 

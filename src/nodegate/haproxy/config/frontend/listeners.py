@@ -10,13 +10,13 @@ from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.firewall import failover, history
 from nodegate.haproxy.config.firewall.counters import connection_lines
-from nodegate.haproxy.config.frontend import proxy_headers
+from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import CERTIFICATE
+from nodegate.haproxy.config.paths import certificate_name
 from nodegate.haproxy.config.relay import finalized, grpc, handover
 from nodegate.haproxy.config.relay.headers import DECISION, STREAM
 
@@ -29,9 +29,6 @@ KEEP_ALIVE_SHARE = 0.75
 CLEAR_HTTP2 = words("no", "option", "disable-h2-upgrade")
 """Makes a frontend accept HTTP/2 without TLS (h2c), which HAProxy detects by its preface."""
 
-_UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
-"""The converter that turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.1`) into that IPv4 address, as text."""
-
 _HOST = re.compile(r"\*|[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 
 
@@ -40,13 +37,15 @@ def clients(gateway: GatewaySpec) -> Frontend:
     return Frontend(
         name="clients",
         lines=(
-            *(_bind(options, address) for address in options.listen),
+            *(_bind(options, address) for address in options.client_addresses),
             words("maxconn", options.maxconn),
             CLEAR_HTTP2,
+            *client_address.proxy_protocol_lines(options),
             *_client_address(gateway),
             *connection_lines(gateway),
             *proxy_headers.id_lines(gateway),
             *_request_id(options, proxy_headers.id_format(gateway)),
+            *client_address.header_lines(gateway),
             *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),
             _close_when_busy(options.maxconn),
         ),
@@ -117,7 +116,10 @@ def history_reads(gateway: GatewaySpec) -> Frontend:
 
 def _client_address(gateway: GatewaySpec) -> Iterator[Words]:
     """Set the client's address and key (`sess.who`) once per connection. IPv4-mapped IPv6 addresses become IPv4."""
-    rule, plain = ("tcp-request", "connection"), f",{_UNMAPPED}" if gateway.has_ipv6 else ""
+    rule, plain = (
+        client_address.connection_rule(gateway.settings.gateway),
+        f",{client_address.UNMAPPED}" if gateway.has_ipv6 else "",
+    )
     yield words(*rule, f"set-var({Var.SESS_CLIENT})", f"src,concat(){plain}")
     if gateway.policies:
         yield words(*rule, f"set-var({Var.SESS_KEY})", f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()")
@@ -127,7 +129,11 @@ def _bind(gateway: GatewaySettings, address: str) -> Words:
     host, _, _ = address.rpartition(":")
     if _HOST.fullmatch(host) is None:
         raise Unsafe(f"gateway.listen: {address!r} is not an address or host name with a port")
-    tls = ("ssl", "crt", CERTIFICATE, "alpn", "h2,http/1.1") if gateway.tls_certificate else ()
+    # The first certificate is the default; SNI selects among all of them.
+    files = (
+        word for number in range(len(gateway.all_certificates)) for word in ("crt", certificate_name(number))
+    )
+    tls = ("ssl", *files, "alpn", "h2,http/1.1") if address in gateway.https_addresses else ()
     return words("bind", address, *tls)
 
 

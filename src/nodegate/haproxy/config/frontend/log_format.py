@@ -74,6 +74,11 @@ NO_REQUEST: dict[str, str] = FIELDS | {
 }
 """The fields for input that HAProxy could not parse as a request, when no variables are set."""
 
+_FORGED_PROXY_HEADER = {
+    "reason": '"the request is not valid HTTP, or has a PROXY header from an address outside gateway.proxy_protocol"'
+}
+"""HAProxy's parser cannot distinguish the two, and its response is fixed."""
+
 _UNVALIDATED = UNKNOWN_CALL.replace('"method":"-"', f'"method":{_unescaped(f"var({Var.METHOD},-)")}')
 
 _BODY = f"var({Var.BODY}),json(utf8s)"
@@ -111,7 +116,9 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         "log", f"fd@{DESCRIPTOR}", "len", MAX_LINE_BYTES + 6 * bodies, "format", "raw", "local0", "info"
     )
     yield words("log-format", _line(fields))
-    yield words("error-log-format", _line(NO_REQUEST))
+    yield words(
+        "error-log-format", _line(NO_REQUEST | (_FORGED_PROXY_HEADER if options.proxy_protocol else {}))
+    )
 
 
 def _call(gateway: GatewaySpec) -> dict[str, str]:

@@ -45,18 +45,18 @@ def scheme_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Set `txn.proto` to the client's scheme, http or https. A trusted proxy may report it in either header."""
     if gateway.services is None:
         return ()
-    own, proxies = "https" if gateway.services.rules.tls else "http", gateway.trusted_proxies
+    own, proxies = gateway.by_scheme("https", "http"), gateway.trusted_proxies
     if not proxies:
-        return (set_var(Var.PROTO, f"str({own})"),)
+        return (set_var(Var.PROTO, own),)
     trusted, unset = if_found(Var.TRUSTED), unless_found(Var.PROTO)
     forwarded = f'req.fhdr(forwarded),lower,regsub("{_PROTO}","\\\\2")'
     return (
-        set_var(Var.TRUSTED, "bool(true)", *cond("src", "-m", "ip", *proxies)),
+        set_var(Var.TRUSTED, "bool(true)", *cond(f"var({Var.SESS_CLIENT})", "-m", "ip", *proxies)),
         set_var(Var.PROTO, "req.fhdr(x-forwarded-proto),lower", *trusted),
         set_var(
             Var.PROTO, forwarded, *trusted, *unset, *cond("req.fhdr(forwarded)", "-i", "-m", "reg", _PROTO)
         ),
         set_var(Var.PROTO, "str(http)", *if_equals(Var.PROTO, "ws")),
         set_var(Var.PROTO, "str(https)", *if_equals(Var.PROTO, "wss")),
-        set_var(Var.PROTO, f"str({own})", *unset),
+        set_var(Var.PROTO, own, *unset),
     )

@@ -23,7 +23,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
     if not is_enabled(settings):
         return
     options, here = settings.gateway, matches(settings)
-    yield words("http-request", "add-header", "X-Forwarded-For", f"%[var({Var.SESS_CLIENT})]", "if", *here)
+    client = Var.CLIENT if options.trusted_proxies else Var.SESS_CLIENT
+    yield words("http-request", "add-header", "X-Forwarded-For", f"%[var({client})]", "if", *here)
     yield set_var(Var.VERDICT, "str(served)", *here)
     # Links and forms carry owners' bearer tokens. So the logged path ends at the page's name, and bodies are not logged.
     if options.access_log:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.firewall import failover, rules
-from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
+from nodegate.haproxy.config.frontend import acme, client_address, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
@@ -26,7 +26,9 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
     settings, options = gateway.settings, gateway.settings.gateway
     # First, so that the request is logged whichever rule ends it.
     yield from log_format.log_lines(gateway, returned=returned)
-    if gateway.proxied:
+    if gateway.proxied and (
+        returned or not options.trusted_proxies
+    ):  # else see `client_address.header_lines`
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
     if not gateway.all_guarded:
         yield words("http-request", "deny", "deny_status", 405, "if", *cond("method", "CONNECT", "TRACE"))
@@ -42,6 +44,8 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
         yield from grpc.call_lines(gateway)
+    if not returned:
+        yield from client_address.dominant_client_lines(gateway)
     yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
     # Replaces the forwarding headers, so it must follow the last rule that reads them.
     yield from forwarding_lines(gateway)

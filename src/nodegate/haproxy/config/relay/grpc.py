@@ -111,7 +111,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     )
     headers = {
         GRPC: f"%[var({Var.GRPC})]",
-        CLIENT_KEY: f"%[var({gateway.client_key if gateway.policies else Var.SESS_CLIENT})]",
+        CLIENT_KEY: f"%[var({gateway.client_key if gateway.policies else gateway.client})]",
         # The peer, even if it is a proxy: the call comes back with that proxy's headers, and is validated by them.
         CLIENT: f"%[var({Var.SESS_CLIENT})]",
     }

@@ -6,7 +6,6 @@ from nodegate.common.settings import Settings
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
-    if_equals,
     if_found,
     set_var,
     set_var_fmt,
@@ -119,24 +118,26 @@ def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     services, trusted = gateway.services, gateway.trusted_proxies
     if services is None:
         return ()
-    port = 443 if services.rules.tls else 80
+    port = f"%[{gateway.by_scheme(443, 80)}]"
     sent = "req.hdr(host),port_only"
     socket = cond("req.hdr(upgrade)", "-i", "-m", "str", "websocket")
-    own = if_equals(Var.PROTO, "https" if services.rules.tls else "http")
+    own = cond(f"{gateway.by_scheme('https', 'http')},strcmp({Var.PROTO})", "eq", 0)
     element = f"proto=%[var({Var.SCHEME})]; by=%[dst]; httpproto=http/%[req.ver]{'; tlsver=%[ssl_fc_protocol,lower]' if services.rules.tls else ''}"
     lines = [
         words("http-request", "del-header", "Connection"),
         words("http-request", "set-header", "Connection", "upgrade", "if", *socket),
         # As in Fabio, `Forwarded` has ws or wss for a WebSocket. X-Forwarded-Proto has only http or https.
         set_var(Var.SCHEME, f"var({Var.PROTO})"),
-        set_var(Var.SCHEME, f"str({'wss' if services.rules.tls else 'ws'})", *socket, *own),
+        set_var(Var.SCHEME, gateway.by_scheme("wss", "ws"), *socket, *own),
         *_forwarded_header("Forwarded", f"for=%[var({gateway.client})]; {element}", "%[req.fhdr(forwarded)]; by=%[dst]; httpproto=http/%[req.ver]", trusted),
         *_forwarded_header("X-Real-IP", f"%[var({gateway.client})]", "", trusted),
         *_forwarded_header("X-Forwarded-For", f"%[var({gateway.client})]", f"%[req.fhdr(x-forwarded-for)], %[var({gateway.client})]", trusted),
         *_forwarded_header("X-Forwarded-Host", "%[req.hdr(host)]", "", trusted),
         words("http-request", "set-header", "X-Forwarded-Proto", f"%[var({Var.PROTO})]"),
-        *_forwarded_header("X-Forwarded-Port", str(port), "", trusted),
+        *_forwarded_header("X-Forwarded-Port", port, "", trusted),
     ]  # fmt: skip
+    if gateway.settings.gateway.tls_listen:  # a plain connection has no TLS version
+        lines.append(words("http-request", "replace-header", "Forwarded", "^(.*); tlsver=-?$", r"\1"))
     untrusted = ("!", *if_found(Var.TRUSTED)) if trusted else ()
     has_port = (*cond(sent, "gt", 0), *untrusted)
     lines.append(words("http-request", "set-header", "X-Forwarded-Port", f"%[{sent}]", "if", *has_port))

@@ -63,6 +63,15 @@ def gateway_answers(facts: HostFacts, expect: Expect) -> CheckResult | None:
     return CheckResult(seen.passed, f"{probe_host(facts)}: {seen.text}")
 
 
+def gateway_clients(facts: HostFacts, _expect: Expect) -> CheckResult | None:
+    addresses = facts.maybe("dominant_client")
+    if addresses is None:
+        return None
+    if addresses:
+        return bad(f"nearly all requests come from {format_list(addresses)}")
+    return good("no private address sends nearly all requests")
+
+
 def _has_node(facts: HostFacts) -> bool:
     """True if a node is expected here. Only a gateway host may have none."""
     return bool(facts.get("expected")["node"] or not facts.get("units")["gateway"])

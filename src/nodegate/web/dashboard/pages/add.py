@@ -122,7 +122,7 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
     if isinstance(reading, Failure):
         raise Unavailable(f"{without_secrets(address)}: {reading.text}")
     if url_host_port(node.url) in {
-        split_host_port(local_host_port(own)) for own in context.settings.gateway.listen
+        split_host_port(local_host_port(own)) for own in context.settings.gateway.client_addresses
     }:
         raise Refused(f"{node.url} is this gateway itself; give the address of a node behind it")
     node = replace(node, pool=pool_for(context, node.kind))

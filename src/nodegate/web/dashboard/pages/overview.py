@@ -106,7 +106,7 @@ def _empty_state(frame: Frame) -> Element:
             with ui.element("p"):
                 tag("span", "Or by command: ")
                 tag("code", "nodegate nodes add http://192.0.2.1:14265")
-        addresses = ", ".join(frame.context.settings.gateway.listen)
+        addresses = ", ".join(frame.context.settings.gateway.client_addresses)
         note(f"Clients then send their requests to {addresses}.")
     return box
 

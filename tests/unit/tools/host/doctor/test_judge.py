@@ -91,6 +91,8 @@ def test_an_unreadable_certificate_is_unknown_not_fine() -> None:
         ("haproxy-version", "versions", {"nodegate": None, "haproxy": "2.10.1"}, State.PASS),
         ("haproxy-fixes", "versions", {"nodegate": "1", "haproxy": "2.8.1", "haproxy_fault": "is old"}, State.FAIL),
         ("haproxy-fixes", "versions", {"nodegate": "1", "haproxy": "2.8.1", "haproxy_fault": None}, State.PASS),
+        ("gateway-clients", "dominant_client", ["10.244.0.1"], State.FAIL),
+        ("gateway-clients", "dominant_client", [], State.PASS),
         ("socket-modes", "sockets", [{"path": "/run/haproxy.sock", "mode": 0o666, "shielded": False}], State.FAIL),
         ("socket-modes", "sockets", [{"path": "/run/haproxy.sock", "mode": 0o666, "shielded": True}], State.PASS),
         ("secret-modes", "secrets", {"files": [{"path": "/etc/x", "mode": 0o640, "owner": 0}], "closed": []}, State.FAIL),

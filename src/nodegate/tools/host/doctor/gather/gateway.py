@@ -28,7 +28,7 @@ _SECRET_KEYWORDS = re.compile(
     r"(?im)^[^#\n]*(?:pass(?:word|wd)?|token|secret|api_?key|auth_pass|jwt|private[_ ]key)\b|PRIVATE KEY-----"
 )
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
-_TLS_CERTIFICATE = re.compile(r'^\s*tls_certificate\s*=\s*"([^"]+)"', re.MULTILINE)
+_TLS_CERTIFICATE = re.compile(r'^\s*(?:tls_)?certificate\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
 def keepalived(_params: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -84,6 +84,15 @@ def sockets(params: Mapping[str, Any]) -> list[dict[str, Any]]:
         if path.startswith("/") and ours and not any(item["path"] == path for item in found):
             found.append(_socket(Path(path)))
     return [item for item in found if item["mode"] is not None]
+
+
+def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
+    """The addresses from which nearly all of a gateway's requests come; None if no gateway's state is readable."""
+    texts = []
+    for state in (*_STATES, *params.get("states", ())):
+        with suppress(OSError):
+            texts.append(read(f"{state}/haproxy/maps/dominant-client.map"))
+    return re.findall(r"^(\S+) (?:proxy|local)$", "\n".join(texts), re.MULTILINE) if texts else None
 
 
 def _socket(path: Path) -> dict[str, Any]:

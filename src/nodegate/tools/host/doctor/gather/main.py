@@ -16,7 +16,7 @@ GATHERERS: Mapping[str, Gatherer] = {each.__name__: each for each in (
     network.listeners, network.addresses, network.nftables, network.ufw, network.firewalld, network.firewall_at_boot,
     process.node, process.node_descriptors, process.node_sockets, process.node_unit, process.node_exposure, process.node_data,
     gateway.certificates, gateway.keepalived, gateway.versions, gateway.sockets, gateway.secrets,
-    running.expected, running.units, running.answers,
+    gateway.dominant_client, running.expected, running.units, running.answers,
 )}  # fmt: skip
 """Each fact is named after its gatherer function."""
 

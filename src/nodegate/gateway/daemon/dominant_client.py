@@ -1,0 +1,112 @@
+"""Watches for a private address that sends nearly all requests: probably a proxy or NAT that the settings do not name.
+
+Such an address is not banned automatically, and does not count as local. HAProxy's map file holds it across restarts.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from ipaddress import ip_network
+
+from nodegate.common.errors import NodegateError
+from nodegate.common.systemfile.private import read_private
+from nodegate.context import GatewayContext
+from nodegate.core import dominance
+from nodegate.core.dominance import dominant_client, is_within
+from nodegate.core.policy.values import ClientRules
+from nodegate.haproxy.config.frontend.client_address import DOMINANT_CLIENT, Mark
+from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.haproxy.runtime.tables import Ban, client_key
+from nodegate.monitoring.telemetry.events import Kind, event
+
+log = logging.getLogger("nodegate.daemon")
+
+WINDOW = 1000
+"""The latest sampled requests that are evaluated."""
+
+
+class DominantClient:
+    """Keeps HAProxy's map up to date, and supplies `context.client_notes`."""
+
+    def __init__(self, context: GatewayContext, driver: HaproxyDriver) -> None:
+        self._context, self._driver = context, driver
+        self._clients: deque[str] = deque(maxlen=WINDOW)
+        stored = _stored_entries(driver)
+        self._address = next(iter(stored), None)
+        self._entries: Mapping[str, str] = {}
+        self._set_entries(stored or self._wanted_entries())
+        context.client_notes = self.notes
+
+    def observe(self, clients: Iterable[str]) -> None:
+        """Add the clients of some requests, and evaluate again: the policies may have changed, too."""
+        self._clients.extend(clients)
+        before, found = self._address, dominant_client(self._clients, self._address)
+        policies = [each.loaded.policy for each in self._context.policies.in_use()]
+        is_declared = found is not None and all(is_within(found, each.client.trusted) for each in policies)
+        self._address = None if is_declared else found
+        self._set_entries(self._wanted_entries())
+        if self._address not in {None, before}:
+            (text,) = self.notes()
+            log.warning("%s", text)
+            self._context.alerting.emit(
+                event(self._context.clock.now(), Kind.DOMINANT_CLIENT, f"client/{self._address}", text)
+            )
+
+    async def lift_automatic_ban(self, bans: Iterable[Ban]) -> None:
+        """Lift a ban that HAProxy imposed before the address was recognised. An operator's ban stays."""
+        key = None if self._address is None else client_key(self._address)
+        for ban in bans:
+            if ban.automatic and ban.client == key:
+                with suppress(NodegateError):  # tried again with the next sample
+                    await self._context.firewall.unban(ban.client)
+
+    def notes(self) -> tuple[str, ...]:
+        if self._address is None:
+            return ()
+        restricted = self._entries[self._address] == Mark.PROXY
+        effect = ", and it needs an API key for restricted methods" if restricted else ""
+        gateway = self._context.settings.gateway
+        remedy = (
+            "If it is a proxy, name it in gateway.trusted_proxies or gateway.proxy_protocol (Kubernetes: "
+            "externalTrafficPolicy Local); if it is one client of your own, in the policy's client.trusted"
+        )
+        if is_within(self._address, gateway.trusted_proxies):
+            remedy = f"It is a trusted proxy, but sends no address in {gateway.client_header}: check gateway.client_header"
+        return (
+            f"nearly all requests come from {self._address}, so they share one client's limits; "
+            f"it is not banned automatically{effect}. {remedy}",
+        )
+
+    def _wanted_entries(self) -> Mapping[str, str]:
+        if self._address is not None:
+            policies = (each.loaded.policy for each in self._context.policies.in_use())
+            local = all(
+                _stays_local(self._address, each.client) for each in policies if each.has_restricted_methods
+            )
+            return {self._address: (Mark.LOCAL if local else Mark.PROXY).value}
+        # The very first requests may be a burst of bad ones, which HAProxy would ban before they are sampled.
+        undecided = dominance.PRIVATE_NETWORKS if len(self._clients) < dominance.MIN_REQUESTS else ()
+        return dict.fromkeys(undecided, Mark.UNDECIDED.value)
+
+    def _set_entries(self, entries: Mapping[str, str]) -> None:
+        if entries != self._entries:
+            self._entries = entries
+            self._driver.set_dominant_client(entries)
+
+
+def _stays_local(address: str, rules: ClientRules) -> bool:
+    """Whether the operator vouches for the address, or it is this host's, as that of a validator usually is."""
+    is_named = str(ip_network(address)) in rules.local
+    return is_named or address in dominance.LOOPBACK or is_within(address, rules.trusted)
+
+
+def _stored_entries(driver: HaproxyDriver) -> dict[str, str]:
+    """The entry of the previous run's dominant address, if any."""
+    with suppress(NodegateError):
+        match (read_private(driver.paths.map_file(DOMINANT_CLIENT)) or "").split():
+            case [address, (Mark.PROXY | Mark.LOCAL) as mark] if is_within(address, ("0.0.0.0/0", "::/0")):
+                return {address: mark}
+    return {}

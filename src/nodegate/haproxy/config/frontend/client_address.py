@@ -1,0 +1,114 @@
+"""The client's address behind proxies: from the PROXY protocol, or from a trusted proxy's header. Also the rules for a
+private address that looks like a proxy which the settings do not name (`nodegate.gateway.daemon.dominant_client`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import StrEnum
+
+from nodegate.common.settings import GatewaySettings
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, set_var
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.config.paths import map_reference
+
+TRUSTED_PROXIES = "trusted-proxies"
+PROXY_PROTOCOL = "proxy-protocol"
+DOMINANT_CLIENT = "dominant-client"
+"""The map of addresses that are not banned automatically. `nodegate doctor` reads its file."""
+
+MAX_HOPS = 4
+"""Entries of the header to follow, as in the guard."""
+
+UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
+"""The converter that turns an IPv4-mapped IPv6 address (`::ffff:192.0.2.1`) into that IPv4 address, as text."""
+
+
+class Mark(StrEnum):
+    """The values in these maps."""
+
+    PROXY = "proxy"  # its requests are not local
+    LOCAL = "local"  # a dominant client that may still call restricted methods
+    UNDECIDED = "undecided"  # too few requests so far to tell whether it is dominant
+
+
+def ipv4_lookalikes(listed: Iterable[str]) -> dict[str, str]:
+    """Entries that keep IPv6 addresses from matching IPv4 networks. If no IPv6 network matches, HAProxy retries with
+    the embedded IPv4 address, also for 6to4 (RFC 3056) and IPv4-compatible addresses (RFC 4291)."""
+    return dict.fromkeys(("2002::/16", "::/96"), "open") if any("." in network for network in listed) else {}
+
+
+def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
+    options = gateway.settings.gateway
+    listed = {TRUSTED_PROXIES: options.trusted_proxies, PROXY_PROTOCOL: options.proxy_protocol}
+    maps = {
+        name: {**ipv4_lookalikes(networks), **dict.fromkeys(networks, Mark.PROXY.value)}
+        for name, networks in listed.items()
+        if networks
+    }
+    return maps | ({DOMINANT_CLIENT: dict(gateway.dominant_client)} if gateway.policies else {})
+
+
+def _is_marked(address: str, name: str, *marks: Mark) -> Words:
+    return cond(f"{address},map_ip({map_reference(name)})", "-m", "str", *marks)
+
+
+def is_trusted_proxy(address: str) -> Words:
+    """The condition that the sample `address` is in `gateway.trusted_proxies`, which must not be empty."""
+    return _is_marked(address, TRUSTED_PROXIES, Mark.PROXY)
+
+
+def proxy_protocol_lines(options: GatewaySettings) -> tuple[Words, ...]:
+    """Require the header from the named networks. From any other, it is invalid HTTP or TLS."""
+    if not options.proxy_protocol:
+        return ()
+    named = _is_marked("src", PROXY_PROTOCOL, Mark.PROXY)
+    return (words("tcp-request", "connection", "expect-proxy", "layer4", "if", *named),)
+
+
+def connection_rule(options: GatewaySettings) -> Words:
+    """The earliest rule set that sees the client's address. `session` rules follow the PROXY header, but also TLS."""
+    return ("tcp-request", "session" if options.proxy_protocol else "connection")
+
+
+def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Make the client that trusted proxies report the request's source address, for all later rules and the guard.
+
+    The header is read from right to left while the current hop is a trusted proxy. An invalid entry ends the walk."""
+    options = gateway.settings.gateway
+    if not options.trusted_proxies:
+        return
+    name, proxied = options.client_header.lower(), is_trusted_proxy("src")
+    if gateway.policies:
+        yield _mark_proxied(*proxied)
+    # HAProxy does not split at commas after a quote, so a client's quote would hide the entries that proxies append.
+    quoted = cond(f"req.fhdr({name})", "-m", "sub", '"')
+    yield words(
+        "http-request", "replace-header", name, '^.*"[^,]*(.*)$', r"unknown\1", "if", *quoted, *proxied
+    )
+    valid: Words = ()
+    for hop in range(1, MAX_HOPS + 1):
+        entry = f"req.hdr_ip({name},-{hop})"
+        valid += cond(entry, "-m", "found")
+        yield words("http-request", "set-src", entry, "if", *proxied, *valid)
+    yield set_var(Var.CLIENT, f"src,concat(),{UNMAPPED}")
+
+
+def dominant_client_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Keep the clients behind a dominant address from counting as local, under policies with restricted methods."""
+    for policy in gateway.policies:
+        if policy.restricted:
+            yield _mark_proxied(*gateway.under(policy), *_is_marked("src", DOMINANT_CLIENT, Mark.PROXY))
+
+
+def may_be_banned(gateway: GatewaySpec) -> Words:
+    """The condition that the client's address is one client's. Banning a proxy would ban everybody behind it."""
+    client = f"var({gateway.client})"
+    named = ("!", *is_trusted_proxy(client)) if gateway.settings.gateway.trusted_proxies else ()
+    return ("!", *_is_marked(client, DOMINANT_CLIENT, *Mark), *named)
+
+
+def _mark_proxied(*when: str) -> Words:
+    """The guard never counts a request with `Via` as local, in HAProxy or in the relay."""
+    return words("http-request", "add-header", "Via", "1.1 nodegate", "if", *when)

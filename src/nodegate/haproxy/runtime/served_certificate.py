@@ -1,0 +1,74 @@
+"""The listeners' certificates: HAProxy's copies of the operator's files, replaced at run time when those change."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from nodegate.common.errors import BadDocument, Refused
+from nodegate.common.settings import GatewaySettings
+from nodegate.common.systemfile.text import is_missing
+from nodegate.haproxy.config.paths import Paths, certificate_name
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.runtime.certificate import PLACEHOLDER_HEADER, make_placeholder, read_certificate
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.haproxy.runtime.store import read_text, write_text
+
+log = logging.getLogger("nodegate.dataplane")
+
+
+class ServedCertificate:
+    """The certificate with this `number` in `gateway.all_certificates`."""
+
+    def __init__(self, gateway: GatewaySettings, number: int, paths: Paths) -> None:
+        self._files = gateway.all_certificates[number].files
+        self._setting = f"gateway.certificates[{number - 1}]" if number else "gateway.tls_certificate"
+        self._from_acme = number == 0 and gateway.acme is not None
+        self._copy = paths.directory / certificate_name(number)
+
+    def copy(self) -> None:
+        """Copy it to where HAProxy reads it at startup. Blocks. If the files are invalid, the last good copy stays in use.
+        Raises BadDocument if there is none, and Unavailable as `make_placeholder`."""
+        if self._awaits_acme():
+            if read_text(self._copy) is None:
+                write_text(self._copy, make_placeholder())
+            log.warning(
+                "%s does not exist yet: clients will not trust the gateway until `nodegate certificate get` has obtained it",
+                self._files[0],
+            )
+            return
+        try:
+            write_text(self._copy, self._read())
+        except BadDocument as error:
+            if read_text(self._copy) is None:
+                raise
+            log.error("%s; the last good certificate stays in use", error)
+
+    async def refresh(self, runtime: RuntimeSocket) -> bool:
+        """Load the current files into the running HAProxy, and return True if they had changed. Raises BadDocument or
+        Refused if they are invalid; the old certificate then stays, also for the next start."""
+        if await asyncio.to_thread(self._awaits_acme):
+            return False
+        pem, name = await asyncio.to_thread(self._read), self._copy.name
+        if pem == await asyncio.to_thread(read_text, self._copy):
+            return False
+        try:
+            for reply in await runtime.send(
+                (*wire.set_certificate(name, pem), wire.commit_certificate(name))
+            ):
+                wire.check_reply(reply)
+        except Refused as error:
+            await runtime.send([wire.abort_certificate(name)])
+            raise Refused(f"HAProxy rejected {self._files[0]} ({self._setting}): {error}") from error
+        await asyncio.to_thread(write_text, self._copy, pem)
+        return True
+
+    def _read(self) -> str:
+        return read_certificate(*self._files, setting=self._setting)
+
+    def _awaits_acme(self) -> bool:
+        """Whether the first certificate has yet to be issued by an ACME server."""
+        if not self._from_acme or not is_missing(self._files[0]):
+            return False
+        served = read_text(self._copy)
+        return served is None or served.startswith(PLACEHOLDER_HEADER)
