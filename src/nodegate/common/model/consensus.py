@@ -2,7 +2,26 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import IntEnum, StrEnum
+
+NO_BLOCK = "empty"
+"""In place of a hash: a beacon node's chain has skipped this slot."""
+
+
+class Check(StrEnum):
+    """The comparisons between nodes. Each value is also the name of a health rule."""
+
+    FORK = "fork"
+    FINALITY = "finality"
+    LOGS = "logs"
+    RECEIPT = "receipt"
+    STATE = "state"
+
+
+WRONG_DATA_RULES = frozenset(str(check) for check in Check)
+"""The health rules of a node that returns other data than its pool."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,6 +33,15 @@ class BlockRef:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Mismatch:
+    """A failed check of one node. `decided`: the node is wrong; otherwise no majority shows which node is."""
+
+    check: Check
+    text: str
+    decided: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Consensus:
     """The result of comparing a pool's nodes; empty until the first comparison, and for kinds without block hashes.
 
@@ -21,15 +49,65 @@ class Consensus:
     tag, `finalized` is the pool's `finality_depth` below the head. `safe` and `finalized` never go back while
     `identity` stays the same.
 
-    `identity` names the chain's finalized history, in 16 hex digits, and is None while that is unknown or disputed. It
+    `identity` names the chain's finalized history, in 16 hex digits, and is None while that is unknown. It
     survives restarts, and changes when the chain is reset or a finalized block is replaced.
 
     `verified` are the ids of the nodes whose data may be cached: they are on the majority's chain, and no check of
-    theirs is failing. `conflict` describes a disagreement that no majority resolves."""
+    theirs is failing. `mismatches` are the confirmed failures, by node id."""
 
     head: BlockRef | None = None
     safe: BlockRef | None = None
     finalized: BlockRef | None = None
     identity: str | None = None
     verified: frozenset[str] = frozenset()
-    conflict: str = ""
+    mismatches: Mapping[str, tuple[Mismatch, ...]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockSample:
+    """What a spot check needs from an EVM block: the bits set in its logs bloom (None: it has no usable bloom), one of
+    its transactions, and an account whose balance it changes."""
+
+    block: BlockRef
+    bloom_bits: int | None = None
+    transaction: str | None = None
+    account: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockReport:
+    """A node's blocks: the `hashes` by height of the requested ones that it has, and of its `safe` and `finalized` ones."""
+
+    hashes: Mapping[int, str]
+    safe: BlockRef | None = None
+    finalized: BlockRef | None = None
+    samples: Mapping[int, BlockSample] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SpotCheck:
+    """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`."""
+
+    activity: BlockSample
+    state: BlockSample
+
+    def block_for(self, check: Check) -> BlockRef:
+        return (self.state if check is Check.STATE else self.activity).block
+
+
+class Plausibility(IntEnum):
+    """How well a response fits the block's own header. A more plausible response wins against any majority."""
+
+    MISSING = 0  # the header proves that there is data, and the response has none
+    INCOMPLETE = 1  # the header proves that there is more data, or the response is malformed
+    CONSISTENT = 2
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """A node's response in a spot check. Equal data has an equal `digest`, which is None if the response was too large
+    to read. `summary` describes it for operators."""
+
+    digest: str | None
+    summary: str
+    plausibility: Plausibility = Plausibility.CONSISTENT

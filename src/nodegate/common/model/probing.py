@@ -84,7 +84,8 @@ class Reading:
     `first_receipt`. `unsettled` is the number of blocks not yet finalised. `epoch` is the epoch of `height`. `rested`
     is the head age in seconds at which the node is deprioritised, unless a criterion overrides it. The indexes of
     transactions and logs start at `first_indexed`, old versions of objects (IOTA) at `first_object`. A node that takes
-    `transactions_only` reports nothing but, perhaps, its chain.
+    `transactions_only` reports nothing but, perhaps, its chain. `hashes` are those of the block at `height` and of
+    its parent, if the probe has them anyway.
     """
 
     height: int | None = None
@@ -111,6 +112,7 @@ class Reading:
     unsettled: int | None = None
     epoch: int | None = None
     rested: Seconds | None = None
+    hashes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -83,6 +83,10 @@ class PoolSettings(Section):
     """Seconds for which requests may queue for preferred tiers before the next one serves too; none: no limit"""
     recent_state: int = Field(128, ge=1)
     """Number of recent blocks whose state every node has; calls for [older state](node-kinds.md#old-state-and-traces) go to archive nodes"""
+    checks: Literal["all", "forks", "none"] = "all"
+    """How nodes are [compared](consensus.md): `forks` leaves out the spot checks of logs, receipts and state"""
+    finality_depth: int = Field(128, ge=1, le=1_000_000)
+    """Blocks below the head that count as finalized, on a chain whose nodes have no `finalized` tag"""
     maxconn: int | None = Field(None, ge=1)
     """Maximum concurrent requests per node, unless the node has its own `maxconn`; none: no limit"""
     connect_timeout: float = Field(2.0, gt=0, le=60)

@@ -48,6 +48,7 @@ from nodegate.core.health.formats import plain, short
 from nodegate.core.health.pool import is_level_with_pool, pool_findings
 from nodegate.core.health.quorum import Quorum, quorum_of, sample_of
 from nodegate.core.health.rules import CHAIN, SYNCING, Finding, assess, down, format_reasons
+from nodegate.core.health.slots import Network, network_of, without_network_faults
 
 DOWN_MAX_AGE_FACTOR = 2
 """Multiplies `max_age` for down nodes: their probes back off, which must not turn down into unknown."""
@@ -60,7 +61,9 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
     views: dict[str, PoolView] = {}
     for pool, nodes in by_pool(facts.inventory.nodes).items():
         quorum = quorum_of(pool, nodes, facts)
-        context = _PoolContext(quorum, facts.now, facts.settings.health, facts.ages)
+        context = _PoolContext(
+            quorum, facts.now, facts.settings.health, facts.ages, network_of(quorum, observations)
+        )
         views[pool] = quorum.view
         has_new_chain = facts.judgement.pools.get(pool, quorum.view).chain != quorum.view.chain
         for node in nodes:
@@ -78,6 +81,7 @@ class _PoolContext:
     now: Instant
     settings: HealthSettings
     ages: Mapping[str, Seconds]
+    network: Network | None
 
 
 class _Count(NamedTuple):
@@ -157,6 +161,8 @@ def _after_reading(
     if pool_height is not None and leader is not None:
         pool_height = max(pool_height, leader.height)
     findings: Sequence[Finding] = assess(reading, quorum.criteria, now=at, latency=observation.latency)
+    if context.network is not None:
+        findings = without_network_faults(findings, reading, context.network, quorum.criteria.max_lag)
     sample = sample_of(observation, old)
     height = None if sample is None else sample.height
     if reading.syncing and sample is not None and is_level_with_pool(sample, quorum):

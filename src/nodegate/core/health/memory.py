@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from nodegate.common.model import Instant, Node, NodeHealth, PoolView, Status
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.rules import Finding, down
+from nodegate.core.health.rules import Finding, degraded, down
 
 Memory = tuple[float, ...]
 """A rule's state for one node, such as heights and times. Empty at first, after a restart and on an address change."""
@@ -78,5 +78,16 @@ def _registry_check(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]
     return (down("registry check", seen.node.failing) if seen.node.failing else None), memory
 
 
-RULES: tuple[Callable[[Seen, Memory], tuple[Finding | None, Memory]], ...] = (_registry_check,)
+def _wrong_data(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]:
+    """The failed comparisons with other nodes (`consensus`). They only degrade a node that may be the right one."""
+    mismatches = seen.pool.consensus.mismatches.get(seen.node.id, ()) if seen.pool else ()
+    decided = [each for each in mismatches if each.decided]
+    if not (shown := decided or mismatches):
+        return None, memory
+    return (down if decided else degraded)(
+        str(shown[0].check), "; ".join(each.text for each in shown)
+    ), memory
+
+
+RULES: tuple[Callable[[Seen, Memory], tuple[Finding | None, Memory]], ...] = (_registry_check, _wrong_data)
 """Each returns its finding (`down(RULE, TEXT)`, `degraded(RULE, TEXT)` or None) and its new state."""

@@ -89,6 +89,9 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
             receipts=past[RECEIPTS_LANE],
             final=_finalized_height(heads[pool], [facts.observations.get(node.id) for node in pool_nodes]),
         )
+    for pool, own in heights.items():
+        if (agreed := facts.judgement.pools[pool].consensus.finalized) is not None:
+            heights[pool] = replace(own, final=agreed.height)
     return heights
 
 

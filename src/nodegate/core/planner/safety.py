@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from nodegate.common.model import (
+    WRONG_DATA_RULES,
     Change,
     ChangeKind,
     FailureKind,
@@ -220,7 +221,15 @@ def _choose_kept(
     While one is being restored no other is disabled: HAProxy must first show that it has applied the change.
     """
     lacking = tally.total - may_be_out(tally.total, settings.panic_threshold) - tally.stay
-    ranked = sorted(tally.out, key=lambda key: _badness(after.running[key], after.verdicts[key[1]]))
+    # A node that returns wrong data serves only if no other one responds.
+    sound = [key for key in tally.out if WRONG_DATA_RULES.isdisjoint(after.verdicts[key[1]].rules)]
+    has_other = tally.responding or any(
+        _PROBE_FAILURES.isdisjoint(after.verdicts[key[1]].rules) for key in sound
+    )
+    ranked = sorted(
+        sound if has_other else tally.out,
+        key=lambda key: _badness(after.running[key], after.verdicts[key[1]]),
+    )
     ready = [key for key in ranked if after.running[key].state is ServerState.READY]
     chosen = ranked[: max(lacking, 0 if tally.stay else 1)]
     if any(after.running[key].state is not ServerState.READY for key in chosen):

@@ -64,7 +64,11 @@ class Quotas:
         return {} if self._ledger is None else self._ledger.usage
 
     def observed(self, observation: Observation) -> None:
-        self._probes[observation.node_id] += observation.calls
+        self.count_calls(observation.node_id, observation.calls)
+
+    def count_calls(self, node_id: str, calls: int) -> None:
+        """Count calls that the daemon has sent to a node directly."""
+        self._probes[node_id] += calls
 
     async def update(self, inventory: Inventory, running: Running, now: Instant) -> ProviderState:
         """Update the usage and return the nodes' current allowances. Raises Unavailable if HAProxy does not respond."""

@@ -37,6 +37,7 @@ from nodegate.core.planner.steps import assign_roles, plan_changes
 from nodegate.core.planner.tiers import Overflow, update_overflow
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.config_builder import DesiredConfigBuilder
+from nodegate.gateway.daemon.consensus import ConsensusChecker
 from nodegate.gateway.daemon.first_probes import probe_once
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.pools import (
@@ -109,6 +110,9 @@ class Reconciler:
             self._settings.probe, self._clock, self._on_observation, upstreams=upstreams_of(self._settings),
             max_interval=max_probe_interval(self._settings),
         )  # fmt: skip
+        self.consensus = ConsensusChecker(
+            self.context, subject=self.prober.subject, count_calls=self.quotas.count_calls, wake=self.wake
+        )
         self.snapshot = self._published = Snapshot(at=self._started_at, started_at=self._started_at)
 
     def resume(self, statuses: Mapping[str, tuple[Status, Instant]]) -> None:
@@ -126,6 +130,7 @@ class Reconciler:
             health, verdicts={name: each for name, each in health.verdicts.items() if name in same},
             pools={name: each for name, each in health.pools.items() if name in pools},
         )  # fmt: skip
+        self.consensus.inherit(previous.consensus, same)
         self._crowding, self._started_at = previous._crowding, old.started_at
         self.snapshot = self._published = replace(
             old, inventory=self.snapshot.inventory, registry_error=self.snapshot.registry_error
@@ -235,6 +240,7 @@ class Reconciler:
                 name: each for name, each in self._restored_statuses.items() if name not in probed
             }
         self._evaluated = facts.judgement
+        facts = self.consensus.apply(facts)
         return with_memory_rules(facts, before.verdicts)
 
     async def _apply(self, known: Snapshot, facts: ReconcileFacts) -> Snapshot:
@@ -310,6 +316,7 @@ class Reconciler:
         if changed:
             forgotten = self.prober.update(inventory)
             if forgotten:
+                self.consensus.forget(forgotten)
                 # Health results for a node's previous address do not apply to the new one.
                 health_by_node = {
                     name: one for name, one in self._evaluated.verdicts.items() if name not in forgotten

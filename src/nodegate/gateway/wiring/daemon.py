@@ -189,6 +189,7 @@ class Daemon:
             *self.driver.storage_faults(),
             *self.quotas.faults,
             *self.chains.faults,
+            *self.reconciler.consensus.faults,
             *([] if events is None else [events]),
         )
 
@@ -213,6 +214,7 @@ class Daemon:
         if self.cluster is not None:
             await self.cluster.membership.start()
         await asyncio.to_thread(self.chains.load)
+        await asyncio.to_thread(self.reconciler.consensus.load)
         await self.sourced.start()
         await self.reconciler.read_registry()
         if self.cluster is not None:
@@ -258,6 +260,7 @@ class Daemon:
             "registry": self.reconciler.watch_registry,
             "probes": self.reconciler.prober.run,
             "passes": self.reconciler.reconcile_forever,
+            "consensus": self.reconciler.consensus.run,
             "hanging nodes": hanging.run,
             "history": self.watch.run,
             "events": self.alerting.run,

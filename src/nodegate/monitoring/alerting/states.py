@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Intent, NodeHealth, PoolView, Snapshot
+from nodegate.common.model import WRONG_DATA_RULES, Instant, Intent, NodeHealth, PoolView, Snapshot, Status
 from nodegate.core.health.formats import listed, quoted
 from nodegate.core.health.rules import CHAIN
 from nodegate.core.views.formats import iso, plural, span
@@ -120,6 +120,7 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
         if view.pool in alive and view.height is not None:
             yield _progress(view, view.height, _stalled_for(view, facts.still_after))
     yield from _wrong_chains(snapshot)
+    yield from _splits(snapshot)
     for pool, out in _outs(snapshot, now).items():
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
         yield State("pool-out", f"pool/{pool}", text, sum(out) / len(out))
@@ -144,6 +145,20 @@ def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
         text = f"pool {pool} {state}, and keeps out {plural(len(healths), 'node')} on {others}"
         summary = f"pool {pool} has nodes of different chains"
         yield State("pool-chain", f"pool/{pool}", text, len(healths), summary=summary)
+
+
+def _splits(snapshot: Snapshot) -> Iterator[State]:
+    """The pools with serving nodes whose data is disputed. A node that is known to be wrong is down instead."""
+    found: dict[str, list[NodeHealth]] = {}
+    for node, health in nodes_with_health(snapshot):
+        is_disputed = health.status is Status.DEGRADED and not WRONG_DATA_RULES.isdisjoint(health.rules)
+        if node.intent is Intent.SERVE and is_disputed:
+            found.setdefault(node.pool, []).append(health)
+    for pool, healths in found.items():
+        text = f"pool {pool} may serve wrong data: {healths[0].node_id}: {healths[0].reasons[0]}"
+        yield State(
+            "pool-split", f"pool/{pool}", text, len(healths), summary=f"pool {pool} may serve wrong data"
+        )
 
 
 def _progress(view: PoolView, height: int, stalled_for: float | None) -> State:

@@ -13,6 +13,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import replace
+from itertools import takewhile
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -28,7 +29,7 @@ from nodegate.nodes.kinds.adapter import (
     boolean,
     is_on,
 )
-from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse, quantity
+from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_hash, optional_quantity, parse, quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
 _VERSION = re.compile(r"v?(\d+\.\d.*)")
@@ -46,6 +47,7 @@ _CALLS = (
     _PEERS,
     _BLOCK,
 )
+_HASH_FIELDS = ("hash", "parentHash")
 _REQUIRED_METHODS = frozenset({_CHAIN_ID.method, _BLOCK.method})
 _CACHED_METHODS = (_CHAIN_ID.method, "web3_clientVersion", _PEERS.method)
 
@@ -135,6 +137,7 @@ class Evm(KindAdapter):
             app=app,
             version=version,
             head_time=head_time,
+            hashes=tuple(takewhile(bool, (optional_hash(block.get(name)) or "" for name in _HASH_FIELDS))),
             expected=not problem,
             note=problem,
             rested=WASP_MAX_IDLE_AGE if is_wasp else None,

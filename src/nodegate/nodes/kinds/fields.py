@@ -26,6 +26,7 @@ MAX_QUANTITY = 2**64 - 1
 """Heights, times, counts and chain ids have 64 bits at most."""
 
 _HEXADECIMAL = re.compile(r"0[xX]0*([0-9a-fA-F]{1,16})")
+_HASH = re.compile(r"[0-9A-Za-z]{8,128}")
 _DECIMAL = re.compile(r"[0-9]{1,20}")
 
 
@@ -115,6 +116,13 @@ def optional_quantity(value: Any) -> int | None:
     providers also send leading zeros, plain numbers and decimal strings; all are unambiguous."""
     number = _parse_integer(value)
     return number if number is not None and 0 <= number <= MAX_QUANTITY else None
+
+
+def optional_hash(value: Any) -> str | None:
+    """A hash in any encoding, with hex digits in lower case; None for any other value."""
+    if not isinstance(value, str) or _HASH.fullmatch(value) is None:
+        return None
+    return value.lower() if value[:2].lower() == "0x" else value
 
 
 def _parse_integer(value: Any) -> int | None:

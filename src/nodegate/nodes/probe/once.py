@@ -25,7 +25,7 @@ from nodegate.common.settings.nodes import KEY
 from nodegate.core.planner.upstream import without_key
 from nodegate.haproxy.config.providers.quotas import is_throttled
 from nodegate.nodes.kinds import conventions_of
-from nodegate.nodes.kinds.adapter import NO_RESPONSE
+from nodegate.nodes.kinds.adapter import NO_RESPONSE, Conversation, Result
 from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.probe.exchange import REDIRECTS, Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target
@@ -94,6 +94,31 @@ async def probe_once(
         address=address,
         calls=calls,
     )
+
+
+async def converse(
+    conversation: Conversation[Result], node: Node, exchanger: Exchanger, target: Target, deadline: Deadline
+) -> tuple[Result, int]:
+    """Run a conversation whose requests are all optional; return its result, and the calls that a provider counts.
+    Raises Unavailable if this machine cannot probe."""
+    calls = 0
+    try:
+        requests = next(conversation)
+        while True:
+            results = await _send_all(
+                exchanger, target, [replace(each, optional=True) for each in requests], deadline
+            )
+            calls += sum(
+                each.calls for each, result in zip(requests, results, strict=True) if _is_metered(result)
+            )
+            outcomes = (result.outcome for result in results)
+            requests = conversation.send(
+                tuple(
+                    _without_key(each, node) if isinstance(each, Answer) else NO_RESPONSE for each in outcomes
+                )
+            )
+    except StopIteration as stop:
+        return stop.value, calls
 
 
 def failed_observation(node: Node, clock: Clock, began: Instant, text: str) -> Observation:

@@ -96,6 +96,10 @@ class Prober:
         """The latest observation of each present node that has one; a copy."""
         return dict(self._observations)
 
+    def subject(self, node_id: str) -> Subject | None:
+        """A present node's probe target and learned options."""
+        return self._subjects.get(node_id)
+
     def stats(self) -> ProbeStats:
         return ProbeStats(nodes=len(self._schedule), in_flight=len(self._tasks), probes=dict(self._counts))
 

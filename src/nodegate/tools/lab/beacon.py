@@ -16,6 +16,7 @@ SLOTS_PER_EPOCH: Final = 32
 UNFINALIZED_EPOCHS: Final = 2
 """Finality lags this many epochs behind the head."""
 
+HEADERS_PATH: Final = "/eth/v1/beacon/headers/"
 EVENTS_PATH: Final = "/eth/v1/events"
 
 
@@ -42,8 +43,15 @@ class BeaconNode(ChainNode):
             "/eth/v1/node/peer_count": lambda _: {"connected": "64", "disconnected": "3"},
             "/eth/v1/config/deposit_contract": self._contract,
             "/eth/v1/beacon/states/head/finality_checkpoints": self._finality,
-            "/eth/v1/beacon/headers/head": self._header,
         }
+        if path.startswith(HEADERS_PATH):
+            slot = self._slot_of(path.removeprefix(HEADERS_PATH), now)
+            reply = (
+                _error(404, "Not found")
+                if slot is None
+                else Reply(document={"data": self._header(slot, now)})
+            )
+            return f"{HEADERS_PATH}head" if path.endswith("/head") else f"{HEADERS_PATH}{{block}}", reply
         if path not in documents:
             return "unknown", _error(404, "Not found")
         return path, Reply(document={"data": documents[path](now)})
@@ -66,18 +74,28 @@ class BeaconNode(ChainNode):
         wrong = self.has_fault(FaultName.WRONG_CHAIN)
         return {"chain_id": str(OTHER_CHAIN_ID if wrong else CHAIN_ID), "address": f"0x{0:040x}"}
 
+    def _finalized_epoch(self, now: Instant) -> int:
+        return max(0, self.height(now) // SLOTS_PER_EPOCH - UNFINALIZED_EPOCHS)
+
+    def _slot_of(self, block: str, now: Instant) -> int | None:
+        """The slot of a block given by name, slot or checkpoint root; None if the node does not have it."""
+        head, finalized = self.height(now), self._finalized_epoch(now) * SLOTS_PER_EPOCH
+        names = {self.hash_of(slot, now): slot for slot in (finalized, finalized + SLOTS_PER_EPOCH)}
+        names |= {"head": head, "finalized": head if self.has_fault(FaultName.FALSE_FINALITY) else finalized}
+        slot = int(block) if block.isascii() and block.isdecimal() and len(block) < 20 else names.get(block)
+        return slot if slot is not None and slot <= head else None
+
     def _finality(self, now: Instant) -> dict[str, Any]:
-        epoch = max(0, self.height(now) // SLOTS_PER_EPOCH - UNFINALIZED_EPOCHS)
+        epoch = self._finalized_epoch(now)
         names = {"finalized": epoch, "current_justified": epoch + 1, "previous_justified": epoch}
         return {
-            name: {"epoch": str(each), "root": self.chain.hash_of(each * SLOTS_PER_EPOCH)}
+            name: {"epoch": str(each), "root": self.hash_of(each * SLOTS_PER_EPOCH, now)}
             for name, each in names.items()
         }
 
-    def _header(self, now: Instant) -> dict[str, Any]:
-        height = self.height(now)
-        message = {"slot": str(height), "parent_root": self.chain.hash_of(height - 1)}
-        return {"root": self.chain.hash_of(height), "canonical": True, "header": {"message": message}}
+    def _header(self, height: int, now: Instant) -> dict[str, Any]:
+        message = {"slot": str(height), "parent_root": self.hash_of(height - 1, now)}
+        return {"root": self.hash_of(height, now), "canonical": True, "header": {"message": message}}
 
 
 def _error(status: int, message: str) -> Reply:

@@ -6,6 +6,7 @@ import hashlib
 import json
 from abc import ABC, abstractmethod
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
@@ -28,6 +29,7 @@ class Chain:
         self.seed = seed
         self.first = first
         self._times = [Instant(now - (history - index) * step) for index in range(1, history + 1)]
+        self._reorgs: deque[tuple[Instant, int]] = deque(maxlen=RETAINED_BLOCKS)  # time, first replaced block
 
     def extend(self, now: Instant) -> int:
         self._times.append(now)
@@ -46,8 +48,21 @@ class Chain:
         return max(0, int(self._times[index]) - max(0, self.first - height) * 2)
 
     def hash_of(self, height: int) -> str:
-        """The block's hash, deterministic for a given seed."""
-        return "0x" + hashlib.sha3_256(f"{self.seed}/block/{height}".encode()).hexdigest()
+        """The block's hash before any reorg, deterministic for a given seed."""
+        return _hash(f"{self.seed}/block/{height}")
+
+    def reorg(self, depth: int, now: Instant) -> None:
+        """Replace the latest `depth` blocks with others."""
+        self._reorgs.append((now, self.height(now) - depth + 1))
+
+    def hash_at(self, height: int, seen: Instant) -> str:
+        """The block's hash after the reorgs up to the time `seen`."""
+        since = next((at for at, first in reversed(self._reorgs) if at <= seen and first <= height), None)
+        return self.hash_of(height) if since is None else _hash(f"{self.seed}/reorg/{since}/{height}")
+
+
+def _hash(text: str) -> str:
+    return "0x" + hashlib.sha3_256(text.encode()).hexdigest()
 
 
 class ChainNode(ABC):
@@ -84,6 +99,13 @@ class ChainNode(ABC):
 
     def height(self, now: Instant) -> int:
         return max(0, self.latest(now) - self.fault_blocks(FaultName.LAG))
+
+    def hash_of(self, height: int, now: Instant) -> str:
+        """A block's hash on this node's chain. Nodes that fork at the same block share their fork."""
+        usual = self.chain.hash_at(height, Instant(now - self.delay))
+        if not self.has_fault(FaultName.FORK) or height < self.chain.height(self._since):
+            return usual
+        return _hash(f"fork/{usual}") if usual.startswith("0x") else usual[::-1]  # IRI's hashes are trytes
 
     def time_of(self, height: int, now: Instant) -> int:
         """A block's Unix timestamp. A lying node reports the current time, as a careful liar would."""

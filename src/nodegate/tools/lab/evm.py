@@ -1,6 +1,6 @@
 """A simulated EVM node: JSON-RPC 2.0 over HTTP, single and batch. Pure.
 
-Enough for clients and probes that read the chain: all nodes of a lab share one chain of blocks without transactions.
+Enough for clients and probes that read the chain: all nodes of a lab share one chain of token transfers.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
+from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.subscriptions.topics import parse_filter
 from nodegate.tools.lab import habits
 from nodegate.tools.lab.chain import RETAINED_BLOCKS, Chain, ChainNode
@@ -64,6 +65,7 @@ CHAIN_ID: Final = 1337  # what development chains use
 OTHER_CHAIN_ID: Final = 31337
 MAX_BATCH: Final = 1_000
 HEALTHY_LAG: Final = 2  # blocks that a wasp node may lag and still report healthy
+_TRANSFER_GAS: Final = 50_000
 _GAS_LIMIT: Final = 30_000_000
 _EMPTY_ROOT: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"  # of an empty trie
 _NO_UNCLES: Final = "0x1dcc4de8dec75d7aab85b567b6ccd41ad312451b948a7413f0a142fd40d49347"
@@ -156,7 +158,7 @@ def _syncing(node: EvmNode, params: list[Any], now: Instant) -> Result:
 def _block_by_number(node: EvmNode, params: list[Any], now: Instant) -> Result:
     if not params or not isinstance(params[0], str):
         raise rpc_rejection(-32602, "missing value for required argument 0")
-    return _block(node, _height_of(node, params[0], now), now)
+    return _block(node, _height_of(node, params[0], now), now, full=params[1:2] == [True])
 
 
 def _height_of(node: EvmNode, tag: str, now: Instant) -> int:
@@ -168,6 +170,8 @@ def _height_of(node: EvmNode, tag: str, now: Instant) -> int:
         "finalized": max(0, newest - 64),
         "earliest": 0,
     }
+    if node.has_fault(FaultName.FALSE_FINALITY):
+        tags |= {"safe": newest, "finalized": newest}
     if tag in tags:
         return tags[tag]
     try:
@@ -183,13 +187,13 @@ def _block_by_hash(node: EvmNode, params: list[Any], now: Instant) -> Result:
     if not isinstance(wanted, str):
         raise rpc_rejection(-32602, "missing value for required argument 0")
     found = _height_by_hash(node, wanted, now)
-    return None if found is None else _block(node, found, now)
+    return None if found is None else _block(node, found, now, full=params[1:2] == [True])
 
 
 def _height_by_hash(node: EvmNode, wanted: str, now: Instant) -> int | None:
     newest = node.height(now)
     recent = range(newest, max(-1, newest - RETAINED_BLOCKS), -1)
-    return next((height for height in recent if node.chain.hash_of(height) == wanted), None)
+    return next((height for height in recent if node.hash_of(height, now) == wanted), None)
 
 
 def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
@@ -209,17 +213,44 @@ def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
             _height_of(node, str(wanted.get(end, "latest")), now) for end in ("fromBlock", "toBlock")
         )
     heights = range(max(first, node.chain.first), min(last, node.height(now)) + 1)
-    logs = (log for height in heights for log in logs_of(height, node.chain.hash_of(height)))
-    return [log for log in logs if criteria.matches(log)]
+    logs = (log for height in heights for log in logs_of(height, node.hash_of(height, now)))
+    return [] if node.has_fault(FaultName.NO_LOGS) else [log for log in logs if criteria.matches(log)]
 
 
-def _block(node: EvmNode, height: int, now: Instant) -> Result:
+def _transaction(log: Mapping[str, Any]) -> dict[str, Any]:
+    """The transaction that emitted `log`."""
+    position = {name: log[name] for name in ("blockHash", "blockNumber", "transactionIndex")}
+    return position | {
+        "hash": log["transactionHash"], "from": token(0), "to": log["address"], "input": "0x", "value": "0x0", "type": "0x0",
+        "nonce": hex(int(log["transactionHash"], 16)), "gas": hex(_TRANSFER_GAS), "gasPrice": "0x7",
+        "v": "0x1b", "r": "0x1", "s": "0x1",
+    }  # fmt: skip
+
+
+def _receipt(node: EvmNode, params: list[Any], now: Instant) -> Result:
+    """eth_getTransactionReceipt. A transaction's hash is the number of its log."""
+    height, index = divmod(optional_quantity(params[0] if params else None) or 0, LOGS_PER_BLOCK)
+    if not node.chain.first <= height <= node.height(now) or node.has_fault(FaultName.NO_LOGS):
+        return None
+    log = logs_of(height, node.hash_of(height, now))[index]
+    shared = ("blockHash", "blockNumber", "transactionIndex", "from", "to", "type")
+    return {name: _transaction(log)[name] for name in shared} | {
+        "transactionHash": log["transactionHash"], "status": "0x1", "logs": [log], "logsBloom": BLOOM, "contractAddress": None,
+        "gasUsed": hex(_TRANSFER_GAS), "cumulativeGasUsed": hex((index + 1) * _TRANSFER_GAS), "effectiveGasPrice": "0x7",
+    }  # fmt: skip
+
+
+def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> Result:
     if height > node.height(now):
         return None
+    numbers = range(height * LOGS_PER_BLOCK, (height + 1) * LOGS_PER_BLOCK)
+    transactions: list[Any] = [f"0x{number:064x}" for number in numbers]
+    if full:
+        transactions = [_transaction(log) for log in logs_of(height, node.hash_of(height, now))]
     return {
         "number": hex(height),
-        "hash": node.chain.hash_of(height),
-        "parentHash": node.chain.hash_of(height - 1) if height else "0x" + "0" * 64,
+        "hash": node.hash_of(height, now),
+        "parentHash": node.hash_of(height - 1, now) if height else "0x" + "0" * 64,
         "nonce": "0x0000000000000000",
         "sha3Uncles": _NO_UNCLES,
         "logsBloom": BLOOM,
@@ -236,7 +267,7 @@ def _block(node: EvmNode, height: int, now: Instant) -> Result:
         "timestamp": hex(node.time_of(height, now)),
         "baseFeePerGas": "0x7",
         "mixHash": "0x" + "0" * 64,
-        "transactions": [],
+        "transactions": transactions if height >= node.chain.first else [],
         "uncles": [],
     }
 
@@ -246,12 +277,12 @@ METHODS: Final[Mapping[str, Callable[[EvmNode, list[Any], Instant], Result]]] = 
     "eth_call": lambda node, params, now: "0x",  # there are no contracts
     "eth_chainId": lambda node, params, now: hex(node.chain_id),
     "eth_gasPrice": lambda node, params, now: "0x3b9aca00",
-    "eth_getBalance": lambda node, params, now: "0x0",
+    "eth_getBalance": lambda node, params, now: "0x1" if node.has_fault(FaultName.WRONG_STATE) else "0x0",
     "eth_getBlockByHash": _block_by_hash,
     "eth_getBlockByNumber": _block_by_number,
     "eth_getLogs": _logs,
     "eth_getTransactionCount": lambda node, params, now: "0x0",
-    "eth_getTransactionReceipt": lambda node, params, now: None,
+    "eth_getTransactionReceipt": _receipt,
     "eth_maxPriorityFeePerGas": lambda node, params, now: "0x0",
     "eth_syncing": _syncing,
     "net_listening": lambda node, params, now: True,

@@ -63,7 +63,7 @@ def _large_block(normal: ResponseFields, height: int) -> ResponseFields:
     block = normal.get("result")
     if not isinstance(block, dict):
         return normal
-    return {"result": block | {"transactions": [f"0x{height:032x}{index:032x}" for index in range(20_000)]}}
+    return {"result": block | {"transactions": block["transactions"] * 2_000}}
 
 
 def _refusing(status: int, document: Any) -> Callable[[Sequence[ResponseFields]], Reply]:

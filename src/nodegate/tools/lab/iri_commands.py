@@ -34,7 +34,7 @@ def _get_node_info(node: IriNode, params: Params, now: Instant) -> Document:
         "jreTotalMemory": 4 * _GIB,
         "latestMilestone": node.tangle.hash_of(latest),
         "latestMilestoneIndex": latest,
-        "latestSolidSubtangleMilestone": node.tangle.hash_of(solid),
+        "latestSolidSubtangleMilestone": node.hash_of(solid, now),
         "latestSolidSubtangleMilestoneIndex": solid,
         "milestoneStartIndex": node.snapshot(now),
         "neighbors": len(node.neighbors),

@@ -145,9 +145,9 @@ def _checkpoint(node: RebasedNode, number: int, now: Instant) -> Document:
     return {
         "epoch": str(number // CHECKPOINTS_PER_EPOCH),
         "sequenceNumber": str(number),
-        "digest": _digest(node, number),
+        "digest": _digest(node, number, now),
         "networkTotalTransactions": str(ledger.total(number)),
-        **({"previousDigest": _digest(node, number - 1)} if number else {}),
+        **({"previousDigest": _digest(node, number - 1, now)} if number else {}),
         "epochRollingGasCostSummary": documents.gas(),
         "timestampMs": str(node.time_of(number, now) * 1000),
         "transactions": [own, *ledger.included(number)],
@@ -156,8 +156,8 @@ def _checkpoint(node: RebasedNode, number: int, now: Instant) -> Document:
     }
 
 
-def _digest(node: RebasedNode, number: int) -> str:
-    return base58(bytes.fromhex(node.chain.hash_of(number)[2:]))
+def _digest(node: RebasedNode, number: int, now: Instant) -> str:
+    return base58(bytes.fromhex(node.hash_of(number, now)[2:]))
 
 
 def _available(node: RebasedNode, number: int, now: Instant) -> int:
@@ -172,7 +172,7 @@ def _get_checkpoint(node: RebasedNode, params: Params, now: Instant) -> Any:
     if _NUMBER.fullmatch(wanted) is not None:
         return _checkpoint(node, _available(node, int(wanted), now), now)
     recent = range(newest, max(node.lowest(now), newest - 1_000), -1)
-    found = next((number for number in recent if _digest(node, number) == wanted), None)
+    found = next((number for number in recent if _digest(node, number, now) == wanted), None)
     if found is None:
         raise rpc_rejection(_INVALID, f"Verified checkpoint not found for digest {wanted[:64]}")
     return _checkpoint(node, found, now)

@@ -97,7 +97,13 @@ def _checkpoint(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     wanted = _integer(fields(message).get(2, node.height(now)))
     if not node.lowest(now) <= wanted <= node.height(now):
         return Status(NOT_FOUND, f"checkpoint {wanted} not found")
-    yield _checkpoint_messages(wanted)
+    # Only a read mask asks for the summary, with the digest.
+    summary = (
+        field(2, field(1, field(1, bytes.fromhex(node.hash_of(wanted, now)[2:]))))
+        if 4 in fields(message)
+        else b""
+    )
+    yield _checkpoint_messages(wanted, summary)
     return OK
 
 
@@ -131,8 +137,8 @@ def _submessage(message: int | bytes, field_number: int) -> bytes:
     return found
 
 
-def _checkpoint_messages(checkpoint: int) -> tuple[bytes, bytes]:
-    return field(1, number(1, checkpoint)), field(5, number(1, checkpoint))
+def _checkpoint_messages(checkpoint: int, summary: bytes = b"") -> tuple[bytes, bytes]:
+    return field(1, number(1, checkpoint) + summary), field(5, number(1, checkpoint))
 
 
 def _stream(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:

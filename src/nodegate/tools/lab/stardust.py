@@ -213,7 +213,7 @@ def _milestone_info(node: StardustNode, index: int, now: Instant) -> dict[str, A
     return {
         "index": index,
         "timestamp": node.time_of(index, now),
-        "milestoneId": node.chain.hash_of(index),
+        "milestoneId": node.hash_of(index, now),
     }
 
 
@@ -308,7 +308,6 @@ def _milestone(node: StardustNode, request: Request, match: re.Match[str], now: 
     index = int(match["index"])
     if not node.pruning_index(now) < index <= node.height(now):
         return error(404, f"milestone index not found: {index}")
-    chain = node.chain
     empty_root = "0x" + "0e5751c026e543b2e8ab2eb06099daa1d1e5df47778f7787faab45cdf12fe3a8"  # of an empty tree
     return Reply(
         document={
@@ -316,8 +315,8 @@ def _milestone(node: StardustNode, request: Request, match: re.Match[str], now: 
             "index": index,
             "timestamp": node.time_of(index, now),
             "protocolVersion": 2,
-            "previousMilestoneId": chain.hash_of(index - 1),
-            "parents": [chain.hash_of(index - 1)],
+            "previousMilestoneId": node.hash_of(index - 1, now),
+            "parents": [node.hash_of(index - 1, now)],
             "inclusionMerkleRoot": empty_root,
             "appliedMerkleRoot": empty_root,
             "signatures": [{"type": 0, "publicKey": "0x" + "00" * 32, "signature": "0x" + "00" * 64}],

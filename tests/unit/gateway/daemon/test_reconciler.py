@@ -117,6 +117,9 @@ class Data:
     async def update(self, inventory: Inventory, running: Running, now: Instant) -> ProviderState:
         return ProviderState()
 
+    def count_calls(self, node_id: str, calls: int) -> None:
+        pass
+
     def observed(self, observation: Observation) -> None:
         pass
 

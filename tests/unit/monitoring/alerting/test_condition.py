@@ -115,6 +115,10 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
     "node-quota": (replace(UP, inventory=replace(UP.inventory, nodes=(PAID,)), usage=SPENT), AlertFacts()),
     "pool-empty": (fleet(asked("a", Status.DOWN), out=("a",)), AlertFacts()),
     "pool-still": (replace(UP, judgement=replace(UP.judgement, pools={"main": STANDING})), AlertFacts()),
+    "pool-split": (
+        fleet(asked("a", Status.DEGRADED, rules=("fork",), reasons=("on a fork",)), asked("b")),
+        AlertFacts(),
+    ),
     "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), AlertFacts()),
     "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), AlertFacts()),
     "registry-lost": (replace(UP, registry_error="locked"), AlertFacts()),

@@ -1,0 +1,148 @@
+"""Hysteresis for failed checks: a difference counts only once it has outlasted an ordinary reorg or a slow index."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+
+from nodegate.common.model import Check, Instant, Mismatch, Seconds
+from nodegate.core.health.consensus.votes import Result
+
+RECHECK_DELAY = Seconds(3.0)
+"""Seconds until a failed check is repeated, and the least that it must last: blocks take time to reach all nodes."""
+
+FORK_DEPTH = 3
+"""A node is out by the time its fork has this many blocks. Shallower forks are ordinary reorgs."""
+
+DEFAULT_FORK_GRACE = Seconds(6.0)
+"""Seconds that a shallower fork may last while the block time is unknown."""
+
+MIN_EJECTION = Seconds(5.0)
+MAX_EJECTION = Seconds(600.0)
+"""A node returns once it passes the check and has not failed it for a time, which doubles with each relapse. After the
+longest time without a failure its record is forgotten."""
+
+MAX_UNCONFIRMED_AGE = Seconds(30.0)
+"""Seconds after which a failure that could not be checked again is dropped."""
+
+Key = tuple[str, Check]
+"""(node id, check)"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dispute:
+    """A check that a node has failed at `height` without interruption from `since` to `failed_at`."""
+
+    mismatch: Mismatch
+    height: int
+    since: Instant
+    failed_at: Instant
+    confirmed: bool = False
+
+    @property
+    def ejects(self) -> bool:
+        return self.confirmed and self.mismatch.decided
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    """The chain in one round: its `head` and `finalized` heights, the `block_time`, and each node's lag in blocks."""
+
+    head: int
+    finalized: int | None = None
+    block_time: Seconds | None = None
+    lags: Mapping[str, int] = field(default_factory=dict)
+
+    def confirms(self, node_id: str, dispute: Dispute) -> bool:
+        """True if the dispute has lasted too long to be harmless."""
+        grace: float = RECHECK_DELAY
+        if dispute.mismatch.check is Check.FORK:
+            is_final = self.finalized is not None and dispute.height <= self.finalized
+            if not is_final and self.head - dispute.height < FORK_DEPTH - 1:
+                blocks = (
+                    DEFAULT_FORK_GRACE if self.block_time is None else (FORK_DEPTH - 1) * self.block_time - 2
+                )
+                grace = max(grace, blocks)
+            # A lagging node learns of a reorg later, and a tie may last until a lagging node has the block.
+            lag = (
+                self.lags.get(node_id, 0) if dispute.mismatch.decided else max(self.lags.values(), default=0)
+            )
+            grace += lag * (self.block_time or RECHECK_DELAY)
+        return dispute.failed_at - dispute.since >= grace
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Disputes:
+    """A pool's `open` disputes, and for nodes that have returned the number and time of their `ejections`."""
+
+    open: Mapping[Key, Dispute] = field(default_factory=dict)
+    ejections: Mapping[str, tuple[int, Instant]] = field(default_factory=dict)
+
+    @property
+    def ejected(self) -> frozenset[str]:
+        return frozenset(name for (name, _), dispute in self.open.items() if dispute.ejects)
+
+    @property
+    def pending(self) -> dict[Key, Dispute]:
+        return {key: dispute for key, dispute in self.open.items() if not dispute.confirmed}
+
+    def without(self, node_ids: Collection[str]) -> Disputes:
+        return Disputes(
+            open={key: each for key, each in self.open.items() if key[0] not in node_ids},
+            ejections={name: each for name, each in self.ejections.items() if name not in node_ids},
+        )
+
+    def after(
+        self, results: Iterable[Result], responded: Collection[str], progress: Progress, now: Instant
+    ) -> Disputes:
+        """The disputes after a round in which the nodes `responded` and the checks had these `results`."""
+        by_key: dict[Key, list[Result]] = {}
+        for result in results:
+            by_key.setdefault((result.node_id, result.check), []).append(result)
+        disputes = {}
+        for key in {**self.open, **by_key}:
+            name, old = key[0], self.open.get(key)
+            if (dispute := _continued(old, by_key.get(key, ()), now)) is not None:
+                disputes[key] = replace(
+                    dispute, confirmed=dispute.confirmed or progress.confirms(name, dispute)
+                )
+            elif old is not None and now - old.failed_at < self._hold(
+                name, old, key in by_key, name in responded
+            ):
+                disputes[key] = old
+        ejections = {name: each for name, each in self.ejections.items() if now - each[1] < MAX_EJECTION}
+        for name in self.ejected - Disputes(open=disputes).ejected:
+            ejections[name] = self.ejections.get(name, (0, now))[0] + 1, now
+        return Disputes(open=disputes, ejections=ejections)
+
+    def _hold(self, name: str, dispute: Dispute, passed: bool, responded: bool) -> float:
+        """Seconds after its last failure for which a dispute stays open."""
+        if not dispute.ejects:
+            return (
+                0.0 if passed else MAX_UNCONFIRMED_AGE if responded or not dispute.confirmed else MAX_EJECTION
+            )
+        if passed:
+            relapses = self.ejections.get(name, (0, 0.0))[0]
+            return min(MAX_EJECTION, MIN_EJECTION * 2.0 ** min(relapses, 10))
+        return MAX_EJECTION if responded else float("inf")
+
+
+def _continued(old: Dispute | None, results: Collection[Result], now: Instant) -> Dispute | None:
+    """The dispute after one round's results for a node and check; None if none of them failed."""
+    failures = {each.height: each.mismatch for each in results if each.mismatch is not None}
+    if not failures:
+        return None
+    decided = {height: each for height, each in failures.items() if each.decided}
+    candidates = decided or failures
+    height = old.height if old is not None and old.height in candidates else min(candidates)
+    fresh = Dispute(mismatch=candidates[height], height=height, since=now, failed_at=now)
+    if old is None:
+        return fresh
+    if old.ejects:  # keeps its reason, which an alert has quoted
+        return replace(old, failed_at=now)
+    if old.confirmed:
+        return replace(fresh, since=old.since, confirmed=True)
+    # A fork may be seen at another height each time, unless the node has left it there.
+    left = any(each.height == old.height and each.mismatch is None for each in results)
+    is_same = height == old.height or (fresh.mismatch.check is Check.FORK and not left)
+    return replace(fresh, since=old.since) if is_same else fresh

@@ -1,0 +1,71 @@
+"""A pool's finalized history: the latest finalized block, and an identity that changes when that block is replaced."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from nodegate.common.model import BlockRef
+
+ORIGIN_HEIGHTS = (0, 1)
+"""The blocks that distinguish chains with one chain id. Development chains often share their genesis block."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class History:
+    """The `identity` belongs to the chain that has the `origin` hashes and the `finalized` block. `is_current` is False
+    until the nodes have confirmed that, as after a restart."""
+
+    identity: str | None = None
+    origin: tuple[BlockRef, ...] = ()
+    finalized: BlockRef | None = None
+    safe: BlockRef | None = None
+    is_current: bool = False
+    is_doubted: bool = True
+
+    @property
+    def heights(self) -> tuple[int, ...]:
+        """The heights that the next round must query."""
+        return (
+            *(ORIGIN_HEIGHTS if self.is_doubted else ()),
+            *([self.finalized.height] if self.finalized else ()),
+        )
+
+    def checked(self, chain: str, agreed: Mapping[int, str], head: BlockRef) -> History:
+        """The history after a round that queried `heights`, and in which the nodes of `chain` `agreed` on these hashes."""
+        origin = tuple(BlockRef(height, agreed[height]) for height in ORIGIN_HEIGHTS if height in agreed)
+        if self.identity is None:
+            return self if head.height < max(ORIGIN_HEIGHTS) else _new(origin, chain)
+        if any(agreed.get(block.height, block.hash) != block.hash for block in self.origin):
+            return self._suspended() if head.height < max(ORIGIN_HEIGHTS) else _new(origin, self.identity)
+        final = self.finalized
+        if final is None or agreed.get(final.height) == final.hash:
+            return replace(self, is_current=True, is_doubted=False)
+        if head.height < final.height:  # the nodes lag, or were reset to an earlier block
+            return self._suspended()
+        if not self.is_doubted:  # look at the first blocks before deciding
+            return replace(self, is_doubted=True, is_current=self.is_current and final.height not in agreed)
+        if final.height in agreed:
+            return _new(origin, self.identity, head.hash)
+        return replace(self, is_current=True, is_doubted=False)  # the nodes have pruned it
+
+    def _suspended(self) -> History:
+        return replace(self, is_current=False, is_doubted=True)
+
+    def advanced(self, safe: BlockRef | None, finalized: BlockRef | None) -> History:
+        """The history with the pool's latest tagged blocks, which never go back."""
+        if not self.is_current or self.is_doubted:
+            return self
+        return replace(self, safe=_later(self.safe, safe), finalized=_later(self.finalized, finalized))
+
+
+def _later(old: BlockRef | None, new: BlockRef | None) -> BlockRef | None:
+    return new if old is None or (new is not None and new.height >= old.height) else old
+
+
+def _new(origin: tuple[BlockRef, ...], *parts: str) -> History:
+    """A history whose identity is the same on all gateways that have seen the same."""
+    text = "\0".join((*parts, *(block.hash for block in origin)))
+    identity = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+    return History(identity=identity, origin=origin, is_current=True, is_doubted=False)

@@ -1,0 +1,256 @@
+"""One pool's consensus from round to round: plans a round, and applies its responses."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from math import inf
+
+from nodegate.common.model import (
+    NO_BLOCK,
+    BlockRef,
+    BlockReport,
+    BlockSample,
+    Check,
+    Consensus,
+    Evidence,
+    Instant,
+    Intent,
+    Mismatch,
+    Node,
+    PoolView,
+    Reading,
+    Seconds,
+    SpotCheck,
+)
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health.consensus import votes
+from nodegate.core.health.consensus.disputes import RECHECK_DELAY, Disputes, Progress
+from nodegate.core.health.consensus.history import History
+from nodegate.core.health.consensus.schedule import (
+    MIN_ROUND_INTERVAL,
+    ROUND_INTERVAL,
+    Candidate,
+    Schedule,
+    conflicting_heads,
+    metered_interval,
+)
+
+MAX_DISPUTED_HEIGHTS = 3
+"""Heights that a round queries again because nodes differed there."""
+
+MAX_SPOT_INTERVAL = Seconds(12.0)
+"""Slow chains get one spot check per block, but at least one in this many seconds."""
+
+MAX_SAMPLE_DEPTH = 1000
+"""While blocks have no logs or transactions, the last one that had any is checked, until it is this far below the head."""
+
+
+def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidate]:
+    """The nodes that can be compared. `facts` has the health from probes alone, so ejected nodes are among them."""
+    found = []
+    for node in nodes:
+        health, observation = facts.judgement.verdicts[node.id], facts.observations.get(node.id)
+        if node.intent is Intent.REMOVE or not health.status.is_healthy or facts.ages.get(node.id) == inf:
+            continue
+        reading = None if observation is None else observation.outcome
+        if isinstance(reading, Reading) and reading.height is not None:
+            found.append(Candidate(node, reading, reading.height))
+    return found
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Round:
+    """A planned round. `head` is the height that a majority of its nodes has, `low` the one that all have. `depth` is
+    the height that counts as finalized if no node has that tag."""
+
+    at: Instant
+    view: PoolView
+    unit: str
+    members: tuple[Candidate, ...]
+    heights: tuple[int, ...]
+    head: int
+    low: int
+    depth: int
+    conflicts: frozenset[tuple[int, str]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PoolState:
+    """All that is remembered between rounds. `passed` are the nodes that have been on the majority's chain, and
+    `conflicts` the (height, hash) pairs from probes that the last round has looked into."""
+
+    disputes: Disputes = field(default_factory=Disputes)
+    history: History = field(default_factory=History)
+    schedule: Schedule = field(default_factory=Schedule)
+    head: BlockRef | None = None
+    passed: frozenset[str] = frozenset()
+    has_finality: bool = False
+    conflicts: frozenset[tuple[int, str]] = frozenset()
+    spot: SpotCheck | None = None
+    round_at: float = -inf
+    spot_at: float = -inf
+
+    def consensus(self, candidates: Sequence[Candidate]) -> Consensus:
+        """The result for the rest of the gateway. Rarely checked providers are trusted until they fail a check."""
+        mismatches: dict[str, tuple[Mismatch, ...]] = {}
+        for (name, _), dispute in sorted(self.disputes.open.items()):
+            if dispute.confirmed:
+                mismatches[name] = (*mismatches.get(name, ()), dispute.mismatch)
+        trusted = {
+            each.node.id for each in candidates if each.node.id in self.passed or metered_interval(each.node)
+        }
+        history = self.history if self.history.is_current else History()
+        return Consensus(
+            head=self.head, safe=history.safe, finalized=history.finalized, identity=history.identity,
+            verified=frozenset(trusted - {name for name, _ in self.disputes.open}), mismatches=mismatches,
+        )  # fmt: skip
+
+    def without(self, node_ids: Collection[str]) -> PoolState:
+        """The state without the results of nodes that were removed or have a new address."""
+        return replace(
+            self, disputes=self.disputes.without(node_ids), passed=self.passed.difference(node_ids)
+        )
+
+    def next_round(
+        self, candidates: Sequence[Candidate], view: PoolView, *, unit: str, finality_depth: int, now: Instant
+    ) -> Round | None:
+        """The round to run now; None if none is due."""
+        if now - self.round_at < MIN_ROUND_INTERVAL:
+            return None
+        disputed, pending = {name for name, _ in self.disputes.open}, self.disputes.pending
+        heads = conflicting_heads([each for each in candidates if each.node.id not in disputed])
+        conflicts = frozenset((height, each) for height, hashes in heads.items() for each in hashes.values())
+        has_new_nodes = any(
+            each.node.id not in self.schedule.checked_at and not metered_interval(each.node)
+            for each in candidates
+        )
+        is_urgent = not conflicts <= self.conflicts or (has_new_nodes and self.head is None)
+        if pending:  # all rechecks keep their distance, since a round without a tie-breaker decides nothing
+            is_due = now - self.round_at >= RECHECK_DELAY
+        else:
+            is_due = is_urgent or now - self.round_at >= ROUND_INTERVAL
+        suspects = {name for name, _ in pending} | {
+            name for hashes in heads.values() for name in _minority(hashes)
+        }
+        if not is_due or not (members := self.schedule.choose(candidates, suspects, now)):
+            return None
+        ordered = sorted(each.height for each in members)
+        head, low = ordered[(len(ordered) - 1) // 2], ordered[0]
+        depth = max(0, low - finality_depth)
+        forks = [
+            each for (_, check), each in self.disputes.open.items() if check is Check.FORK and not each.ejects
+        ]
+        again = list(dict.fromkeys((*(each.height for each in forks), *sorted(heads))))[:MAX_DISPUTED_HEIGHTS]
+        heights = {head, low, *again, *self.history.heights, *self._spot_heights(low)}
+        return Round(
+            at=now, view=view, unit=unit, members=tuple(members), head=head, low=low, depth=depth, conflicts=conflicts,
+            heights=tuple(sorted(heights if self.has_finality else heights | {depth})),
+        )  # fmt: skip
+
+    def _spot_heights(self, low: int) -> set[int]:
+        """The heights of earlier samples that may be checked again, to see that no reorg has removed them."""
+        if self.spot is None or low - self.spot.activity.block.height > MAX_SAMPLE_DEPTH:
+            return set()
+        if self._rechecks_data:
+            return {self.spot.activity.block.height, self.spot.state.block.height}
+        return {self.spot.activity.block.height} if any(_activity(self.spot.activity)) else set()
+
+    @property
+    def _rechecks_data(self) -> bool:
+        return any(check not in {Check.FORK, Check.FINALITY} for _, check in self.disputes.pending)
+
+    def _electorate(self, planned: Round) -> votes.Electorate:
+        return votes.Electorate([each.node.id for each in planned.members], self.disputes.ejected)
+
+    def spot_check(
+        self, planned: Round, reports: Mapping[str, BlockReport]
+    ) -> tuple[SpotCheck, list[Candidate]] | None:
+        """The spot check that follows a round's block `reports`, and the nodes that have its blocks; None if none is
+        due. A failed check is repeated with the same blocks, so that a node's index has time to catch up."""
+        interval = min(planned.view.step or 0.0, MAX_SPOT_INTERVAL)
+        if not self._rechecks_data and planned.at - self.spot_at < interval:
+            return None
+        agreed = votes.agreed_hashes(reports, self._electorate(planned))
+        samples = (report.samples.get(planned.low) for report in reports.values())
+        latest = next((each for each in samples if each and agreed.get(planned.low) == each.block.hash), None)
+        old = self.spot
+        if old is not None and self._rechecks_data and _has_blocks(agreed, old):
+            spot = old
+        elif latest is None:
+            return None
+        else:
+            spot = SpotCheck(activity=latest if old is None else old.activity, state=latest)
+            if _activity(latest) >= _activity(spot.activity) or not _has_blocks(agreed, spot):
+                spot = SpotCheck(activity=latest, state=latest)
+        members = [each for each in planned.members if each.node.id in reports]
+        return spot, [each for each in members if _has_blocks(reports[each.node.id].hashes, spot)]
+
+    def after(
+        self,
+        planned: Round,
+        nodes: Sequence[Node],
+        reports: Mapping[str, BlockReport],
+        spot: SpotCheck | None = None,
+        responses: Mapping[str, Mapping[Check, Evidence]] | None = None,
+    ) -> PoolState:
+        """The state after a round in the pool with these `nodes`, given the block `reports` and spot check `responses`."""
+        agreed = votes.agreed_hashes(reports, self._electorate(planned))
+        results = list(votes.compare_blocks(reports, agreed, planned.unit))
+        forked = {each.node_id for each in results if each.mismatch is not None}
+        sound = {name: report for name, report in reports.items() if name not in forked}
+        passed = self.passed | {each.node_id for each in results}
+        heads = {
+            name: min(planned.head, max(planned.low, *report.hashes)) for name, report in reports.items()
+        }
+        results += votes.compare_finality(sound, heads, planned.unit)
+        if spot is not None:
+            results += votes.compare_data(spot, responses or {}, self.disputes.ejected)
+        finalized = self.history.finalized if self.history.is_current else None
+        progress = Progress(
+            head=planned.head, finalized=None if finalized is None else finalized.height, block_time=planned.view.step,
+            lags={name: planned.head - height for name, height in heads.items()},
+        )  # fmt: skip
+        state = replace(
+            self, disputes=self.disputes.after(results, reports, progress, planned.at), passed=passed,
+            schedule=self.schedule.after(nodes, [each.node.id for each in planned.members], planned.at),
+            conflicts=planned.conflicts, round_at=planned.at,
+            spot=spot or self.spot, spot_at=self.spot_at if spot is None else planned.at,
+        )  # fmt: skip
+        return state._with_blocks(
+            planned, agreed, {name: sound[name] for name in sound.keys() - state.disputes.ejected}
+        )
+
+    def _with_blocks(
+        self, planned: Round, agreed: Mapping[int, str], sound: Mapping[str, BlockReport]
+    ) -> PoolState:
+        """The state with the head and the tagged blocks of the `sound` nodes, which are on the majority's chain."""
+        blocks = {height: BlockRef(height, each) for height, each in agreed.items() if each != NO_BLOCK}
+        if (
+            not sound
+            or (top := max((height for height in blocks if height >= planned.low), default=None)) is None
+        ):
+            return self
+        head = blocks.get(planned.head) or blocks[top]
+        finalized = votes.majority_block(report.finalized for report in sound.values())
+        has_finality = self.has_finality or finalized is not None
+        history = self.history.checked(planned.view.chain or "", agreed, head).advanced(
+            votes.majority_block(report.safe for report in sound.values()),
+            finalized if has_finality else blocks.get(planned.depth),
+        )
+        return replace(self, head=head, history=history, has_finality=has_finality)
+
+
+def _minority(hashes: Mapping[str, str]) -> list[str]:
+    common = Counter(hashes.values()).most_common(1)[0][0]
+    return [name for name, each in hashes.items() if each != common]
+
+
+def _activity(sample: BlockSample) -> tuple[bool, bool]:
+    """Sort key: a block with logs shows most about a node, then one with a transaction."""
+    return bool(sample.bloom_bits), sample.transaction is not None
+
+
+def _has_blocks(hashes: Mapping[int, str], spot: SpotCheck) -> bool:
+    return all(hashes.get(each.block.height) == each.block.hash for each in (spot.activity, spot.state))

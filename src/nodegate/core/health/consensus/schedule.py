@@ -1,0 +1,106 @@
+"""When a pool's nodes are compared, and which of them: bounded for large pools, and by providers' quotas."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from nodegate.common.model import Instant, Node, Reading, Seconds, probe_interval
+from nodegate.core.health.quorum import FULL_QUORUM
+
+ROUND_INTERVAL = Seconds(4.0)
+"""Seconds between rounds. With the recheck, a node that returns wrong data is out within ten seconds."""
+
+MIN_ROUND_INTERVAL = Seconds(1.0)
+"""Seconds between rounds if probes show a new node or conflicting hashes."""
+
+MAX_ROUND_NODES = 100
+"""Larger pools are checked in turns."""
+
+CALLS_PER_ROUND = 10
+"""About as many calls as a round sends to one node. A provider is checked that many times less often than it is probed,
+so that checks take as much of its quota as probes do: 1 %."""
+
+MIN_METERED_INTERVAL = Seconds(60.0)
+"""Seconds between the rounds of a provider that only has a rate limit."""
+
+RESERVED_ROUNDS = 3
+"""Rounds that a provider's budget keeps for disputes, which need a tie-breaker and a recheck."""
+
+MAX_ADVANCE = Seconds(6 * 3600.0)
+"""How far ahead of its budget a provider may be checked. One with a tiny quota must earn its rounds first."""
+
+
+class Candidate(NamedTuple):
+    """A node that passes its probes, with its latest reading and that reading's height."""
+
+    node: Node
+    reading: Reading
+    height: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Schedule:
+    """By node id: when it was last checked, and for metered nodes until when their budget is spent."""
+
+    checked_at: Mapping[str, Instant] = field(default_factory=dict)
+    spent_until: Mapping[str, float] = field(default_factory=dict)
+
+    def choose(
+        self, candidates: Sequence[Candidate], suspects: Collection[str], now: Instant
+    ) -> list[Candidate]:
+        """The nodes of the next round: `suspects` first, then those that have waited longest."""
+        budgets = {each.node.id: self._rounds_left(each.node, now) for each in candidates}
+        chosen = [
+            each for each in candidates if budgets[each.node.id] >= (1 if suspects else RESERVED_ROUNDS + 1)
+        ]
+        if 0 < len(chosen) < FULL_QUORUM:  # a provider that is due needs others to be compared with
+            chosen = [
+                each for each in candidates if each in chosen or budgets[each.node.id] >= RESERVED_ROUNDS
+            ]
+        if len(chosen) <= MAX_ROUND_NODES:
+            return chosen
+        chosen.sort(key=lambda each: self.checked_at.get(each.node.id, -inf))
+        # Suspects must not become the majority of the sample.
+        first = [each for each in chosen if each.node.id in suspects][: MAX_ROUND_NODES // 3]
+        others = sorted(
+            (each for each in chosen if each not in first), key=lambda each: each.node.id in suspects
+        )
+        return [*first, *others[: MAX_ROUND_NODES - len(first)]]
+
+    def _rounds_left(self, node: Node, now: Instant) -> float:
+        """A token bucket, kept as the time at which it will be full again."""
+        if (interval := metered_interval(node)) is None:
+            return inf
+        return RESERVED_ROUNDS + 1 - max(0.0, self._spent_until(node, interval, now) - now) / interval
+
+    def _spent_until(self, node: Node, interval: float, now: Instant) -> float:
+        return self.spent_until.get(node.id, now + max(0.0, (RESERVED_ROUNDS + 1) * interval - MAX_ADVANCE))
+
+    def after(self, nodes: Sequence[Node], checked: Collection[str], now: Instant) -> Schedule:
+        """The schedule of the pool's `nodes` after a round with those that were `checked`."""
+        spent_until = {}
+        for node in nodes:
+            if (interval := metered_interval(node)) is not None:
+                until = self._spent_until(node, interval, now)
+                spent_until[node.id] = max(until, now) + interval if node.id in checked else until
+        checked_at = {node.id: self.checked_at[node.id] for node in nodes if node.id in self.checked_at}
+        return Schedule(checked_at=checked_at | dict.fromkeys(checked, now), spent_until=spent_until)
+
+
+def metered_interval(node: Node) -> Seconds | None:
+    """Average seconds between the rounds of a node whose provider counts calls; None for any other node."""
+    if node.provider is None or not node.provider.counts_calls:
+        return None
+    return Seconds(max(MIN_METERED_INTERVAL, CALLS_PER_ROUND * probe_interval(node.provider, Seconds(0.0))))
+
+
+def conflicting_heads(candidates: Sequence[Candidate]) -> dict[int, dict[str, str]]:
+    """The heights at which the latest probes show different hashes, with each node's hash. This costs no request."""
+    seen: dict[int, dict[str, str]] = {}
+    for node, reading, height in candidates:
+        for depth, block_hash in enumerate(reading.hashes):
+            seen.setdefault(height - depth, {})[node.id] = block_hash
+    return {height: hashes for height, hashes in seen.items() if len(set(hashes.values())) > 1}

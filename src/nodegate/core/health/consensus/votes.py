@@ -1,0 +1,177 @@
+"""Compares the responses of one round, and finds the nodes that differ from the majority."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from nodegate.common.model import (
+    BlockRef,
+    BlockReport,
+    Check,
+    Evidence,
+    Mismatch,
+    Plausibility,
+    SpotCheck,
+)
+from nodegate.core.health.formats import format_heights, format_number
+
+FINALITY_FACTOR = 2
+FINALITY_SLACK_BLOCKS = 32
+"""A node's finalized block may be twice or half as far below the head as the pool's, plus this slack. Finality advances
+in jumps, which the nodes of a rollup see minutes apart."""
+
+
+class Result(NamedTuple):
+    """One check of one node at one height; `mismatch` is None if it passed."""
+
+    node_id: str
+    check: Check
+    height: int
+    mismatch: Mismatch | None = None
+
+
+class Electorate(NamedTuple):
+    """The nodes that were queried in a round, and those of them that are already `ejected`."""
+
+    nodes: Collection[str]
+    ejected: Collection[str] = ()
+
+    def elect(self, values: Mapping[str, str]) -> str | None:
+        """The value that is unopposed, or that more than half of the nodes returned; None without one. Ejected nodes
+        vote, so that a wrong majority can be corrected, but they cannot cause a tie."""
+        trusted = [name for name in self.nodes if name not in self.ejected]
+        for voters in (self.nodes, trusted):
+            counts = Counter(values[name] for name in voters if name in values)
+            for value, count in counts.most_common(1):
+                unopposed = len(counts) == 1 and any(name in values for name in trusted)
+                if unopposed or 2 * count > max(2, len(voters)):
+                    return value
+        return None
+
+
+def agreed_hashes(reports: Mapping[str, BlockReport], electorate: Electorate) -> dict[int, str]:
+    """The majority's hash by height, where there is one."""
+    elected = ((height, electorate.elect(hashes)) for height, hashes in _by_height(reports).items())
+    return {height: found for height, found in elected if found is not None}
+
+
+def _by_height(reports: Mapping[str, BlockReport]) -> dict[int, dict[str, str]]:
+    found: dict[int, dict[str, str]] = {}
+    for name, report in reports.items():
+        for height, block_hash in report.hashes.items():
+            found.setdefault(height, {})[name] = block_hash
+    return dict(sorted(found.items()))
+
+
+def compare_blocks(
+    reports: Mapping[str, BlockReport], agreed: Mapping[int, str], unit: str
+) -> Iterator[Result]:
+    """A result for each node at each height that at least two nodes have, lowest first."""
+    for height, hashes in _by_height(reports).items():
+        if len(hashes) < min(2, len(reports)):
+            continue
+        shown, block = (
+            {name: short_hash(each) for name, each in hashes.items()},
+            f"{unit} {format_number(height)}",
+        )
+        for name, own in hashes.items():
+            mismatch = None
+            if own != agreed.get(height):
+                decided = height in agreed
+                if (contrast := _contrast(name, hashes, shown, agreed.get(height))) is None:
+                    continue
+                cause = "on a minority fork" if decided else "on a fork, and no majority decides"
+                mismatch = Mismatch(check=Check.FORK, text=f"{cause}: {block} is {contrast}", decided=decided)
+            yield Result(name, Check.FORK, height, mismatch)
+
+
+def _contrast(
+    name: str, values: Mapping[str, str], shown: Mapping[str, str], winner: str | None
+) -> str | None:
+    """`A, but B on 2 of 3 nodes`: a node's value against the `winner`, or against its strongest rival. None without one."""
+    rivals = Counter(value for value in values.values() if value != values[name])
+    if not rivals:
+        return None
+    rival = rivals.most_common(1)[0][0] if winner is None else winner
+    holders = [other for other, value in values.items() if value == rival]
+    where = holders[0] if len(holders) == 1 else f"{len(holders)} of {len(values)} nodes"
+    return f"{shown[name]}, but {shown[holders[0]]} on {where}"
+
+
+def short_hash(text: str) -> str:
+    """Enough of a hash to find it in an explorer. Both ends are kept, since some chains begin it with the height."""
+    return text if len(text) <= 20 else f"{text[:10]}…{text[-8:]}"
+
+
+def majority_block(blocks: Iterable[BlockRef | None]) -> BlockRef | None:
+    """The highest of the nodes' tagged blocks that more than half of them have reached; None if no node has the tag."""
+    ordered = sorted((block for block in blocks if block is not None), key=lambda block: block.height)
+    return ordered[(len(ordered) - 1) // 2] if ordered else None
+
+
+def compare_finality(
+    reports: Mapping[str, BlockReport], heads: Mapping[str, int], unit: str
+) -> Iterator[Result]:
+    """A result for each node with a finalized block. It fails if that block is much further below the node's head than
+    on the other nodes, or much closer."""
+    heights = {
+        name: report.finalized.height for name, report in reports.items() if report.finalized is not None
+    }
+    depths = {name: max(0, heads[name] - height) for name, height in heights.items()}
+    ordered = sorted(depths, key=lambda name: depths[name])
+    for name, own in heights.items():
+        # Of two nodes either may be wrong, so each is compared with the other.
+        decided = len(ordered) > 2
+        other = ordered[len(ordered) // 2] if decided else ordered[-1 if name == ordered[0] else 0]
+        pool, (near, far) = heights[other], sorted((depths[name], depths[other]))
+        mismatch = None
+        if far > FINALITY_FACTOR * near + FINALITY_SLACK_BLOCKS:
+            cause = "wrong finality" if decided else "finality differs, and no majority decides"
+            distance = f"{format_heights(abs(own - pool), unit)} {'behind' if own < pool else 'ahead of'}"
+            text = f"{cause}: its finalized {unit} {format_number(own)} is {distance} the {'pool' if decided else 'other node'}'s"
+            mismatch = Mismatch(check=Check.FINALITY, text=text, decided=decided)
+        yield Result(name, Check.FINALITY, 0, mismatch)
+
+
+def compare_data(
+    spot: SpotCheck, responses: Mapping[str, Mapping[Check, Evidence]], ejected: Collection[str]
+) -> Iterator[Result]:
+    """A result for each response of a spot check. The most plausible responses win, and among them the majority."""
+    for check in Check:
+        evidence = {name: each[check] for name, each in responses.items() if check in each}
+        if not evidence:
+            continue
+        if large := [
+            each for each in evidence.values() if each.digest is None
+        ]:  # only missing data can be told apart
+            evidence = {name: large[0] if each.digest else each for name, each in evidence.items()}
+        height, best = spot.block_for(check).height, max(each.plausibility for each in evidence.values())
+        values = {name: str(each.digest) for name, each in evidence.items()}
+        shown = {name: each.summary for name, each in evidence.items()}
+        finalists = [name for name, each in evidence.items() if each.plausibility is best]
+        winner = values[finalists[0]] if len(finalists) == 1 else Electorate(finalists, ejected).elect(values)
+        subject = _subject(check, spot)
+        for name, own in evidence.items():
+            text, decided = "", winner is not None or name not in finalists
+            if best is Plausibility.MISSING:
+                text, decided = (
+                    f"missing {check}: {subject} {own.summary}, which contradicts the block",
+                    False,
+                )
+            elif values[name] != winner and (contrast := _contrast(name, values, shown, winner)):
+                cause = "missing" if own.plausibility < best else "wrong" if decided else "disputed"
+                text = f"{cause} {check}: {subject} {contrast}"
+            yield Result(
+                name, check, height, Mismatch(check=check, text=text, decided=decided) if text else None
+            )
+
+
+def _subject(check: Check, spot: SpotCheck) -> str:
+    block = f"block {format_number(spot.block_for(check).height)}"
+    if check is Check.RECEIPT:
+        return f"transaction {short_hash(spot.activity.transaction or '')} in {block} has"
+    if check is Check.STATE:
+        return f"the balance of {short_hash(spot.state.account)} at {block} is"
+    return f"{block} has"

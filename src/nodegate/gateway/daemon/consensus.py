@@ -1,0 +1,277 @@
+"""Runs the rounds that compare each pool's nodes, and keeps their results across restarts."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Literal, TypeVar
+
+from pydantic import BaseModel, ValidationError
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import BlockRef, Check, Evidence, Mismatch, Node, PoolView, by_pool
+from nodegate.common.systemfile.private import read_private, set_aside, write_private
+from nodegate.context import GatewayContext
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health.consensus.disputes import Dispute, Disputes
+from nodegate.core.health.consensus.history import History
+from nodegate.core.health.consensus.pool import PoolState, Round, candidates_of
+from nodegate.core.health.consensus.schedule import Candidate
+from nodegate.gateway.daemon.chains import MAX_FORMER_POOLS
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks import BLOCK_CHECKS, evm
+from nodegate.nodes.probe.exchange import Deadline, Exchanger
+from nodegate.nodes.probe.once import converse
+from nodegate.nodes.probe.target import Subject
+
+log = logging.getLogger("nodegate.daemon")
+
+TICK_INTERVAL = 0.25
+"""Seconds between looks for a round that is due."""
+
+MAX_CONCURRENT_NODES = 64
+"""Nodes that are being checked at once, in all pools."""
+
+Result = TypeVar("Result")
+
+
+class _Ejection(BaseModel):
+    node: str
+    url_digest: str
+    mismatch: Mismatch
+
+
+class _PoolRecord(BaseModel):
+    chain: str | None
+    identity: str | None
+    origin: tuple[BlockRef, ...]
+    finalized: BlockRef | None
+    ejections: tuple[_Ejection, ...]
+
+
+class _Document(BaseModel):
+    version: Literal[1]
+    pools: dict[str, _PoolRecord]
+
+
+@dataclass(slots=True, kw_only=True)
+class _Pool:
+    """A pool as of the last reconciliation, and its state."""
+
+    state: PoolState
+    view: PoolView
+    unit: str = ""
+    nodes: Sequence[Node] = ()
+    candidates: Sequence[Candidate] = ()
+    is_probed: bool = False
+
+
+class ConsensusChecker:
+    """Compares the nodes of each pool. The reconciler passes its facts through `apply`; `run` sends the requests.
+
+    `subject` returns a node's probe target. `count_calls` gets the calls sent to a node, for its quota, and `wake`
+    requests a reconciliation. `faults` explains why the file cannot be written; the results stay active in memory."""
+
+    def __init__(
+        self,
+        context: GatewayContext,
+        *,
+        subject: Callable[[str], Subject | None],
+        count_calls: Callable[[str, int], None],
+        wake: Callable[[], None],
+    ) -> None:
+        self._settings, self._clock, self._file = (
+            context.settings,
+            context.clock,
+            context.directory / "consensus.json",
+        )
+        self._subject, self._count_calls, self._wake = subject, count_calls, wake
+        self._pools: dict[str, _Pool] = {}
+        self._saved: dict[str, _PoolRecord] = {}
+        self._addresses: dict[str, str | None] = {}
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_NODES)
+        self.faults: tuple[str, ...] = ()
+
+    def load(self) -> None:
+        """Read the file; blocks. An unreadable file is set aside."""
+        try:
+            if (text := read_private(self._file)) is not None:
+                self._saved = _Document.model_validate_json(text).pools
+        except (Unavailable, ValidationError):
+            log.error(
+                "%s is unreadable, damaged or of a later version; all nodes are compared again", self._file
+            )
+            with suppress(OSError):
+                set_aside(self._file)
+
+    def inherit(self, previous: ConsensusChecker, unchanged: Collection[str]) -> None:
+        """After a reload: keep the pools' states, with the results of the `unchanged` nodes."""
+        self._pools = {name: replace(pool) for name, pool in previous._pools.items()}
+        self.forget(
+            [node.id for pool in self._pools.values() for node in pool.nodes if node.id not in unchanged]
+        )
+
+    def forget(self, node_ids: Collection[str]) -> None:
+        """Drop the results of nodes that were removed or have a new address."""
+        for pool in self._pools.values():
+            pool.state = pool.state.without(node_ids)
+
+    def apply(self, facts: ReconcileFacts) -> ReconcileFacts:
+        """Add each pool's consensus to `facts`, whose health must be that from probes alone."""
+        views, pools = dict(facts.judgement.pools), {}
+        for name, nodes in by_pool(
+            node for node in facts.inventory.nodes if node.kind in BLOCK_CHECKS
+        ).items():
+            if name not in facts.criteria or self._settings.pool(name).checks == "none":
+                continue
+            view, pool = views[name], self._pools.get(name)
+            if pool is None or (pool.view.chain is not None and pool.view.chain != view.chain):
+                pool = _Pool(state=self._restore(name, view.chain, nodes), view=view)
+            pool.view, pool.unit, pool.nodes = view, facts.criteria[name].unit, nodes
+            pool.candidates = candidates_of(nodes, facts)
+            # The first node to be probed must not define the pool's history alone.
+            pool.is_probed = pool.is_probed or view.height is not None
+            pools[name] = pool
+            views[name] = replace(view, consensus=pool.state.consensus(pool.candidates))
+        self._pools = pools
+        self._addresses = {
+            each.node.id: facts.judgement.verdicts[each.node.id].address for pool in pools.values() for each in pool.candidates
+        }  # fmt: skip
+        return replace(facts, judgement=replace(facts.judgement, pools=views))
+
+    async def run(self) -> None:
+        """Run each pool's rounds until cancelled. A slow pool does not delay the others."""
+        rounds: dict[str, asyncio.Task[None]] = {}
+        async with (
+            Exchanger(max_bytes=self._settings.probe.max_bytes) as exchanger,
+            asyncio.TaskGroup() as group,
+        ):
+            while True:
+                rounds = {name: task for name, task in rounds.items() if not task.done()}
+                for name, pool in self._pools.items():
+                    if name not in rounds and (planned := self._next_round(name, pool)) is not None:
+                        rounds[name] = group.create_task(self._run_round(pool, planned, exchanger))
+                await self._save()
+                await asyncio.sleep(TICK_INTERVAL)
+
+    def _next_round(self, name: str, pool: _Pool) -> Round | None:
+        if not pool.is_probed:
+            return None
+        depth = self._settings.pool(name).finality_depth
+        return pool.state.next_round(
+            pool.candidates, pool.view, unit=pool.unit, finality_depth=depth, now=self._clock.now()
+        )
+
+    async def _run_round(self, pool: _Pool, planned: Round, exchanger: Exchanger) -> None:
+        found = await self._ask_all(
+            exchanger, planned.members, lambda each, node: BLOCK_CHECKS[node.kind](node, planned.heights)
+        )
+        reports = {name: report for name, report in found.items() if report.hashes}
+        spot, responses = None, dict[str, dict[Check, Evidence]]()
+        if self._settings.pool(planned.view.pool).checks == "all" and (
+            due := pool.state.spot_check(planned, reports)
+        ):
+            spot, members = due
+            responses = await self._ask_all(
+                exchanger, members, lambda each, node: evm.data(node, each.reading, due[0])
+            )
+        before = pool.state
+        # A node whose address changed during the round has no results.
+        current = {(node.id, node.url) for node in pool.nodes}
+        changed = [each.node.id for each in planned.members if (each.node.id, each.node.url) not in current]
+        pool.state = before.after(planned, pool.nodes, reports, spot, responses).without(changed)
+        if (
+            pool.state.disputes.open
+            or before.disputes.open
+            or pool.state.history.identity != before.history.identity
+        ):
+            self._wake()
+
+    async def _ask_all(
+        self,
+        exchanger: Exchanger,
+        members: Sequence[Candidate],
+        conversation: Callable[[Candidate, Node], Conversation[Result]],
+    ) -> dict[str, Result]:
+        """The result of a conversation with each of the nodes, by id."""
+        results = await asyncio.gather(
+            *(self._ask(exchanger, each.node.id, partial(conversation, each)) for each in members)
+        )
+        return {
+            each.node.id: result for each, result in zip(members, results, strict=True) if result is not None
+        }
+
+    async def _ask(
+        self, exchanger: Exchanger, node_id: str, conversation: Callable[[Node], Conversation[Result]]
+    ) -> Result | None:
+        if (subject := self._subject(node_id)) is None:
+            return None
+        node = subject.with_learned_options(self._clock.now())
+        target = replace(
+            subject.target, pinned=node.address or self._addresses.get(node_id)
+        )  # the address that serves
+        async with self._slots:
+            try:
+                deadline = Deadline.within(self._settings.probe.timeout)
+                result, calls = await converse(conversation(node), node, exchanger, target, deadline)
+            except Unavailable:  # a local failure, which the probes log
+                return None
+        self._count_calls(node_id, calls)
+        return result
+
+    # Persistence
+
+    def _restore(self, name: str, chain: str | None, nodes: Sequence[Node]) -> PoolState:
+        """The pool's state from an earlier run. Ejected nodes stay out until they pass their checks."""
+        record, now = self._saved.get(name), self._clock.now()
+        if record is None or record.chain != chain:
+            return PoolState()
+        present = {(node.id, _url_digest(node)) for node in nodes}
+        disputes = {
+            (each.node, each.mismatch.check): Dispute(mismatch=each.mismatch, height=0, since=now, failed_at=now, confirmed=True)
+            for each in record.ejections
+            if (each.node, each.url_digest) in present
+        }  # fmt: skip
+        history = History(identity=record.identity, origin=record.origin, finalized=record.finalized)
+        return PoolState(history=history, disputes=Disputes(open=disputes))
+
+    async def _save(self) -> None:
+        """Write the file if it is out of date. A failure is reported in `faults`, and the next call retries."""
+        records = self._saved | {name: _record(pool) for name, pool in self._pools.items() if pool.state.head}
+        # A pool that has lost its nodes keeps its history, since they may return.
+        former = [name for name in records if name not in self._pools][:-MAX_FORMER_POOLS]
+        records = {name: record for name, record in records.items() if name not in former}
+        if records == self._saved:
+            return
+        try:
+            await asyncio.to_thread(
+                write_private, self._file, _Document(version=1, pools=records).model_dump_json()
+            )
+        except Unavailable as error:
+            self.faults = (str(error),)
+        else:
+            self._saved, self.faults = records, ()
+
+
+def _record(pool: _Pool) -> _PoolRecord:
+    history, disputes = pool.state.history, pool.state.disputes
+    nodes: Mapping[str, Node] = {node.id: node for node in pool.nodes} if disputes.open else {}
+    ejections = tuple(
+        _Ejection(node=name, url_digest=_url_digest(nodes[name]), mismatch=dispute.mismatch)
+        for (name, _), dispute in disputes.open.items()
+        if dispute.ejects and name in nodes
+    )
+    return _PoolRecord(
+        chain=pool.view.chain, identity=history.identity, origin=history.origin, finalized=history.finalized,
+        ejections=ejections,
+    )  # fmt: skip
+
+
+def _url_digest(node: Node) -> str:
+    """Identifies a node's URL without storing it: it may contain an API key."""
+    return hashlib.blake2b(node.url.encode(), digest_size=8).hexdigest()

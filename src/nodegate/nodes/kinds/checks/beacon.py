@@ -1,0 +1,48 @@
+"""Checks of beacon nodes: block roots by slot, and the justified and finalized blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from nodegate.common.model import NO_BLOCK, BlockRef, BlockReport, Node
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.beacon import FINALITY
+from nodegate.nodes.kinds.checks.documents import dig, document_of, get
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+
+HEADERS: Final = "/eth/v1/beacon/headers/"
+
+MAX_SKIPPED_DEPTH: Final = 32
+"""Status 404 means an empty slot only this close to the head: after a checkpoint sync a node lacks older blocks."""
+
+
+def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
+    """Request the headers of the slots `heights`, the head, and the finalized and justified blocks."""
+    del node
+    paths = (FINALITY, *(f"{HEADERS}{name}" for name in ("head", "finalized", *heights)))
+    checkpoints, *responses = yield tuple(map(get, paths))
+    head, finalized, *numbered = (_block(document_of(response)) for response in responses)
+    hashes, safe = {}, None
+    for slot, block, response in zip(heights, numbered, responses[2:], strict=True):
+        if block is not None and block.height == slot:
+            hashes[slot] = block.hash
+        elif (
+            head is not None
+            and 0 < head.height - slot <= MAX_SKIPPED_DEPTH
+            and (block or response.status == 404)
+        ):
+            hashes[slot] = NO_BLOCK  # some clients return the block before an empty slot
+    if (
+        root := optional_hash(dig(document_of(checkpoints), "data", "current_justified", "root"))
+    ) is not None:
+        (response,) = yield (get(HEADERS + root),)
+        safe = _block(document_of(response))
+    hashes |= {block.height: block.hash for block in (head, safe, finalized) if block is not None}
+    return BlockReport(hashes=hashes, safe=safe, finalized=finalized)
+
+
+def _block(document: Any) -> BlockRef | None:
+    slot = optional_quantity(dig(document, "data", "header", "message", "slot"))
+    root = optional_hash(dig(document, "data", "root"))
+    return None if slot is None or root is None else BlockRef(slot, root)

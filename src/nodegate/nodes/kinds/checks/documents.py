@@ -1,0 +1,28 @@
+"""Lenient access to nodes' JSON documents."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nodegate.common.errors import Malformed
+from nodegate.common.model import Answer, Question
+from nodegate.nodes.kinds.fields import parse
+
+
+def dig(value: Any, *names: str) -> Any:
+    """The value below these field names; None if there is none."""
+    for name in names:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value
+
+
+def document_of(response: Answer) -> Any:
+    """The JSON body of a successful response, else None."""
+    try:
+        return parse(response.body) if response.status == 200 else None
+    except Malformed:
+        return None
+
+
+def get(path: str) -> Question:
+    return Question(method="GET", path=path, headers={"Accept": "application/json"}, parallel=True)

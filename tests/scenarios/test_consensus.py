@@ -1,0 +1,142 @@
+"""Nodes that return wrong data at the right height, behind a real gateway."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Any
+
+import aiohttp
+import pytest
+
+from nodegate.tools.lab.lab import Kind
+from support import until
+from support.gateway import AFFINE, Gateway, declared, ids, quick_lab
+
+pytestmark = pytest.mark.scenario
+
+HASH = r"\S+…\S+"
+FORK = rf"on a minority fork: \w+ [\d,]+ is {HASH}, but {HASH} on 2 of 3 nodes"
+NO_HOLD = "[alerts.rules.node-down]\nhold = 0\n[alerts.rules.pool-split]\nhold = 0\n"
+
+
+async def firing(gateway: Gateway) -> list[dict[str, Any]]:
+    return [
+        alert
+        for alert in (await gateway.api("GET", "/api/v1/alerts"))["alerts"]
+        if alert["state"] == "firing"
+    ]
+
+
+async def reason_once_down(gateway: Gateway, node: str) -> str:
+    row = await gateway.until_node(node, lambda row: row["status"] == "down" and not row["serving"], "is out")
+    return "; ".join(row["reasons"])
+
+
+async def test_a_forked_node_of_each_kind_is_out_with_the_height_and_both_hashes_and_returns() -> None:
+    kinds: tuple[Kind, ...] = ("evm", "beacon", "rebased", "rebased-grpc", "hornet", "iri")
+    async with quick_lab(interval=1.0) as lab:
+        pools = {kind: await lab.start(3, kind) for kind in kinds}
+        toml = "[probe]\ninterval = 1.0\ntimeout = 5.0\n" + "".join(
+            f'[pools.{kind}]\nhosts = ["{kind}.example.org"]\nmax_lag = 20\n' for kind in kinds
+        )
+        async with Gateway(
+            toml=toml + "".join(declared(nodes, kind) for kind, nodes in pools.items())
+        ) as gateway:
+            await gateway.until_serving(*ids(lab.nodes))
+            forked = [nodes[2].id for nodes in pools.values()]
+            for name in forked:
+                await lab.fault(name, "fork")
+            for name in forked:
+                assert re.fullmatch(FORK, await reason_once_down(gateway, name)), name
+            assert {name for name, row in (await gateway.nodes()).items() if not row["serving"]} == set(
+                forked
+            )
+            for name in forked:
+                await lab.heal(name)
+            await gateway.until_serving(*forked)
+
+
+async def test_each_kind_of_wrong_data_takes_its_node_out_with_one_alert_also_after_a_restart() -> None:
+    reasons = {
+        "no-logs": r"missing receipt: transaction \S+ in block [\d,]+ has no receipt, but a receipt .*",
+        "wrong-state": r"wrong state: the balance of \S+ at block [\d,]+ is 1 wei, but 0 wei on 2 of 3 nodes",
+        "false-finality": r"wrong finality: its finalized block [\d,]+ is \d+ blocks ahead of the pool's",
+    }
+    async with quick_lab(interval=1.0) as lab:
+        pools = {fault: await lab.start(3, "evm") for fault in reasons}
+        toml = NO_HOLD + "".join(f'[pools.{name}]\nhosts = ["{name}.example.org"]\n' for name in pools)
+        async with Gateway(
+            toml=toml + "".join(declared(nodes, name) for name, nodes in pools.items())
+        ) as gateway:
+            await gateway.until_serving(*ids(lab.nodes))
+            broken = {nodes[0].id: fault for fault, nodes in pools.items()}
+            for name, fault in broken.items():
+                await lab.fault(name, fault)
+            for name, fault in broken.items():
+                assert re.search(reasons[fault], await reason_once_down(gateway, name))
+
+            async def alerted() -> bool:
+                return len(await firing(gateway)) >= len(broken)
+
+            await until(alerted, what="the alerts fire")
+            alerts = await firing(gateway)
+            assert sorted(alert["subject"] for alert in alerts) == sorted(f"node/{name}" for name in broken)
+            assert all(re.search(reasons[broken[alert["subject"][5:]]], alert["text"]) for alert in alerts)
+
+            await gateway.restart()
+            rows = await gateway.nodes()
+            assert {name for name, row in rows.items() if row["status"] == "down"} == broken.keys()
+            assert not any(rows[name]["serving"] for name in broken)
+
+
+async def test_two_nodes_that_disagree_keep_serving_with_one_alert_until_a_third_decides() -> None:
+    async with quick_lab() as lab:
+        first, second, third = await lab.start(3, "evm")
+        async with Gateway((first, second), toml=AFFINE + NO_HOLD) as gateway:
+            await gateway.until_serving(first.id, second.id)
+            await lab.fault(second.id, "fork")
+            await until(lambda: firing(gateway), what="an alert fires")
+            (alert,) = await firing(gateway)
+            assert alert["rule"] == "pool-split"
+            assert re.search(
+                rf"no majority decides: block [\d,]+ is {HASH}, but {HASH} on evm-", alert["text"]
+            )
+            assert [(row["status"], row["serving"]) for row in (await gateway.nodes()).values()] == [
+                ("degraded", True)
+            ] * 2
+
+            assert (await gateway.cli("nodes", "add", third.url, "--kind", "evm", "--id", third.id)).code == 0
+            assert re.fullmatch(FORK, await reason_once_down(gateway, second.id))
+            await gateway.until_node(first.id, lambda row: row["status"] == "up", "is up")
+
+
+async def test_a_forked_node_serves_only_while_no_other_one_responds() -> None:
+    async with quick_lab() as lab:
+        first, second, forked = nodes = await lab.start(3, "evm")
+        async with Gateway(nodes, toml=AFFINE) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            await lab.fault(forked.id, "fork")
+            await reason_once_down(gateway, forked.id)
+            await lab.fault(first.id, "refuse")
+            await gateway.until_node(first.id, lambda row: row["status"] == "down", "is down")
+            assert await responders(gateway) == {second.id}
+            await lab.fault(second.id, "refuse")
+            await gateway.until_node(forked.id, lambda row: row["serving"], "serves as the last one")
+            assert await responders(gateway) == {forked.id}
+
+
+async def responders(gateway: Gateway) -> set[str]:
+    """The nodes that respond to clients from 20 addresses."""
+    call = {"jsonrpc": "2.0", "id": 1, "method": "net_peerCount", "params": []}
+
+    async def ask(number: int) -> str:
+        connector = aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))
+        async with (
+            aiohttp.ClientSession(connector=connector) as session,
+            session.post(gateway.url, json=call) as response,
+        ):
+            assert response.status == 200
+            return response.headers["x-nodegate-node"]
+
+    return set(await asyncio.gather(*map(ask, range(1, 21))))
