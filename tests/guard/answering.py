@@ -45,15 +45,14 @@ def _library() -> ctypes.CDLL:
             (policy, _Text, _Text, ctypes.c_bool, now, out, ctypes.c_size_t),
         ),
         "answers_again": (ctypes.c_size_t, (policy, _Text, ctypes.c_bool, now, out, ctypes.c_size_t)),
-        "answers_keep": (None, (policy, _Text, _Text, _Text, _Text, _Text, now)),
+        "answers_keep": (None, (policy, _Text, _Text, ctypes.c_bool, _Text, _Text, _Text, now)),
         "answers_end": (None, (_Text, ctypes.c_bool)),
         "answers_write": (None, (_Text, _Text, now)),
         "answers_see": (None, (_Text, ctypes.POINTER(_Seen), now)),
         "answers_announce": (None, (_Text, ctypes.c_uint64, _Text, _Text, now)),
-        "answers_server_with": (
-            ctypes.c_size_t,
-            (_Text, ctypes.c_uint64, _Text, _Text, ctypes.c_uint64, now, out, ctypes.c_size_t),
-        ),
+        "answers_trust": (None, (_Text, ctypes.c_uint64, _Text, now)),
+        "answers_read": (ctypes.c_size_t, (ctypes.c_uint64, now, out, ctypes.c_size_t)),
+        "routing_update": (ctypes.c_bool, (_Text, _Text, now)),
         "answers_forget": (ctypes.c_size_t, (_Text, _Text, out, ctypes.c_size_t)),
     }
     for name, (result, arguments) in functions.items():
@@ -79,6 +78,16 @@ class Told(NamedTuple):
         """The answer."""
         return json.loads(self.text)
 
+    @property
+    def fills(self) -> bool:
+        """Whether this miss takes the fill route."""
+        return self.line.split(b"|")[3] == b"fill"
+
+    @property
+    def head(self) -> int:
+        """The head that the response to this miss must be valid for."""
+        return int(self.line.split(b"|")[6], 16)
+
 
 class Answers:
     """Those of one pool under a policy, with a clock of its own (ms)."""
@@ -103,13 +112,28 @@ class Answers:
         """Subscribers hear of this block, which `node` has."""
         _library().answers_announce(_text(self.pool), height, _text(node), _text(f"node-{node}"), self.now)
 
-    def server_with(self, newest: int, *, home: str = "192.0.2.1", near: int = 0) -> str:
-        """The server that a request goes to for the sake of this block."""
-        out = ctypes.create_string_buffer(LONGEST)
-        length = _library().answers_server_with(
-            _text(self.pool), newest, _text("192.0.2.1"), _text(home), near, self.now, out, LONGEST
+    def trust(self, *, chain: int = 0, distrusted: str = "") -> None:
+        """Set the pool's chain id, and the server ids of the nodes whose responses must not be cached."""
+        _library().answers_trust(_text(self.pool), chain, _text(distrusted), self.now)
+
+    def probe(self, *heights: int) -> None:
+        """Report the heights of the nodes 1, 2 and so on."""
+        nodes = (f"{number},{height},1,node-{number}" for number, height in enumerate(heights, 1))
+        report = "|".join((f"{max(heights)},12000,{min(heights)},{min(heights)},1", *nodes))
+        assert _library().routing_update(_text(self.pool), _text(report), self.now)
+
+    def read(self, hit: Told, capacity: int = LONGEST) -> bytes:
+        """The body of a hit as its client gets it, read in chunks of at most `capacity` bytes."""
+        if not hit.text.startswith(b"@"):
+            return hit.text
+        delivery, out, body = (
+            int(hit.text[1:].partition(b"|")[0]),
+            ctypes.create_string_buffer(capacity),
+            bytearray(),
         )
-        return out.raw[:length].decode()
+        while length := _library().answers_read(delivery, self.now, out, capacity):
+            body += out.raw[:length]
+        return bytes(body)
 
     def ask(
         self, body: bytes, *, near: str = "0", client: str = "192.0.2.1", method: str = "", path: str = "/", headers: bytes = b""
@@ -139,12 +163,15 @@ class Answers:
         length = _library().answers_again(self._policy, _text(told.line), gone, self.now, out, LONGEST)
         return _told(out.raw[:length])
 
-    def keep(self, told: Told, answer: bytes, *, node: str = "1", headers: bytes = b"") -> None:
-        """A node has answered."""
+    def keep(
+        self, told: Told, answer: bytes, *, node: str = "1", headers: bytes = b"", filled: bool = False
+    ) -> None:
+        """A node has responded; `filled`: on the fill route."""
         _library().answers_keep(
             self._policy,
             _text(node),
             _text(f"node-{node}"),
+            filled,
             _text(told.line),
             _text(headers),
             _text(answer),

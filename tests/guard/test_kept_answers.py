@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 from random import Random
 from typing import Any
@@ -11,7 +12,6 @@ import pytest
 from guard.answering import Answers, Told, faults
 from guard.policies import shipped
 from nodegate.common.documents import parse
-from nodegate.haproxy.guard.decision import ANY_BLOCK
 from nodegate.nodes.kinds.policies import load_policy
 
 OPEN = 'default = "allow"\n[methods.read]\ncache = 60\nfinal = true\nunknown_args = "allow"\n'
@@ -66,7 +66,7 @@ def batch(*texts: bytes) -> bytes:
         (b'{"jsonrpc":"2.0","id":7,"result":"\0"}', None),
         (b'{"jsonrpc":"2.0","id":7,"result":"\x7f"}', None),
         (b'[{"jsonrpc":"2.0","id":7,"result":1}]', None),
-        (b'{"jsonrpc":"2.0","id":7,"result":"%s"}' % (b"1" * 40_000), None),
+        pytest.param(b'{"jsonrpc":"2.0","id":7,"result":"%s"}' % (b"1" * 2**23), None, id="8 MiB"),
         (b"<html>{}</html>", None),
         (b"", None),
     ],
@@ -127,10 +127,188 @@ def test_a_rest_answer_is_for_all_who_ask_the_same_host_for_the_same_form() -> N
     assert ask(headers, "/api/core/v2/treasury?a=|b").word == "first"
 
 
-def test_what_is_packed_is_not_kept() -> None:
+GZIP, ACCEPTS_GZIP = b"content-encoding: gzip\r\n", b"accept-encoding: gzip\r\n"
+
+
+@pytest.mark.parametrize(
+    ("body", "headers", "word"),
+    [
+        (gzip.compress(result("0x1")), GZIP, "hit"),
+        (gzip.compress(result("0x1"))[:-1], GZIP, "first"),
+        (gzip.compress(result("0x1")), GZIP + GZIP, "first"),
+        (gzip.compress(result("0x1")), b"", "first"),
+        (gzip.compress(result("1" * 2**23)), GZIP, "first"),
+        (gzip.compress(result("1" * 2**23))[:-4] + b"\x10\0\0\0", GZIP, "first"),
+        (result("0x1"), GZIP, "first"),
+        (result("0x1"), b"content-encoding: br\r\n", "first"),
+    ],
+    ids=["gzip", "truncated", "twice", "undeclared", "bomb", "false size", "not gzip", "brotli"],
+)
+def test_a_compressed_response_is_cached_if_it_is_intact_gzip(body: bytes, headers: bytes, word: str) -> None:
     kept = answers()
-    kept.keep(kept.ask(rpc("eth_chainId")), result("0x1"), headers=b"content-encoding: gzip\r\n")
-    assert kept.ask(rpc("eth_chainId")).word == "first"
+    kept.keep(kept.ask(rpc("eth_chainId")), body, headers=headers)
+    assert kept.ask(rpc("eth_chainId")).word == word
+
+
+@pytest.mark.parametrize(
+    ("accepted", "encoding"),
+    [
+        ("gzip", "gzip"),
+        ("br, GZip;q=0.5, zstd", "gzip"),
+        ("*", "gzip"),
+        ("gzip; q=0.001", "gzip"),
+        ("gzip;q=0", "identity"),
+        ("*, gzip; q=0.0", "identity"),
+        ("deflate, br", "identity"),
+        ("notgzip", "identity"),
+        ("", "identity"),
+    ],
+)
+def test_nodes_are_asked_for_gzip_only_if_the_client_accepts_it(accepted: str, encoding: str) -> None:
+    miss = answers().ask(rpc("eth_chainId"), headers=f"accept-encoding: {accepted}\r\n".encode())
+    assert miss.line.split(b"|")[2].decode() == encoding
+
+
+def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_or_not() -> None:
+    kept, random, before = answers(toml=OPEN), Random(3), faults()
+    values = [
+        random.randbytes(size // 2).hex() for size in (0, 500, 2044, 2048, 8192, 18_000, 70_000, 400_000)
+    ]
+    for number, value in enumerate(values):
+        kept.keep(kept.ask(rpc("read", number)), result(value), filled=True)
+    for _ in range(60):
+        numbers = random.choices(range(len(values)), k=random.choice([1, 1, 2, 9]))
+        calls = [rpc("read", number, id=f"{random.random()}") for number in numbers]
+        expected = [
+            {"jsonrpc": "2.0", "id": json.loads(call)["id"], "result": values[number]}
+            for call, number in zip(calls, numbers, strict=True)
+        ]
+        headers = random.choice([b"", ACCEPTS_GZIP])
+        hit = kept.ask(batch(*calls) if len(calls) > 1 else calls[0], headers=headers)
+        body = kept.read(hit, random.choice([101, 4096, 32_768]))
+        size = sum(len(values[number]) for number in numbers)
+        if headers and size > 2048:
+            assert len(body) < 0.7 * size
+        text = gzip.decompress(body) if hit.text.endswith(b"|gzip") else body
+        assert json.loads(text) == (expected if len(calls) > 1 else expected[0])
+        assert not hit.text.startswith(b"@") or int(hit.text.split(b"|")[1]) == len(text)
+    assert faults() == before
+
+
+def test_a_response_that_is_being_sent_outlives_its_entry_and_slow_clients_hold_bounded_memory() -> None:
+    kept, value = answers(toml=OPEN + "[cache]\nmax_answers = 1\n"), "1" * 8_000_000
+    hits = []
+    for number in range(14):
+        kept.keep(kept.ask(rpc("read", number)), result(value), filled=True)
+        hits.append(kept.ask(rpc("read", number)))
+    assert [hits[0].word, hits[-1].word] == ["hit", "first"]
+    assert json.loads(kept.read(hits[0]))["result"] == value
+    kept.now += 61_000  # the other clients have left
+    kept.keep(hits[-1], result(value), filled=True)
+    assert json.loads(kept.read(kept.ask(rpc("read", 13))))["result"] == value
+
+
+def test_a_response_beyond_the_buffer_moves_its_kind_of_call_to_the_fill_route_until_one_fits() -> None:
+    kept, large = answers(toml=OPEN), result("1" * 100_000)
+    first, second, third = (kept.ask(rpc("read", 1)) for _ in range(3))
+    assert not first.fills
+    kept.keep(first, large[:15_000])
+    kept.end(first)
+    second, third = kept.again(second), kept.again(third)
+    assert (second.word, second.fills, third.word) == ("first", True, "later")
+    kept.keep(second, large, filled=True)
+    assert json.loads(kept.read(kept.again(third))) == json.loads(large)
+    # The fill route is full, so the leader has used the lane. Waiters must not try one after the other.
+    first, second = (kept.ask(rpc("read", 2)) for _ in range(2))
+    kept.keep(first, large[:15_000])
+    assert (first.fills, kept.again(second).word) == (True, "alone")
+    kept.keep(kept.ask(rpc("read", 3)), result("1"), filled=True)
+    assert not kept.ask(rpc("read", 4)).fills
+
+
+HASH, OTHER_HASH = "0x" + "ef" * 32, "0x" + "cd" * 32
+
+
+@pytest.mark.parametrize(
+    ("call", "right", "wrong"),
+    [
+        (rpc("eth_chainId"), "0xa", "0xaa36a7"),
+        (rpc("net_version"), "10", "11155111"),
+        (rpc("eth_getBlockByHash", HASH, False), {"hash": "0x" + "EF" * 32}, {"hash": OTHER_HASH}),
+        (rpc("eth_getBlockByHash", HASH, False), {"hash": HASH}, []),
+        (rpc("eth_getBlockByNumber", "0x5", False), {"number": "0x5"}, {"number": "0x6"}),
+        (rpc("eth_getTransactionByBlockHashAndIndex", HASH, "0x0"), {"blockHash": HASH}, {"blockHash": OTHER_HASH}),
+        (
+            rpc("eth_getTransactionReceipt", HASH),
+            {"transactionHash": HASH, "blockNumber": "0x5"},
+            {"transactionHash": OTHER_HASH, "blockNumber": "0x6"},
+        ),
+    ],
+)  # fmt: skip
+def test_a_result_about_another_chain_block_or_transaction_is_not_shared_and_moves_no_head(
+    call: bytes, right: object, wrong: object
+) -> None:
+    kept = answers()
+    kept.trust(chain=10)
+    first, waiter = kept.ask(call), kept.ask(call)
+    kept.keep(first, result(wrong))
+    again = kept.ask(call)
+    assert (again.word, again.head, kept.again(waiter).word) == ("first", 5, "later")
+    kept.keep(again, result(right))
+    assert kept.ask(call).json["result"] == right
+
+
+def test_a_distrusted_nodes_entries_and_head_go_and_those_of_other_nodes_and_pools_stay() -> None:
+    kept, other_pool, number = answers(toml=OPEN), answers(toml=OPEN), rpc("eth_blockNumber")
+    for pool, node in ((kept, "1"), (kept, "2"), (other_pool, "2")):
+        pool.keep(pool.ask(rpc("read", node)), result(pool.pool), node=node)
+    kept.keep(kept.ask(number), result("0x8"), node="2")
+    in_flight = kept.ask(rpc("read", "3"))
+    kept.trust(distrusted="2,7")
+    kept.keep(in_flight, result("x"), node="2")
+    kept.keep(kept.ask(number), result("0x9"), node="2")
+    assert [kept.ask(rpc("read", node)).word for node in "123"] == ["hit", "first", "first"]
+    assert kept.ask(number).head == 5
+    assert other_pool.ask(rpc("read", "2")).json["result"] == other_pool.pool
+    kept.trust()
+    kept.keep(kept.ask(rpc("read", "4")), result("x"), node="2")
+    assert kept.ask(rpc("read", "4")).word == "hit"
+
+
+def test_an_implausible_height_is_not_cached_and_moves_no_head() -> None:
+    kept, number = answers(), rpc("eth_blockNumber")
+    kept.probe(5)
+    kept.keep(kept.ask(number), result("0xffffffff"))
+    again = kept.ask(number)
+    assert (again.word, again.head) == ("first", 5)
+
+
+PRICE = rpc("eth_call", {"to": "0x" + "a" * 40, "data": "0x50d25bcd"}, "latest")
+
+
+def test_a_state_read_lasts_as_long_as_the_head_except_for_a_client_that_sent_a_transaction() -> None:
+    kept = answers()
+    kept.keep(kept.ask(PRICE), result("0x1"))
+    kept.now += 11_000
+    kept.write("writer")
+    assert [kept.ask(PRICE).word, kept.ask(PRICE, client="writer").word] == ["hit", "alone"]
+    receipt = {"transactionHash": HASH, "blockNumber": "0x6"}
+    kept.keep(kept.ask(rpc("eth_getTransactionReceipt", HASH), client="other"), result(receipt))
+    assert kept.ask(PRICE).word == "first"
+
+
+def test_a_state_read_is_cached_only_from_a_node_that_had_the_head_when_it_arrived() -> None:
+    kept = answers()
+    kept.see(6, level=False)
+    kept.probe(6, 5)
+    kept.keep(kept.ask(PRICE), result("old"), node="2")
+    early = kept.ask(PRICE)
+    kept.now += 5
+    kept.probe(6, 6)
+    kept.keep(early, result("old"), node="2")
+    late = kept.ask(PRICE)
+    kept.keep(late, result("new"), node="2")
+    assert [early.word, late.word, kept.ask(PRICE).json["result"]] == ["first", "first", "new"]
 
 
 def written(random: Random) -> tuple[bytes, str, Any]:
@@ -231,34 +409,10 @@ def test_nobody_gets_an_older_head_than_anybody_was_told() -> None:
     kept.keep(told, result("0x6"))  # who asked before may have it
     assert [kept.again(later).word, kept.ask(number).word] == ["hit", "first"]
     kept.see(5)  # what nodegate saw is older than what clients know
-    assert int(kept.ask(number, headers=OWN).line.split(b"|")[4], 16) == 7
+    assert kept.ask(number, headers=OWN).head == 7
     kept.announce(5000)
     kept.see(5)  # a node made its height up
-    assert int(kept.ask(number, headers=OWN).line.split(b"|")[4], 16) == 5
-
-
-def test_who_has_heard_of_a_block_gets_it_from_a_node_that_has_it() -> None:
-    kept = answers()
-
-    def servers(near: int = 0) -> list[str]:
-        """For blocks 5 to 7, one by its hash, and the latest for a client with a WebSocket."""
-        return [kept.server_with(newest, near=near) for newest in (5, 6, 7, ANY_BLOCK, 0)]
-
-    assert servers() == [""] * 5
-    kept.announce(6, node="1")
-    assert servers(near=2) == ["", "node-1", "", "node-1", "node-1"]
-    kept.keep(kept.ask(rpc("eth_blockNumber")), result("0x6"), node="2")
-    assert servers(near=2) == ["", "node-2", "", "node-2", "node-2"]
-    assert {kept.server_with(6, home=f"192.0.2.{last}") for last in range(50)} == {"node-1", "node-2"}
-    kept.write()
-    assert servers(near=2) == ["", "node-2", "", "node-2", ""]  # only its own node surely knows what it sent
-    kept.see(6, level=False)
-    assert servers(near=3)[1] != ""
-    kept.see(6)  # all nodes have it
-    assert servers(near=2) == [""] * 5
-    kept.announce(7, node="2")
-    kept.now += 11_000  # and may have gone since
-    assert servers() == [""] * 5
+    assert kept.ask(number, headers=OWN).head == 5
 
 
 def test_who_sent_a_transaction_asks_a_node_and_all_get_what_it_says() -> None:
@@ -355,13 +509,13 @@ def test_answers_are_deleted_by_method_and_text_and_all_of_them_also_on_their_wa
     hash = "0x" + "aB" * 32
     calls = {"eth_chainId": rpc("eth_chainId"), "eth_getBlockByHash": rpc("eth_getBlockByHash", hash, False)}
     for call in calls.values():
-        kept.keep(kept.ask(call), result("0x1"))
+        kept.keep(kept.ask(call), result({"hash": hash}))
     assert kept.forget("eth_chainId", "0xab") == 0
     assert kept.forget("eth_getBlockByHash", "0xABab") == 1
     on_its_way = kept.ask(calls["eth_getBlockByHash"])
     assert [kept.ask(call).word for call in calls.values()] == ["hit", "later"]
     assert kept.forget() >= 1
-    kept.keep(on_its_way, result("0x1"))
+    kept.keep(on_its_way, result({"hash": hash}))
     assert [kept.ask(call).word for call in calls.values()] == ["first", "first"]
 
 
@@ -385,6 +539,7 @@ def test_whatever_is_asked_or_said_no_fault_ends_the_work() -> None:
         told = kept.ask(cut(random, body), near=random.choice(["", "0", "1"]))
         said = cut(random, batch(result([1, {"a": None}]), result("x", id="7")))
         kept.keep(told._replace(line=cut(random, told.line)) if random.random() < 0.3 else told, said)
+        kept.keep(told, cut(random, gzip.compress(said)), headers=GZIP)
         kept.again(told._replace(line=cut(random, told.line)), gone=random.random() < 0.5)
         kept.end(told)
     assert faults() == before

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import hashlib
 import json
+import socket
 from collections import Counter
 from collections.abc import Callable
 from random import Random
 from typing import Any
 
+import aiohttp
 import pytest
 
 from nodegate.common.model import PoolView, Seconds
+from nodegate.common.model.lanes import backend_name
 from nodegate.haproxy.config.firewall import program
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until
-from support.dataplane_support import Client, Request, Response, call, http
+from support.dataplane_support import Client, Request, Response, call, http, server
 from support.gateway import AFFINE, Gateway, ids
 from support.policy_rig import BEHIND, PolicyRig
 
@@ -28,11 +32,15 @@ ME = "127.0.0.1"
 ID = "0x" + "5" * 64
 
 
-async def see(rig: PolicyRig, height: int, *, level: bool = True, chain: str = "1") -> None:
-    """What a pass tells HAProxy."""
+async def see(
+    rig: PolicyRig, height: int, *, level: bool = True, chain: str = "1", trust: Trust | None = None
+) -> None:
+    """Report the pool to HAProxy, as a reconciliation does."""
     await rig.driver.running()
     view = PoolView(pool="main", height=height, chain=chain)
-    await rig.driver.set_pools({"main": PoolSnapshot(view=view, level=level, affine=True)})
+    await rig.driver.set_pools(
+        {"main": PoolSnapshot(view=view, level=level, affine=True)}, {"main": trust} if trust else {}
+    )
 
 
 async def said(rig: PolicyRig, command: str) -> str:
@@ -159,7 +167,7 @@ async def test_answers_are_the_same_where_lua_stands_between_haproxy_and_the_lib
 
 
 BLOCK = rpc("eth_getBlockByHash", ID, False)
-GOOD = b'{"jsonrpc":"2.0","id":1,"result":{"hash":"0x1"}}'
+GOOD = b'{"jsonrpc":"2.0","id":1,"result":{"hash":"%s","size":"0x1"}}' % ID.encode()
 
 
 @pytest.mark.parametrize(
@@ -167,16 +175,16 @@ GOOD = b'{"jsonrpc":"2.0","id":1,"result":{"hash":"0x1"}}'
     [
         http(b'{"jsonrpc":"2.0","id":1,"error":{"code":-32000,"message":"busy"}}'),
         http(b'{"jsonrpc":"2.0","id":1,"result":null}'),
-        http(b'{"jsonrpc":"2.0","id":2,"result":{"hash":"0x1"}}'),
-        http(b'{"jsonrpc":"2.0","id":"1","result":{"hash":"0x1"}}'),
+        http(GOOD.replace(b'"id":1', b'"id":2')),
+        http(GOOD.replace(b'"id":1', b'"id":"1"')),
         http(GOOD[:-1]),
         http(GOOD, headers="Content-Encoding: gzip\r\n"),
-        http(gzip.compress(GOOD), headers="Content-Encoding: gzip\r\n"),
+        http(GOOD.replace(b"0x5", b"0x6")),
         http(GOOD.replace(b"0x1", b"0x" + b"1" * 10_000_000)),
         http(GOOD, status=500),
         b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n" + GOOD[:-2],
     ],
-    ids=["error", "nothing", "other id", "text for a number", "cut off", "packed", "gzip", "10 MB", "status", "lost"],
+    ids=["error", "nothing", "other id", "text for a number", "cut off", "packed", "other hash", "10 MB", "status", "lost"],
 )  # fmt: skip
 async def test_what_is_no_whole_and_good_answer_is_for_one_client_alone(answer: bytes) -> None:
     async with PolicyRig("", kind="evm") as rig:
@@ -380,7 +388,9 @@ async def test_a_batch_is_answered_when_there_is_an_answer_for_each_of_its_calls
         assert (source(alone), alone.json["result"]) == ("hit", "eth_chainId")
         assert source(await rig.ask(batch(chain, tip), ME)) == "miss"
         assert source(await rig.ask(batch(tip, chain, price), ME)) == "hit"
-        assert source(await rig.ask(batch(chain, rpc("eth_getBalance", "0x" + "a" * 40)), ME)) is None
+        assert (
+            source(await rig.ask(batch(chain, rpc("eth_getTransactionCount", "0x" + "a" * 40)), ME)) is None
+        )
         assert source(await rig.ask(batch(chain, price), ME, cache_control="no-cache")) is None
         assert len(node.requests) == 4
 
@@ -412,7 +422,7 @@ async def test_a_rest_answer_is_for_all_who_ask_for_the_same_in_the_same_form() 
 
 async def test_operators_see_what_is_stored_and_delete_it() -> None:
     async with PolicyRig("", kind="evm") as rig:
-        node = await rig.serve(answer=result(lambda _: {"text": "a\n|0x1 b:c 1|2|d"}))
+        node = await rig.serve(answer=result(lambda _: {"hash": ID, "text": "a\n|0x1 b:c 1|2|d"}))
         await see(rig, 5)
         chain, block = rpc("eth_chainId"), rpc("eth_getBlockByHash", ID, False)
 
@@ -436,6 +446,208 @@ async def test_operators_see_what_is_stored_and_delete_it() -> None:
         }
         assert counts == {"eth_chainId": (4, 1), "eth_getBlockByHash": (4, 1)}
         assert len(node.requests) == 6
+
+
+async def until_in_flight(rig: PolicyRig, client: str, count: int) -> None:
+    async def arrived() -> bool:
+        rows = (await said(rig, "show table st_clients")).splitlines()
+        return any(f"|{client} " in row and f" conn_cur={count} " in row for row in rows)
+
+    await until(arrived, what=f"{client} has {count} requests in flight")
+
+
+async def post(
+    rig: PolicyRig, body: bytes, client: str = "192.0.2.1", encoding: str = "identity"
+) -> Response:
+    """Like `rig.ask`, for responses that may be chunked. The body stays compressed."""
+    headers = {"Content-Type": "application/json", "X-Forwarded-For": client, "Accept-Encoding": encoding}
+    rig.asked += 1
+    async with (
+        aiohttp.ClientSession(auto_decompress=False) as session,
+        session.post(f"http://127.0.0.1:{rig.port}/", data=body, headers=headers) as response,
+    ):
+        lowered = {name.lower(): value for name, value in response.headers.items()}
+        return Response(status=response.status, headers=lowered, body=await response.read())
+
+
+def decoded(response: Response) -> Any:
+    is_compressed = response.headers.get("content-encoding") == "gzip"
+    return json.loads(gzip.decompress(response.body) if is_compressed else response.body)
+
+
+def large_block(size: int) -> dict[str, object]:
+    random = Random(size)
+    return {
+        "hash": ID,
+        "number": "0x5",
+        "transactions": [random.randbytes(32).hex() for _ in range(size // 68)],
+    }
+
+
+def like_geth(value: object) -> Callable[[Request], bytes]:
+    """A node that gives every call this result, in chunks, and compressed if the request accepts gzip."""
+
+    def answer(request: Request) -> bytes:
+        asked = json.loads(request.body)
+        items = [
+            {"jsonrpc": "2.0", "id": each["id"], "result": value}
+            for each in (asked if isinstance(asked, list) else [asked])
+        ]
+        body, headers = json.dumps(items if isinstance(asked, list) else items[0]).encode(), b""
+        if "gzip" in request.headers.get("accept-encoding", ""):
+            body, headers = gzip.compress(body, 1), b"Content-Encoding: gzip\r\n"
+        chunks = (body[start : start + 50_000] for start in range(0, len(body), 50_000))
+        head = (
+            b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n%s\r\n"
+            % headers
+        )
+        return head + b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in (*chunks, b""))
+
+    return answer
+
+
+@pytest.mark.parametrize(
+    ("size", "whole_transactions", "encoding", "binding", "node_calls"),
+    [
+        (18_000, False, "gzip", "auto", 1),
+        (100_000, False, "identity", "lua", 2),  # the first response shows that such calls are large
+        (2_000_000, True, "br, gzip", "auto", 1),
+    ],
+)
+async def test_identical_calls_for_a_mainnet_block_are_coalesced_cached_and_compressed(
+    size: int, whole_transactions: bool, encoding: str, binding: str, node_calls: int
+) -> None:
+    value = large_block(size)
+    async with PolicyRig(BEHIND + HEADS, kind="evm", gateway={"guard_binding": binding}) as rig:
+        node = await rig.serve(answer=like_geth(value))
+        await see(rig, 5)
+        node.gate.clear()
+        calls = [rpc("eth_getBlockByNumber", "latest", whole_transactions, id=id) for id in range(20)]
+        tasks = [asyncio.create_task(post(rig, body, encoding=encoding)) for body in calls]
+        await until_in_flight(rig, "192.0.2.1", 20 + whole_transactions)  # a second trip counts too
+        node.gate.set()
+        for id, response in enumerate(await asyncio.gather(*tasks)):
+            assert decoded(response) == {"jsonrpc": "2.0", "id": id, "result": value}
+            assert ("content-encoding" in response.headers) == (encoding != "identity")
+            assert not any(name.endswith("-answered") for name in response.headers)
+        plain, compressed = await post(rig, calls[0]), await post(rig, calls[0], encoding="gzip")
+        assert (source(plain), source(compressed), decoded(compressed)) == ("hit", "hit", plain.json)
+        assert len(compressed.body) < 0.7 * len(plain.body)
+        assert len(node.requests) == node_calls
+        assert not any(name.startswith("x-nodegate") for name in node.requests[-1].headers)
+        # Each request is logged and counted once, whichever route it took.
+        await rig.last_line()
+        assert Counter((line["node"] == "one", line["verdict"]) for line in rig.lines()) == {
+            (True, "served"): node_calls,
+            (False, "served"): 22 - node_calls,
+        }
+        (method,) = (await rig.driver.firewall.tables()).methods
+        assert (method.requests, method.cached) == (22, 22 - node_calls)
+        stats = (await rig.driver.cache.stats())["main"]
+        assert (stats.hits, stats.misses, stats.coalesced) == (2, node_calls, 20 - node_calls)
+        assert stats.bytes == sum(entry.size for entry in await rig.driver.cache.stored()) > size
+
+
+async def test_a_split_batch_and_a_large_block_are_compressed_even_if_the_node_does_not_compress() -> None:
+    async with PolicyRig(kind="evm") as rig:
+        compressing = like_geth(large_block(300))
+        await rig.serve(answer=lambda request: compressing(Request("POST", "/", {}, request.body)))
+        await see(rig, 5)
+        receipts = batch(*(rpc("eth_getTransactionReceipt", ID, id=id) for id in range(1000)))
+        for body in (receipts, rpc("eth_getBlockByHash", ID, True)):
+            compressed, plain = await post(rig, body, encoding="gzip"), await post(rig, body)
+            assert compressed.headers["content-encoding"] == "gzip"
+            assert decoded(compressed) == plain.json
+
+
+async def test_a_client_that_does_not_read_its_large_response_holds_nobody_up() -> None:
+    value, body = large_block(7_500_000), rpc("eth_getBlockByHash", ID, True)
+    async with PolicyRig(kind="evm") as rig:
+        node = await rig.serve(answer=like_geth(value))
+        await see(rig, 5)
+        with socket.socket() as stalled:
+            stalled.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            stalled.connect(("127.0.0.1", rig.port))
+            stalled.sendall(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+            await until(lambda: node.requests, what="the first call is at the node")
+            assert (await asyncio.wait_for(post(rig, body), 20)).json["result"] == value
+
+
+async def test_a_wallet_does_not_wait_for_an_identical_call_at_the_end_of_the_queue() -> None:
+    greedy, wallet = "192.0.2.1", "192.0.2.2"
+    async with PolicyRig(kind="evm") as rig:
+        node = await rig.node("one", result(lambda _: "0x5"))
+        await rig.add(server(node, backend=backend_name("main", "read"), maxconn=1))
+        await see(rig, 5)
+        node.gate.clear()
+        tasks = [asyncio.create_task(rig.ask(rpc("eth_syncing"), greedy)) for _ in range(20)]
+        await until_in_flight(rig, greedy, 20)
+        tasks.append(asyncio.create_task(rig.ask(rpc("eth_chainId", id="greedy"), greedy)))
+        await until_in_flight(rig, greedy, 21)
+        tasks.append(asyncio.create_task(rig.ask(rpc("eth_chainId", id="wallet"), wallet)))
+
+        async def both_are_queued() -> bool:
+            return (await rig.driver.cache.stats())["main"].misses == 2
+
+        await until(both_are_queued, what="the wallet has taken the lead")
+        node.gate.set()
+        assert {each.status for each in await asyncio.gather(*tasks)} == {200}
+        order = [json.loads(request.body)["id"] for request in node.requests]
+        assert order.index("wallet") < 5 < order.index("greedy")
+
+
+PRICE = rpc("eth_call", {"to": "0x" + "a" * 40, "data": "0x50d25bcd"}, "latest")
+
+
+async def test_a_repeated_state_read_is_cached_for_its_head_and_a_client_sees_its_own_transaction() -> None:
+    async with PolicyRig(BEHIND + kept("eth_call"), kind="evm") as rig:
+        price = "0x1"
+        await rig.serve(answer=result(lambda _: price))
+        await see(rig, 5)
+        assert [source(await rig.ask(PRICE)) for _ in range(3)] == [None, "miss", "hit"]
+        for tag in (b"pending", b"safe", b"0x5"):
+            assert [source(await rig.ask(PRICE.replace(b"latest", tag))) for _ in range(3)] == [None] * 3
+        await rig.ask(rpc("eth_sendRawTransaction", "0xf86c"), "192.0.2.9")
+        price = "0x2"
+        assert (await rig.ask(PRICE)).json["result"] == "0x1"
+        assert (await rig.ask(PRICE, "192.0.2.9")).json["result"] == "0x2"
+        price = "0x3"
+        await see(rig, 6)
+        assert (await rig.ask(PRICE)).json["result"] == "0x3"
+
+
+async def test_a_key_gets_no_cached_response_of_a_method_that_it_may_not_call() -> None:
+    secret = "k" * 32
+    key = f'[keys.reader]\nhash = "{hashlib.sha256(secret.encode()).hexdigest()}"\nmethods = ["eth_getBlockByHash"]\n'
+    async with PolicyRig(BEHIND + key + kept("eth_call"), kind="evm") as rig:
+        node = await rig.serve(answer=result(lambda _: large_block(50_000)))
+        await see(rig, 5)
+        whole = rpc("eth_getBlockByHash", ID, True)
+        assert [source(await rig.ask(whole, x_api_key=secret)) for _ in range(2)] == ["miss", "hit"]
+        assert "x-api-key" not in node.requests[0].headers
+        assert [source(await rig.ask(PRICE)) for _ in range(4)][-1] == "hit"
+        assert (await rig.ask(PRICE, x_api_key=secret)).headers["x-nodegate-rule"] == "key-method"
+
+
+async def test_a_wrong_chain_id_is_never_cached_and_a_nodes_entries_go_with_it() -> None:
+    async with PolicyRig(kind="evm") as rig:
+        value: object = "0xaa36a7"
+        await rig.serve("one", result(lambda _: value))
+        trusted = Trust(chain=1, nodes=frozenset({"one"}))
+        await see(rig, 5, trust=trusted)
+        assert [source(await rig.ask(rpc("eth_chainId"))) for _ in range(2)] == ["miss", "miss"]
+        value = large_block(50_000)
+
+        async def sources() -> list[str | None]:
+            calls = (rpc("web3_clientVersion"), rpc("eth_getBlockByHash", ID, True))
+            return [[source(await rig.ask(body)) for _ in range(3)][-1] for body in calls]
+
+        assert await sources() == ["hit", "hit"]
+        await see(rig, 5, trust=Trust(chain=1, nodes=frozenset()))
+        assert await rig.driver.cache.stored() == ()
+        assert await sources() == ["miss", "miss"]
+        await see(rig, 5, trust=trusted)
+        assert await sources() == ["hit", "hit"]
 
 
 MANY = """

@@ -291,8 +291,8 @@ class BodyRules(Section):
 class CacheRules(Section):
     """Size limits of the response cache in HAProxy's memory; 0 disables it."""
 
-    max_answers: int = Field(500, ge=0, le=100_000)
-    max_bytes: int = Field(16_777_216, ge=0)  # keys and responses together
+    max_answers: int = Field(50_000, ge=0, le=100_000)
+    max_bytes: int = Field(67_108_864, ge=0)  # keys and responses together
 
 
 class Cors(Section):

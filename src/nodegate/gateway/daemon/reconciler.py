@@ -49,6 +49,7 @@ from nodegate.gateway.daemon.pools import (
     seen_pools,
 )
 from nodegate.gateway.daemon.quotas import Quotas
+from nodegate.haproxy.config.firewall.generations import trust_of
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -264,7 +265,7 @@ class Reconciler:
         heights = heights_of_pools(facts, static_config.lanes, outcome)
         await driver.set_heights(await self.cache.update(facts, heights))
         await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))
-        await driver.set_pools(seen_pools(facts))
+        await driver.set_pools(seen_pools(facts), trust_of(facts.inventory.nodes, facts.judgement))
         if self.snapshot.registry_error is None:
             await self._forget_removed(facts)
         return replace(

@@ -87,7 +87,7 @@ fn fuzzCache(validator: *Validator, flags: u8, input: []const u8) !void {
     if (isHit(miss.buffered())) @panic("hit in an empty cache");
     var result: std.Io.Writer = .fixed(&out);
     try subject.poll(miss.buffered(), false, &result);
-    subject.storeResponse(.{ .id = "1", .server = "node" }, miss.buffered(), response_headers, parts.rest());
+    subject.storeResponse(.{ .id = "1", .server = "node" }, .lane, miss.buffered(), response_headers, parts.rest());
     cache.finish(miss.buffered(), false);
 
     if (flags & 8 != 0) subject.now = 1500; // head-dependent entries are stale by now
@@ -95,7 +95,7 @@ fn fuzzCache(validator: *Validator, flags: u8, input: []const u8) !void {
     try subject.split(requester, body, true, &result);
     result.end = 0;
     try subject.lookup(requester, body, &result);
-    if (isHit(result.buffered())) checkHit(policy.form, result.buffered()["hit--|".len..]);
+    if (isHit(result.buffered())) try checkHit(policy.form, result.buffered()["hit--|".len..], subject.now);
 
     _ = store.purge("", "");
     result.end = 0;
@@ -108,7 +108,16 @@ fn isHit(result: []const u8) bool {
 }
 
 /// A cached response must be valid JSON. The first hit of each form is printed, so that tests see that the cache is reached.
-fn checkHit(form: policies.Form, response: []const u8) void {
+fn checkHit(form: policies.Form, hit: []const u8, now: i64) !void {
+    var response = hit;
+    if (startsWith(u8, hit, "@")) {
+        var fields = std.mem.splitScalar(u8, hit[1..], '|');
+        const id, const is_compressed = .{ try std.fmt.parseInt(u64, fields.first(), 10), std.mem.endsWith(u8, hit, "gzip") };
+        var delivered: std.Io.Writer = .fixed(&out);
+        try cache.read(id, &delivered, now);
+        if (is_compressed) return;
+        response = delivered.buffered();
+    }
     var reason: json.Reason = .{};
     var scanner: json.Scanner = .{ .text = response, .scratch = &scratch, .reason = &reason, .depth = 128, .max_values = max_values };
     _ = scanner.parse() catch @panic("a cached response is not JSON");

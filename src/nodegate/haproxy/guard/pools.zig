@@ -59,6 +59,7 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     request.pool = pool;
     request.is_new = cache_binding.isNew;
     request.on_write = cache_binding.addWriter;
+    request.is_repeated = @import("cache/admission.zig").isRepeated;
     return guard.validate(loaded, found.readHeights(), request, &decision_buffer);
 }
 

@@ -45,6 +45,8 @@ pub const Request = struct {
     is_new: ?*const fn ([]const u8, []const u8) bool = null,
     /// Callback for write requests, with the pool and the client.
     on_write: ?*const fn ([]const u8, []const u8) void = null,
+    /// Callback for state reads, with the method and its arguments: may the cache admit this call?
+    is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
 };
 
 /// `needs_relay`: the call may need more than one node, or is a notification.
@@ -103,6 +105,7 @@ pub const Validator = struct {
     pool: []const u8 = "",
     is_new: ?*const fn ([]const u8, []const u8) bool = null,
     on_write: ?*const fn ([]const u8, []const u8) void = null,
+    is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
 
     pub fn refuse(self: *Validator, rule: []const u8, detail: []const u8) Error {
         return self.reason.refuse(rule, if (detail.len == 0) .none else .{ .text = detail });
@@ -368,6 +371,11 @@ pub const Validator = struct {
         return try arguments.rangeLength(self, method, root) > range.split orelse return false;
     }
 
+    fn isNewStateRead(self: *const Validator, method: *const Method, params: ?*const Value) bool {
+        if (method.state == null or method.cache == 0) return false;
+        return !(self.is_repeated orelse return false)(method.name, if (params) |found| found.text else "");
+    }
+
     pub fn parseCall(self: *Validator, value: *const Value) Error!Call {
         self.method_name = null;
         if (value.kind != .object) return self.refuse("json-shape", "");
@@ -388,7 +396,7 @@ pub const Validator = struct {
         return .{
             .method = method,
             .cost = try arguments.price(self, method, params, ""),
-            .uncached = is_notification or try blocks.namesOtherBlock(self, method, params),
+            .uncached = is_notification or try blocks.namesOtherBlock(self, method, params) or self.isNewStateRead(method, params),
             .finalized = !is_notification and try finalized.isCall(self, method, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
             .needs_relay = is_notification or method.nodes > 1 or try self.needsRangeSplit(method, params),

@@ -13,6 +13,7 @@ from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Server, ServerState, ServerTraffic
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.backend.servers import parse_traits
+from nodegate.haproxy.config.firewall import cache
 from nodegate.haproxy.config.frontend import acme, registration
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
@@ -31,6 +32,7 @@ _NON_NODE_BACKENDS = (
     large_bodies.BACKEND,
     grpc.BACKEND,
     rewriting.BACKEND,
+    cache.FILL_BACKEND,
 )
 """Name prefixes of the backends whose servers are not nodes."""
 _STOPPED = 0

@@ -148,7 +148,15 @@ def encode_heights(heights: Heights) -> str:
 
 
 SHOW_CACHE = "nodegate answers"
-"""Lists the cache entries. `guard/cache/binding.lua` implements this command and the next two."""
+"""Lists the cache entries. `guard/cache/binding.lua` implements this command and the next four."""
+
+
+SHOW_CACHE_STATS = "nodegate stats"
+
+
+def set_cache_trust(pool: str, chain: int, distrusted: Iterable[int]) -> str:
+    """Set a pool's chain id (0 if unknown), and the server ids of the nodes whose responses must not be cached."""
+    return f"nodegate trust {command_word(pool)} {','.join(map(str, (chain, *distrusted)))}"
 
 
 def set_cache_state(pool: str, *numbers: int) -> str:

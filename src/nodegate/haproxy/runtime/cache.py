@@ -1,4 +1,4 @@
-"""The response cache in the running HAProxy: invalidation, listing and purging."""
+"""The response cache in the running HAProxy: invalidation, statistics, listing and purging."""
 
 from __future__ import annotations
 
@@ -6,15 +6,32 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot
+from nodegate.common.model import Server
+from nodegate.common.model.lanes import pool_and_lane
+from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot, Trust
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
+MAX_DISTRUSTED = 1500
+"""Server ids per pool that fit into one command. The entries of further nodes are left to expire."""
+
+
+@dataclass(frozen=True, slots=True)
+class CacheStats:
+    """A pool's calls since the HAProxy process started: served from an entry (`hits`), looked up and sent to a node
+    (`misses`), and served after waiting for an identical call (`coalesced`). `entries` and `bytes` are current."""
+
+    hits: int
+    misses: int
+    coalesced: int
+    entries: int
+    bytes: int
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CacheEntry:
-    """A cache entry for a call of `method`. `size` is the bytes of request and response together."""
+    """A cache entry for a call of `method`. `size` is the bytes that it counts towards the policy's limit."""
 
     pool: str
     method: str
@@ -27,19 +44,38 @@ class Cache:
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
         self._generations = Generations(since=int(time.time()))
-        self._sent: tuple[int | None, Mapping[str, tuple[int, ...]]] = (None, {})
+        self._sent: tuple[int | None, list[str]] = (None, [])
 
-    async def update(self, process: int | None, pools: Mapping[str, PoolSnapshot]) -> None:
-        """Send the pools' generations and heads to HAProxy's `process` if they changed. Raises Refused, Unavailable."""
+    async def update(
+        self,
+        process: int | None,
+        pools: Mapping[str, PoolSnapshot],
+        trust: Mapping[str, Trust],
+        servers: Mapping[int, Server],
+    ) -> None:
+        """Send the pools' generations, heads and distrusted nodes to HAProxy's `process` if they changed. `servers` are by
+        numeric id, and include those that have just been deleted. Raises Refused, Unavailable."""
         self._generations = self._generations.updated(pools)
-        numbers = self._generations.numbers()
-        if (process, numbers) == self._sent:
+        distrusted: dict[str, list[int]] = {pool: [] for pool in trust}
+        for number, server in sorted(servers.items()):
+            pool, _ = pool_and_lane(server.backend)
+            if pool in trust and server.name not in trust[pool].nodes:
+                distrusted[pool].append(number)
+        commands = [
+            *(wire.set_cache_state(pool, *each) for pool, each in self._generations.numbers().items()),
+            *(wire.set_cache_trust(pool, trust[pool].chain, ids[:MAX_DISTRUSTED]) for pool, ids in distrusted.items()),
+        ]  # fmt: skip
+        if (process, commands) == self._sent:
             return
-        for reply in await self._runtime.send(
-            [wire.set_cache_state(pool, *each) for pool, each in numbers.items()]
-        ):
+        for reply in await self._runtime.send(commands):
             check_reply(reply)
-        self._sent = (process, numbers)
+        self._sent = (process, commands)
+
+    async def stats(self) -> dict[str, CacheStats]:
+        """By pool. Raises as `stored`."""
+        (reply,) = await self._runtime.send([wire.SHOW_CACHE_STATS])
+        rows = map(str.split, check_reply(reply).splitlines())
+        return {pool: CacheStats(*map(int, numbers)) for pool, *numbers in rows}
 
     async def stored(self) -> tuple[CacheEntry, ...]:
         """The entries, briefly including invalid ones. Raises Unavailable, or Refused if HAProxy has no cache."""

@@ -30,7 +30,7 @@ from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
 from nodegate.haproxy.config.firewall.policies import GUARD, GuardedPools, reload_reason
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.paths import MAPS, Paths
@@ -242,10 +242,12 @@ class HaproxyDriver:
         """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""
         await self._node_heights.update(self.pid, pools)
 
-    async def set_pools(self, pools: Mapping[str, PoolSnapshot]) -> None:
+    async def set_pools(
+        self, pools: Mapping[str, PoolSnapshot], trust: Mapping[str, Trust] | None = None
+    ) -> None:
         """Send the pools' state to the cache, which invalidates stale entries. Raises as `Cache.update`."""
         if any(policy.cached for policy in self._static.guarded.used):
-            await self.cache.update(self.pid, pools)
+            await self.cache.update(self.pid, pools, trust or {}, self._servers.ids)
 
     @property
     def needs_relay(self) -> bool:

@@ -111,7 +111,7 @@ class Data:
     async def set_heights(self, heights: Mapping[str, Heights]) -> None:
         pass
 
-    async def set_pools(self, pools: Mapping[str, PoolSnapshot]) -> None:
+    async def set_pools(self, pools: Mapping[str, PoolSnapshot], trust: object) -> None:
         pass
 
     async def update(self, inventory: Inventory, running: Running, now: Instant) -> ProviderState:

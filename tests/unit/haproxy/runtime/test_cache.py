@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from nodegate.common.errors import Refused
-from nodegate.common.model import PoolView
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
-from nodegate.haproxy.runtime.cache import Cache, CacheEntry
+from nodegate.common.model import PoolView, Server, ServerState
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
+from nodegate.haproxy.runtime.cache import Cache, CacheEntry, CacheStats
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.haproxy_double import HaproxyDouble
 
@@ -24,18 +24,18 @@ def at(height: int) -> dict[str, PoolSnapshot]:
 async def test_what_has_not_changed_is_told_again_to_another_process_only(
     haproxy: HaproxyDouble, cache: Cache
 ) -> None:
-    await cache.update(7, at(5))
+    await cache.update(7, at(5), {}, {})
     assert haproxy.seen["main"][1:] == (5, 60, 1000, 1, 0, 0)
     haproxy.said.clear()
-    await cache.update(7, at(5))
+    await cache.update(7, at(5), {}, {})
     assert haproxy.said == []
-    await cache.update(8, at(5))
+    await cache.update(8, at(5), {}, {})
     assert haproxy.heard("nodegate seen")
 
 
 async def test_a_haproxy_without_a_cache_says_so(haproxy: HaproxyDouble, cache: Cache) -> None:
     haproxy.replies["nodegate"] = "Unknown command: 'nodegate'\n"
-    for asked in (cache.update(7, at(5)), cache.stored(), cache.purge()):
+    for asked in (cache.update(7, at(5), {}, {}), cache.stored(), cache.purge()):
         with pytest.raises(Refused):
             await asked
 
@@ -51,3 +51,29 @@ async def test_answers_are_listed_and_purged_by_method_and_by_what_was_asked(
     haproxy.replies["nodegate forget"] = "3\n"
     assert await cache.purge("eth_a", "0xä;") == 3
     assert haproxy.heard("nodegate forget") == ["nodegate forget 6574685f61|3078c3a43b"]
+
+
+async def test_haproxy_gets_the_server_ids_of_a_pools_distrusted_nodes(
+    haproxy: HaproxyDouble, cache: Cache
+) -> None:
+    rows = (
+        (1, "pool_main", "a"),
+        (2, "pool_main:heavy", "b"),
+        (3, "pool_main", "removed"),
+        (4, "pool_other", "d"),
+    )
+    servers = {
+        number: Server(
+            backend=backend, name=name, address="192.0.2.1", port=1, weight=1, state=ServerState.READY
+        )
+        for number, backend, name in rows
+    }
+    await cache.update(7, at(5), {"main": Trust(chain=10, nodes=frozenset("a"))}, servers)
+    assert haproxy.heard("nodegate trust") == ["nodegate trust main 10,2,3"]
+    await cache.update(7, at(5), {"main": Trust(chain=10, nodes=frozenset("ab"))}, servers)
+    assert haproxy.heard("nodegate trust") == ["nodegate trust main 10,3"]
+
+
+async def test_statistics_are_by_pool(haproxy: HaproxyDouble, cache: Cache) -> None:
+    haproxy.replies["nodegate stats"] = "main 1 2 3 4 5\n"
+    assert await cache.stats() == {"main": CacheStats(hits=1, misses=2, coalesced=3, entries=4, bytes=5)}

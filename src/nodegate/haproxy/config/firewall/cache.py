@@ -1,7 +1,11 @@
 """Response cache: the rules by which HAProxy serves a call without a node.
 
 The guard's library stores the responses and decides how to handle each request (`guard/cache/`). State that it needs
-later travels with the request, in a variable. See docs/decisions/0023-cache.md.
+later travels with the request, in a variable.
+
+HAProxy's rules see only what fits into its buffer. So a large hit is sent by a Lua applet, and a miss whose response is expected
+to be large takes the *fill* route: a backend with a Lua filter, and from there a second trip through HAProxy to a node. A filter
+in the lanes would slow down every request. See docs/decisions/0023-cache.md.
 """
 
 from __future__ import annotations
@@ -19,17 +23,31 @@ from nodegate.haproxy.config.language.syntax import (
     CACHE_LOOKUP,
     CACHE_SPLIT,
     CACHE_STORE,
+    QUEUE_OFFSET,
     Backend,
     Words,
     words,
 )
 from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.config.relay.handover import COMPRESSION, identity_headers
+from nodegate.haproxy.config.relay.headers import DECISION, FILL, RESPONDER
 from nodegate.haproxy.guard.decision import Outcome
 
-BACKEND = "answered"
+BACKEND, FILL_BACKEND = "answered", "cache_fill"
+
+MAX_FILLS = 64
+"""Concurrent requests on the fill route, each of which may hold 8 MiB. Further large responses are not cached."""
+
+IF_FILL = (
+    *cond(f"var({Var.CACHE}),field(4,|)", "-m", "str", "fill"),
+    *cond(f"be_conn({FILL_BACKEND})", "lt", MAX_FILLS),
+)
 
 HITS_PER_UNIT = 10
 """Cache hits that cost a client one unit."""
+
+LARGE_HIT_BYTES = 16_384
+"""A larger hit costs one unit."""
 
 BODY_TIMEOUT = "1h"
 """How long HAProxy buffers a cacheable response. The lane's own timeouts expire much earlier."""
@@ -62,9 +80,13 @@ def is_enabled(gateway: GatewaySpec) -> bool:
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    if not is_enabled(gateway):
-        return ()
+    return (_hit_backend(gateway), _fill_backend(gateway)) if is_enabled(gateway) else ()
+
+
+def _hit_backend(gateway: GatewaySpec) -> Backend:
     tenth = cond(f"sc_http_req_cnt({TRACK_SHORT}),mod({HITS_PER_UNIT})", "eq", 0)
+    delivered = if_state("hit--|@", "stale|@")
+    charged = (*tenth, "or", *delivered, *cond(_lookup_field(3), "gt", LARGE_HIT_BYTES))
     respond = words("http-request", "return", "status", 200, "content-type", "application/json",
                  "hdr", "X-Cache", f"%[{_lookup_bytes(0, 5)},rtrim(-)]", "lf-string", f"%[{_lookup_bytes(6)}]")  # fmt: skip
     lines = (
@@ -75,12 +97,66 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
             else []
         ),
         words("http-request", f"sc-inc-gpc(0,{TRACK_METHOD})"),
-        (*respond, "unless", *tenth),
-        words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", 1),
-        words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", 1),
+        (*respond, "unless", *tenth, "or", *delivered),
+        words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", 1, "if", *charged),
+        words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", 1, "if", *charged),
+        words("http-request", "use-service", "lua.nodegate_deliver", "if", *delivered),
         respond,
     )
-    return (Backend(name=BACKEND, lines=lines),)
+    return Backend(name=BACKEND, lines=lines)
+
+
+def _fill_backend(gateway: GatewaySpec) -> Backend:
+    """The first trip of the fill route. The second one is charged and logged, and goes through the request's lane."""
+    # The request has passed its account's limits, and must not be refused for being in flight twice.
+    unlimited = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
+    headers = identity_headers(gateway) | {
+        DECISION: f"%[var({Var.DECISION}),{unlimited},base64]",
+        FILL: f"%[var({Var.CACHE}),field(1,|,3)]",
+    }
+    first = if_state("first")
+    lines = (
+        words("filter", "lua.nodegate_fill"),
+        words("filter", "compression"),
+        *COMPRESSION,
+        words("timeout", "server", BODY_TIMEOUT),
+        words("http-reuse", "never"),
+        words("option", "http-server-close"),
+        _track_leader(),
+        words("http-request", "del-header", "x-nodegate-", "-m", "beg"),  # the client's
+        *(words("http-request", "set-header", name, text) for name, text in headers.items()),
+        words("http-response", "set-log-level", "silent"),
+        # From here on, waiters depend on how fast the leader's client reads.
+        words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
+        words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({RESPONDER})"),
+        words("http-response", "del-header", RESPONDER),
+        # `server-template`, because `server` lines are reserved for nodes.
+        words("server-template", "calls", 1, f"unix@{gateway.paths.calls_socket}"),
+    )
+    return Backend(name=FILL_BACKEND, lines=lines)
+
+
+def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Recognise the second trip of the fill route, and tell the first one which node responded. The lane's rules get only
+    the fields of the cache's state that they read, so they store nothing."""
+    if not is_enabled(gateway):
+        return ()
+    return (
+        set_var(Var.FILL, f"req.fhdr({FILL})"),
+        set_var(Var.CACHE, f"var({Var.FILL})"),
+        words("http-response", "set-header", RESPONDER, "%[srv_id] %[srv_name]", "if", *if_found(Var.FILL)),
+    )
+
+
+def fill_admission_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """The second trip skips the lookup, and what the first one has counted: methods, rate limits and API keys."""
+    return (words("http-request", "allow", "if", *if_found(Var.FILL)),) if is_enabled(gateway) else ()
+
+
+def _track_leader() -> Words:
+    """Coalesced requests check this table entry to see how their leader is doing (`binding.lua`)."""
+    ticket = _lookup_bytes(6, 16)
+    return words("http-request", f"track-sc{TRACK_FIRST}", ticket, "table", FIRST, "if", *if_state("first"))
 
 
 def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: bool) -> tuple[Words, ...]:
@@ -89,10 +165,11 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         return ()
     cacheable, first, good = if_found(Var.CACHE), if_state("first"), cond("status", 200)
     return (
-        # Coalesced requests check this counter to see whether the first one is still in flight.
-        words("http-request", f"track-sc{TRACK_FIRST}", _lookup_bytes(6, 16), "table", FIRST, "if", *first),
-        # A response compressed for one client may be unusable for another.
-        words("http-request", "del-header", "Accept-Encoding", "if", *cacheable),
+        _track_leader(),
+        # If the leader is queued, a waiter with a better place in the queue replaces it.
+        words("http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_OFFSET, "if", *first, *cond("queue", "gt", 0)),
+        # The cache can read no other compression than gzip.
+        words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),
         # A request diverted for a new block does not identify the client's own node.
         *([words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))] if sticky else []),
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),
@@ -106,6 +183,10 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
 
 def if_state(*states: str) -> Words:
     return cond(f"var({Var.CACHE})", "-m", "beg", *states)
+
+
+def _lookup_field(number: int) -> str:
+    return f"var({Var.CACHE}),field({number},|)"
 
 
 def _lookup_bytes(*span: int) -> str:

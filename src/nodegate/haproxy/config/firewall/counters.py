@@ -59,7 +59,7 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     RATES: (192, "200k", "10m", "gpc0,gpc0_rate(10s),gpc1,gpc1_rate(1m)"),
     RULES: (128, "10k", "24h", "gpc0,gpc0_rate(1m)"),
     BANS: (48, "100k", "595h", "gpt0,gpc0"),
-    FIRST: (24, "50k", "10m", "conn_cur"),
+    FIRST: (24, "50k", "10m", "conn_cur,gpt0,gpc0"),
     BACKLOGS: (12, "10k", "10m", f"conn_cur,conn_rate(1s),gpc0,gpc0_rate({THROUGHPUT_SECONDS}s)"),
 }
 """Always created, so that any limit can change at run time. An entry takes about 200 bytes. A ban's entry expires a fixed

@@ -1,14 +1,15 @@
 """Cache invalidation. A new generation invalidates all of a pool's cached responses. Some also expire when the head
-moves, which the library learns from the responses to clients as well. Pure."""
+moves, which the library learns from the responses to clients as well. A node's entries go when it is no longer trusted.
+Pure."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 
-from nodegate.common.model import PoolView
+from nodegate.common.model import FleetHealth, Node, PoolView
 
 MAX_LEAD_SECONDS, DEFAULT_BLOCK_TIME = 60.0, 0.1
 """How far a head served to a client may lead the last reconciliation's, in seconds of blocks, and the block time assumed
@@ -28,8 +29,9 @@ class PoolSnapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Generations:
-    """The cache generations of all pools. `restarts` counts each pool's reorgs to a lower height and chain changes, which
-    invalidate everything. `since` (Unix time) distinguishes runs of nodegate, as a new run may have missed such events."""
+    """The cache generations of all pools. `restarts` counts each pool's reorgs that do not raise its head, resets and
+    chain changes, which invalidate everything. `since` (Unix time) distinguishes runs of nodegate, as a new run may have
+    missed such events."""
 
     since: int
     pools: Mapping[str, PoolSnapshot] = field(default_factory=dict)
@@ -61,4 +63,37 @@ class Generations:
 def _restarted(before: PoolView, view: PoolView) -> bool:
     if before.chain is not None and view.chain != before.chain:
         return True
+    old, new = before.consensus, view.consensus
+    if old.identity and new.identity != old.identity:
+        return True
+    if old.head and new.head and new.head.height == old.head.height and new.head.hash != old.head.hash:
+        return True
     return before.height is not None and view.height is not None and view.height < before.height
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Trust:
+    """What a pool may cache: the responses of these `nodes` (ids), and no other EVM chain id than `chain` (0 if unknown)."""
+
+    chain: int
+    nodes: frozenset[str]
+
+
+def trust_of(nodes: Iterable[Node], judgement: FleetHealth) -> dict[str, Trust]:
+    """By pool. A node is trusted while it is healthy and, where nodes are compared, on the majority's chain."""
+    trusted: dict[str, set[str]] = {pool: set() for pool in judgement.pools}
+    for node in nodes:
+        health, view = judgement.verdicts.get(node.id), judgement.pools.get(node.pool)
+        if health is None or view is None or not health.status.is_healthy:
+            continue
+        if view.consensus.head is None or node.id in view.consensus.verified:
+            trusted[node.pool].add(node.id)
+    return {
+        pool: Trust(chain=_chain_id(judgement.pools[pool].chain or ""), nodes=frozenset(ids))
+        for pool, ids in trusted.items()
+    }
+
+
+def _chain_id(chain: str) -> int:
+    """Other kinds of node have names for their chains. The guard reads 63 bits."""
+    return int(chain) if chain.isascii() and chain.isdigit() and len(chain) < 19 else 0

@@ -81,8 +81,7 @@ def is_banned(gateway: GatewaySpec) -> Words:
 
 def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """The remaining rules for an admitted request. Most requests leave early, once they are counted for their method."""
-    if not returned:
-        yield from cache.split_lines(gateway)
+    yield from cache.fill_admission_lines(gateway) if returned else cache.split_lines(gateway)
     yield from cache.lookup_lines(gateway, *if_guard("cached"))
     yield words("http-request", f"track-sc{TRACK_METHOD}", from_guard("plain"), "table", METHODS)
     yield words("http-request", "allow", "if", *if_guard("plain"))

@@ -61,6 +61,7 @@ def _by_decision(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     crowded = [(name, if_equals(Var.POOL, name)) for name in sorted(gateway.guarded.crowded)]
     if cache.is_enabled(gateway):
         yield _to(cache.BACKEND, *cache.if_state("hit", "stale"))
+        yield _to(cache.FILL_BACKEND, *cache.IF_FILL)
     for policy, here in under:
         yield _to(refusals_name(policy.name), *if_found(Var.RULE), *here)
     # The fast path for most requests.

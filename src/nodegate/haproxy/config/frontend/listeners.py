@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from nodegate.common.errors import Unsafe
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config.firewall import failover, history
+from nodegate.haproxy.config.firewall import cache, failover, history
 from nodegate.haproxy.config.firewall.counters import connection_lines
 from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
@@ -72,6 +72,7 @@ def calls(gateway: GatewaySpec) -> Frontend:
             *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
             set_var(Var.DECISION, f"req.fhdr({DECISION}),b64dec"),
             *failover.header_lines(),
+            *cache.fill_header_lines(gateway),
             *handover.client_lines(),
             *finalized.source_lines(gateway),
             *request_rules(gateway, speaks_grpc=False, returned=True),

@@ -82,6 +82,8 @@ class Var(StrEnum):
 
     # `firewall.cache`.
     CACHE = "txn.answer"  # the cached response, or state that the cache needs later (`guard/cache/`)
+    FILL = "txn.fill"  # the request is on its second trip, and the first one caches its large response
+    RESPONDER = "txn.responder"  # the id and name of the server that responded on that second trip
     STORED = "txn.kept"  # never set: evaluating its sample stores the response
     SPLIT = "txn.divided"  # which calls of a batch are cached, if it is split for that reason
 

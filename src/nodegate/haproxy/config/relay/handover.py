@@ -17,6 +17,10 @@ from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, ID, ROUTE
 CALLS = "calls"
 """The frontend for returning requests."""
 
+COMPRESSION = (words("compression", "algo", "gzip"), words("compression", "type", "application/json"))
+"""Compresses JSON for clients that accept gzip, unless it is compressed already. Lanes leave that to the nodes, because
+this filter would slow down every request."""
+
 
 def relay_backend(name: str, gateway: GatewaySpec, headers: Mapping[str, str], *lines: Words) -> Backend:
     """A backend for the relay. It sends the headers that identify the request, and `headers`."""
@@ -31,6 +35,7 @@ def relay_backend(name: str, gateway: GatewaySpec, headers: Mapping[str, str], *
                 for header, text in {**identity_headers(gateway), **headers}.items()
             ),
             *lines,
+            *COMPRESSION,
             words("http-response", "del-header", "Server"),
             # `server-template`, because `server` lines are reserved for nodes.
             words("server-template", "service", 1, f"unix@{gateway.paths.subscriptions_socket}"),

@@ -51,6 +51,9 @@ HEIGHTS = "x-nodegate-heights"
 CACHED_CALLS = "x-nodegate-divided"
 """Which calls of a batch are cached (0 or 1 for each), if it is split for that reason."""
 
+FILL = "x-nodegate-fill"
+"""The cache's state of a request whose large response it will store (`firewall.cache`)."""
+
 LOGGED = "x-nodegate-logged"
 """The response is already in the access log."""
 

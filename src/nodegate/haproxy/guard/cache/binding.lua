@@ -5,21 +5,16 @@
 --   ${NODEGATE_ANSWER}       a sample: the cache's action for the current request, see lookup.zig
 --   ${NODEGATE_DIVIDE}       the cached calls of the current batch, if it should be split
 --   ${NODEGATE_KEEP}         an empty sample that caches the current response
---   ${NODEGATE_SERVER_WITH}  the server of a node that has the newest block the request needs, if some lack it
 --   lua.nodegate_ended       a converter for STATUS|MISS_LINE: the request ended without a cacheable response
 --   lua.nodegate_logged      a converter from an action and a decision to the decision logged for a cache hit
 --   lua.nodegate_wait        an action: waits until the leader of coalesced calls has a response or is gone
+--   lua.nodegate_deliver     a service that sends a large or compressed cache hit
+--   lua.nodegate_fill        a filter that caches a response which exceeds HAProxy's buffer, as it streams by
 
 local prefix = "var(txn.pool),concat(|,txn.line),nodegate_"
 local lookup, split, store = prefix .. "answer", prefix .. "divide", "srv_id,concat(|,txn.answer),nodegate_keep"
-local server_with = "var(txn.pool),concat(|,txn.home),concat(|,txn.line),nodegate_server_with"
 if not native then
-  lookup, split = "lua.nodegate_answer", "lua.nodegate_divide"
-  store, server_with = "lua.nodegate_keep", "lua.nodegate_server_with"
-  core.register_fetches("nodegate_server_with", function(txn)
-    local input = txn:get_var("txn.pool") .. "|" .. tostring(txn:get_var("txn.home") or "") .. "|" .. txn:get_var("txn.line")
-    return guard.server_with(input, txn.f:sc1_get_gpt0() or 0)
-  end)
+  lookup, split, store = "lua.nodegate_answer", "lua.nodegate_divide", "lua.nodegate_keep"
   for name, operation in pairs({ answer = guard.lookup, divide = guard.split }) do
     core.register_fetches("nodegate_" .. name, function(txn)
       local f = txn.f
@@ -35,7 +30,6 @@ end
 guard.setenv("NODEGATE_ANSWER", lookup)
 guard.setenv("NODEGATE_DIVIDE", split)
 guard.setenv("NODEGATE_KEEP", store)
-guard.setenv("NODEGATE_SERVER_WITH", server_with)
 
 core.register_converters("nodegate_ended", function(text)
   local status, line = string.match(text, "^(%d+)|(.*)$")
@@ -46,19 +40,86 @@ end)
 
 local FIRST_TABLE = "st_first" -- as in counters.py
 local MAX_PAUSE_MS = 10
+local MAX_TRANSFER_MS = 1000 -- how long waiters let a leader's client take to read a large response
 
+-- A waiter replaces a leader that is gone, that is queued further back than the waiter would be, or whose client reads slowly.
 core.register_action("nodegate_wait", { "http-req" }, function(txn)
-  local line, pause, missing = txn:get_var("txn.answer"), 1, 0
+  local line, pause, missing, transfer_ms = txn:get_var("txn.answer"), 1, 0, 0
+  local own_delay = guard.queue_delay(txn:get_var("txn.line"), txn.f:sc1_gpc0_rate() or 0)
+  local tables = txn.c
   while string.sub(line, 1, 6) == "later|" do
     core.msleep(pause)
-    pause = math.min(2 * pause, MAX_PAUSE_MS)
+    local ticket, replace = string.match(line, "|(%x+)"), false
     -- The leader appears in the table shortly after it gets its ticket.
-    local has_leader = txn.c:table_conn_cur(string.match(line, "|(%x+)"), FIRST_TABLE) > 0
-    missing = has_leader and 0 or missing + 1
-    line = guard.wait(line, missing > 2)
+    if tables:table_conn_cur(ticket, FIRST_TABLE) > 0 then
+      missing = 0
+      if tables:table_gpc0(ticket, FIRST_TABLE) > 0 then
+        transfer_ms = transfer_ms + pause
+        replace = transfer_ms > MAX_TRANSFER_MS
+      else
+        replace = tables:table_gpt0(ticket, FIRST_TABLE) > own_delay
+      end
+    else
+      missing = missing + 1
+      replace = missing > 2
+    end
+    pause = math.min(2 * pause, MAX_PAUSE_MS)
+    line = guard.wait(line, replace)
   end
   txn:set_var("txn.answer", line)
 end)
+
+core.register_service("nodegate_deliver", "http", function(applet)
+  local action, id, size, encoding = string.match(applet:get_var("txn.answer"), "^(%a+)%-*|@(%d+)|(%d+)|(%a+)$")
+  applet:set_status(200)
+  applet:add_header("content-type", "application/json")
+  applet:add_header("x-cache", action)
+  applet:add_header("vary", "Accept-Encoding")
+  if encoding == "gzip" then applet:add_header("content-encoding", encoding) else applet:add_header("content-length", size) end
+  applet:start_response()
+  local chunk = guard.read(id)
+  while chunk ~= "" do
+    applet:send(chunk)
+    chunk = guard.read(id)
+  end
+end)
+
+local MAX_FILL_BYTES = 8 << 20 -- max_response_bytes in lookup.zig
+
+local Fill = { id = "nodegate cache fill", flags = filter.FLT_CFG_FL_HTX }
+Fill.__index = Fill
+
+function Fill:new() return setmetatable({ size = 0 }, Fill) end
+
+function Fill:http_headers(txn, message)
+  if not message:is_resp() then return end
+  self.id, self.server = string.match(txn:get_var("txn.responder") or "", "^(%d+) (.+)$")
+  if self.id and txn.f:status() == 200 then
+    self.headers, self.chunks = txn.f:res_hdrs(), {}
+    filter.register_data_filter(self, message.channel)
+  else
+    guard.ended(txn:get_var("txn.answer"), false)
+  end
+end
+
+function Fill:http_payload(txn, message)
+  local chunk = self.chunks and message:body()
+  if not chunk then return end
+  self.size = self.size + #chunk
+  self.chunks[#self.chunks + 1] = chunk
+  if self.size > MAX_FILL_BYTES then
+    self.chunks = nil
+    guard.ended(txn:get_var("txn.answer"), false)
+  end
+end
+
+function Fill:http_end(txn, message)
+  if not (self.chunks and message:is_resp()) then return end
+  guard.store(self.id .. "|" .. txn:get_var("txn.answer"), self.server, self.headers, table.concat(self.chunks), true)
+  self.chunks = nil
+end
+
+core.register_filter("nodegate_fill", Fill, function(class) return class end)
 
 local function command(name, count, usage, handler)
   core.register_cli({ "nodegate", name }, "nodegate " .. name .. " " .. usage, function(applet, ...)
@@ -69,6 +130,10 @@ local function command(name, count, usage, handler)
 end
 
 command("seen", 8, "POOL GENERATION HEIGHT MAX_LEAD BLOCK_MS IN_SYNC STICKY PAID: update a pool's cache state", guard.update_pool)
+command("trust", 2, "POOL CHAIN,SERVER_ID,...: set a pool's chain id, and the nodes whose responses are not cached", function(pool, numbers)
+  guard.set_trust(pool, string.match(numbers, "^(%d+),?(.*)$"))
+end)
+command("stats", 0, ": list the cache's counters as POOL HITS MISSES COALESCED ENTRIES BYTES", guard.stats)
 command("answers", 0, ": list cache entries as POOL METHOD BYTES", guard.list)
 command("forget", 1, "METHOD|TEXT: purge cache entries; both are hex-encoded, empty matches all", function(words)
   local method, text = string.match(words, "^(%x*)|(%x*)$")

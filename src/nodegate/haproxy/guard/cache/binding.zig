@@ -11,6 +11,7 @@ const policies = @import("../policy.zig");
 const Lua = api.Lua;
 const Sample = haproxy.Sample;
 const append = @import("keys.zig").append;
+const poolOf = @import("miss.zig").poolOf;
 const toString = api.toString;
 
 threadlocal var out: [cache.max_output_bytes]u8 = undefined;
@@ -67,7 +68,6 @@ pub fn register() !void {
     try haproxy.addConverter("nodegate_answer", lookup, 0);
     try haproxy.addConverter("nodegate_divide", split, 0);
     try haproxy.addConverter("nodegate_keep", storeResponse, 0);
-    try haproxy.addConverter("nodegate_server_with", serverWith, 0);
     try haproxy.addConverter("lua.nodegate_logged", logged, 0);
 }
 
@@ -151,45 +151,18 @@ fn storeResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv
     const body = if (fetches.response_body.of(sample)) sample.bytes() else "";
     const headers = if (fetches.response_headers.of(sample)) sample.bytes() else "";
     const server = if (fetches.server.of(sample)) sample.bytes() else "";
-    storeFrom(input, server, headers, body);
+    storeFrom(.lane, input, server, headers, body);
     return 0;
 }
 
-fn storeFrom(input: []const u8, server: []const u8, headers: []const u8, body: []const u8) void {
+fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers: []const u8, body: []const u8) void {
     const separator = std.mem.findScalar(u8, input, '|') orelse return;
     const line = input[separator + 1 ..];
-    const policy = policyOf(cache.poolOf(line)) orelse return;
-    _ = executeShort(.{ .store_response = .{ .policy = policy, .node = .{ .id = input[0..separator], .server = server }, .miss_line = line, .headers = headers, .body = body } });
-}
-
-/// Converter: POOL|AFFINITY|DECISION to the server of a node that has the newest block that the request needs or its
-/// client has seen; no sample if normal balancing applies.
-fn serverWith(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const input = copySample(sample) orelse return 0;
-    const found = serverFor(input, if (haproxy.last_server.of(sample)) sample.value.number else 0);
-    haproxy.setString(sample, found);
-    return @intFromBool(found.len > 0);
-}
-
-fn serverFor(input: []const u8, last_server: i64) []const u8 {
-    var each = std.mem.splitScalar(u8, input, '|');
-    const pool, const affinity = .{ each.first(), each.next() orelse return "" };
-    const decision = each.rest();
-    return executeShort(.{ .server_with = .{ .pool = pool, .routing = .{
-        .newest = decisions.newestOf(decision),
-        .client = decisions.extract(decision, .client),
-        .affinity = affinity,
-        .last_server = @intCast(@max(0, last_server)),
-    } } });
+    const policy = policyOf(poolOf(line)) orelse return;
+    _ = executeShort(.{ .store_response = .{ .policy = policy, .node = .{ .id = input[0..separator], .server = server }, .route = route, .miss_line = line, .headers = headers, .body = body } });
 }
 
 // ---- Lua
-
-/// server_with(INPUT, LAST_SERVER): same as the converter.
-fn luaServerWith(lua: *Lua) callconv(.c) c_int {
-    const found = serverFor(toString(lua, 1), api.toInteger(lua, 2));
-    return if (found.len > 0) api.pushString(lua, found) else 0;
-}
 
 /// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): same as the converter.
 fn luaLookup(lua: *Lua) callconv(.c) c_int {
@@ -211,15 +184,20 @@ fn luaLogged(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, withoutCost(toString(lua, 1)));
 }
 
-/// store(INPUT, SERVER, HEADERS, BODY): same as the converter.
+/// store(INPUT, SERVER, HEADERS, BODY, FILLED): same as the converter. FILLED: the response took the `fill` route.
 fn luaStore(lua: *Lua) callconv(.c) c_int {
-    storeFrom(toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
+    storeFrom(if (api.toBoolean(lua, 5)) .fill else .lane, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
     return 0;
+}
+
+/// read(ID): the next chunk of a delivery; empty after its end.
+fn luaRead(lua: *Lua) callconv(.c) c_int {
+    return api.pushString(lua, executeShort(.{ .read = toUnsigned(lua, 1) }));
 }
 
 /// wait(MISS_LINE, LEADER_GONE): the next action for a request that waits for a leader.
 fn luaWait(lua: *Lua) callconv(.c) c_int {
-    const policy = policyOf(cache.poolOf(toString(lua, 1))) orelse return 0;
+    const policy = policyOf(poolOf(toString(lua, 1))) orelse return 0;
     return api.pushString(lua, executeLookup(policy, .{ .poll = .{ .policy = policy, .miss_line = toString(lua, 1), .leader_gone = api.toBoolean(lua, 2) } }));
 }
 
@@ -229,7 +207,7 @@ fn luaEnded(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-fn toHeight(lua: *Lua, index: c_int) u64 {
+fn toUnsigned(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
 
@@ -237,22 +215,37 @@ fn toHeight(lua: *Lua, index: c_int) u64 {
 fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
     const generation: u64 = @bitCast(api.toInteger(lua, 2));
     const in_sync = api.toInteger(lua, 6) != 0;
-    _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{ .generation = generation, .height = toHeight(lua, 3), .max_lead = toHeight(lua, 4), .block_ms = api.toInteger(lua, 5), .in_sync = in_sync, .sticky = api.toInteger(lua, 7) != 0, .paid = api.toInteger(lua, 8) != 0 } } });
+    _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{ .generation = generation, .height = toUnsigned(lua, 3), .max_lead = toUnsigned(lua, 4), .block_ms = api.toInteger(lua, 5), .in_sync = in_sync, .sticky = api.toInteger(lua, 7) != 0, .paid = api.toInteger(lua, 8) != 0 } } });
+    return 0;
+}
+
+/// set_trust(POOL, CHAIN, DISTRUSTED): see `Store.setTrust`.
+fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
+    _ = executeShort(.{ .set_trust = .{ .pool = toString(lua, 1), .chain = toUnsigned(lua, 2), .distrusted = toString(lua, 3) } });
     return 0;
 }
 
 /// announce(POOL, HEIGHT, ID, SERVER, HASHES): subscribers are about to receive this block, which that server has.
 /// HASHES is the 12-digit hash prefixes of the block and its transactions.
 fn luaAnnounce(lua: *Lua) callconv(.c) c_int {
-    _ = executeShort(.{ .announce = .{ .pool = toString(lua, 1), .height = toHeight(lua, 2), .node = .{ .id = toString(lua, 3), .server = toString(lua, 4) }, .hashes = toString(lua, 5) } });
+    _ = executeShort(.{ .announce = .{ .pool = toString(lua, 1), .height = toUnsigned(lua, 2), .node = .{ .id = toString(lua, 3), .server = toString(lua, 4) }, .hashes = toString(lua, 5) } });
     return 0;
 }
 
 /// list(): one line per entry, `POOL METHOD BYTES`.
 fn luaList(lua: *Lua) callconv(.c) c_int {
+    return pushLines(lua, .list);
+}
+
+/// stats(): one line per pool, its name and the fields of `Stats`.
+fn luaStats(lua: *Lua) callconv(.c) c_int {
+    return pushLines(lua, .stats);
+}
+
+fn pushLines(lua: *Lua, kind: @FieldType(dispatch.Operation, "kind")) c_int {
     var lines: std.Io.Writer.Allocating = .init(std.heap.c_allocator);
     defer lines.deinit();
-    return api.pushString(lua, execute(&lines.writer, .list));
+    return api.pushString(lua, execute(&lines.writer, kind));
 }
 
 /// purge(METHOD, TEXT): remove matching entries and return their number.
@@ -261,10 +254,17 @@ fn luaPurge(lua: *Lua) callconv(.c) c_int {
 }
 
 pub const functions = .{
-    .{ "lookup", luaLookup },          .{ "store", luaStore },
-    .{ "split", luaSplit },          .{ "wait", luaWait },
-    .{ "ended", luaEnded },            .{ "update_pool", luaUpdatePool },
-    .{ "announce", luaAnnounce },              .{ "list", luaList },
-    .{ "purge", luaPurge },          .{ "logged", luaLogged },
-    .{ "server_with", luaServerWith },
+    .{ "lookup", luaLookup },
+    .{ "store", luaStore },
+    .{ "split", luaSplit },
+    .{ "wait", luaWait },
+    .{ "ended", luaEnded },
+    .{ "read", luaRead },
+    .{ "update_pool", luaUpdatePool },
+    .{ "set_trust", luaSetTrust },
+    .{ "announce", luaAnnounce },
+    .{ "list", luaList },
+    .{ "stats", luaStats },
+    .{ "purge", luaPurge },
+    .{ "logged", luaLogged },
 };

@@ -5,6 +5,7 @@ const storage = @import("store.zig");
 const cache = @import("lookup.zig");
 const guard = @import("../guard.zig");
 const policies = @import("../policy.zig");
+const parseFields = @import("miss.zig").parseFields;
 const Writer = std.Io.Writer;
 
 pub const Operation = struct {
@@ -14,14 +15,16 @@ pub const Operation = struct {
         lookup: struct { policy: *const policies.Policy, requester: cache.Requester, body: []const u8 },
         split: struct { policy: *const policies.Policy, requester: cache.Requester, body: []const u8, mixed: bool },
         poll: struct { policy: *const policies.Policy, miss_line: []const u8, leader_gone: bool },
-        store_response: struct { policy: *const policies.Policy, node: storage.Node, miss_line: []const u8, headers: []const u8, body: []const u8 },
+        store_response: struct { policy: *const policies.Policy, node: storage.Node, route: cache.Route, miss_line: []const u8, headers: []const u8, body: []const u8 },
         end: struct { miss_line: []const u8, disconnected: bool },
         update_pool: struct { pool: []const u8, state: storage.PoolState },
+        set_trust: struct { pool: []const u8, chain: u64, distrusted: []const u8 },
+        read: u64,
         add_writer: struct { pool: []const u8, client: []const u8 },
         announce: struct { pool: []const u8, height: u64, node: storage.Node, hashes: []const u8 = "" },
-        server_with: struct { pool: []const u8, routing: storage.Routing },
         purge: struct { method: []const u8, text: []const u8 },
         list,
+        stats,
     },
 
     fn run(context: *anyopaque) callconv(.c) void {
@@ -36,23 +39,31 @@ pub const Operation = struct {
             .lookup => |args| try self.cacheFor(args.policy).lookup(args.requester, args.body, self.out),
             .split => |args| try self.cacheFor(args.policy).split(args.requester, args.body, args.mixed, self.out),
             .poll => |args| try self.cacheFor(args.policy).poll(args.miss_line, args.leader_gone, self.out),
-            .store_response => |args| self.cacheFor(args.policy).storeResponse(args.node, args.miss_line, args.headers, args.body),
+            .store_response => |args| self.cacheFor(args.policy).storeResponse(args.node, args.route, args.miss_line, args.headers, args.body),
             .end => |args| cache.finish(args.miss_line, args.disconnected),
+            .read => |id| try cache.read(id, self.out, self.now),
             else => {
                 const store = cache.lock();
                 defer cache.unlock();
                 switch (self.kind) {
                     .update_pool => |args| try store.updatePool(args.pool, args.state, self.now),
+                    .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
                     .add_writer => |args| try store.addWriter(args.pool, args.client, self.now),
                     .announce => |args| {
-                        try store.announce(args.pool, args.height, args.node, self.now);
+                        store.announce(args.pool, args.height, args.node, self.now);
                         try store.addNewHashes(args.pool, args.hashes);
                     },
-                    .server_with => |args| try self.out.writeAll(store.serverWith(args.pool, args.routing, self.now) orelse ""),
                     .purge => |args| try self.out.print("{d}", .{store.purge(args.method, args.text)}),
                     .list => {
                         var entries = store.iterator();
-                        while (entries.next()) |entry| try self.out.print("{s} {s} {d}\n", .{ entry.pool(), entry.method(), entry.data.len });
+                        while (entries.next()) |entry| try self.out.print("{s} {s} {d}\n", .{ entry.pool(), entry.method(), entry.size() });
+                    },
+                    .stats => {
+                        var pools = store.pools.iterator();
+                        while (pools.next()) |pool| {
+                            const stats = pool.value_ptr.stats;
+                            try self.out.print("{s} {d} {d} {d} {d} {d}\n", .{ pool.key_ptr.*, stats.hits, stats.misses, stats.coalesced, stats.entries, stats.bytes });
+                        }
                     },
                     else => unreachable,
                 }
@@ -78,12 +89,12 @@ fn executeInto(out: [*]u8, capacity: usize, now: i64, kind: @FieldType(Operation
 
 /// `requester` has the fields of `Requester`, separated by `|`.
 export fn answers_ask(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, now: i64, out: [*]u8, capacity: usize) usize {
-    const parsed = cache.parseFields(cache.Requester, requester.slice()) orelse return 0;
+    const parsed = parseFields(cache.Requester, requester.slice()) orelse return 0;
     return executeInto(out, capacity, now, .{ .lookup = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice() } });
 }
 
 export fn answers_divide(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, mixed: bool, now: i64, out: [*]u8, capacity: usize) usize {
-    const parsed = cache.parseFields(cache.Requester, requester.slice()) orelse return 0;
+    const parsed = parseFields(cache.Requester, requester.slice()) orelse return 0;
     return executeInto(out, capacity, now, .{ .split = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice(), .mixed = mixed } });
 }
 
@@ -96,9 +107,9 @@ export fn answers_again(loaded: *const guard.LoadedPolicy, miss_line: guard.Stri
     return executeInto(out, capacity, now, .{ .poll = .{ .policy = &loaded.policy, .miss_line = miss_line.slice(), .leader_gone = leader_gone } });
 }
 
-export fn answers_keep(loaded: *const guard.LoadedPolicy, node: guard.String, server: guard.String, miss_line: guard.String, headers: guard.String, body: guard.String, now: i64) void {
+export fn answers_keep(loaded: *const guard.LoadedPolicy, node: guard.String, server: guard.String, filled: bool, miss_line: guard.String, headers: guard.String, body: guard.String, now: i64) void {
     var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .store_response = .{ .policy = &loaded.policy, .node = .{ .id = node.slice(), .server = server.slice() }, .miss_line = miss_line.slice(), .headers = headers.slice(), .body = body.slice() } });
+    _ = executeInto(&none, 0, now, .{ .store_response = .{ .policy = &loaded.policy, .node = .{ .id = node.slice(), .server = server.slice() }, .route = if (filled) .fill else .lane, .miss_line = miss_line.slice(), .headers = headers.slice(), .body = body.slice() } });
 }
 
 export fn answers_end(miss_line: guard.String, disconnected: bool) void {
@@ -117,9 +128,13 @@ export fn answers_announce(pool: guard.String, height: u64, node: guard.String, 
     _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .height = height, .node = .{ .id = node.slice(), .server = server.slice() } } });
 }
 
-/// The server of a node that has the block `newest`; see `Store.serverWith`.
-export fn answers_server_with(pool: guard.String, newest: u64, client: guard.String, affinity: guard.String, last_server: u64, now: i64, out: [*]u8, capacity: usize) usize {
-    return executeInto(out, capacity, now, .{ .server_with = .{ .pool = pool.slice(), .routing = .{ .newest = newest, .client = client.slice(), .affinity = affinity.slice(), .last_server = last_server } } });
+export fn answers_trust(pool: guard.String, chain: u64, distrusted: guard.String, now: i64) void {
+    var none: [0]u8 = undefined;
+    _ = executeInto(&none, 0, now, .{ .set_trust = .{ .pool = pool.slice(), .chain = chain, .distrusted = distrusted.slice() } });
+}
+
+export fn answers_read(id: u64, now: i64, out: [*]u8, capacity: usize) usize {
+    return executeInto(out, capacity, now, .{ .read = id });
 }
 
 export fn answers_forget(method: guard.String, text: guard.String, out: [*]u8, capacity: usize) usize {

@@ -11,7 +11,8 @@ const eql = std.mem.eql;
 
 /// Maximum calls in a cacheable request.
 pub const max_calls = 256;
-const max_call_bytes = 2048;
+/// Large enough for a multicall of twenty calls.
+pub const max_call_bytes = 7 * 1024;
 
 /// `id` is as sent. `key` is the method, a newline and the normalised arguments.
 pub const Call = struct { method: *const policies.Method, id: []const u8 = "", key: []const u8 };

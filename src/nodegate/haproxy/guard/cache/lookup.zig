@@ -1,21 +1,27 @@
 //! Cache lookup and insertion for HAProxy's rules (config/firewall/cache.py). A lookup returns a string that starts
 //! with a five-character action:
 //!
-//!   hit--|BODY   serve this response
+//!   hit--|BODY   serve this response; `@ID|BYTES|ENCODING` instead of a body names a delivery (`delivery.zig`)
 //!   stale|BODY   serve it while another request refreshes the entry
 //!   first|…      forward to a node, as the leader of coalesced calls
 //!   later|…      wait for the leader
 //!   alone|…      forward without coalescing
 //!   own--|…      forward and do not cache, but learn a new head from the response
 //!
-//! The last four are miss lines (`Miss`), which HAProxy passes back to `poll`, `storeResponse` and `finish`. Times are in ms.
+//! The last four are miss lines (`miss.zig`), which HAProxy passes back to `poll`, `storeResponse` and `finish`. Times are in ms.
 
 const std = @import("std");
 const json = @import("../json.zig");
 const policies = @import("../policy.zig");
+const node_heights = @import("../node_heights.zig");
+const blobs = @import("blob.zig");
+const gzip = @import("gzip.zig");
+const identity = @import("identity.zig");
 const keys = @import("keys.zig");
 const responses = @import("responses.zig");
 const storage = @import("store.zig");
+const Miss = @import("miss.zig").Miss;
+const Piece = @import("delivery.zig").Piece;
 const Writer = std.Io.Writer;
 const append = keys.append;
 const eql = std.mem.eql;
@@ -23,10 +29,13 @@ const eql = std.mem.eql;
 /// The scope shared by clients that have not seen any chain state yet.
 const new_client_scope = "any";
 const max_request_bytes = 8 * 1024;
-const max_response_bytes = 32 * 1024;
-/// The JSON-RPC envelope around a result, with the longest id.
-const max_envelope_bytes = 1100;
-pub const max_output_bytes = max_response_bytes + max_request_bytes;
+/// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
+pub const max_response_bytes = 8 << 20;
+/// The largest hit that a rule sends. Rules copy byte by byte, so beyond this an applet is cheaper.
+const max_inline_bytes = 8 * 1024;
+/// Space in HAProxy's buffer for a response's headers.
+const header_bytes = 1024;
+pub const max_output_bytes = 32 * 1024;
 
 /// The largest output that is certain to fit into an HAProxy buffer.
 pub fn outputLimit(policy: *const policies.Policy) usize {
@@ -36,70 +45,18 @@ pub fn outputLimit(policy: *const policies.Policy) usize {
 /// The client and target of a request. `last_server` is `0` if not yet known. `method` is needed for REST only.
 pub const Requester = struct { last_server: []const u8, client: []const u8, pool: []const u8, method: []const u8 = "", path: []const u8 = "/", headers: []const u8 = "" };
 
-/// A cache miss. `key_hash` identifies a single call for coalescing. The response must be valid for `generation` and
-/// `head`. In sticky pools, `scope` selects the node whose responses the client may get.
-const Miss = struct {
-    action: []const u8,
-    ticket: u64 = 0,
-    key_hash: u64 = 0,
-    generation: u64,
-    head: u64,
-    scope: []const u8,
-    pool: []const u8,
-    method: []const u8,
-    path: []const u8,
-
-    fn init(requester: *const Requester, pool: *const storage.Pool, generation: u64, action: []const u8) Miss {
-        return .{
-            .action = action,
-            .generation = generation,
-            .head = pool.head,
-            .scope = if (!pool.state.sticky) "" else if (!eql(u8, requester.last_server, "0")) requester.last_server else if (pool.state.in_sync) new_client_scope else requester.client,
-            .pool = requester.pool,
-            .path = requester.path,
-            .method = requester.method,
-        };
-    }
-
-    fn write(self: *const Miss, out: *Writer, text: []const u8) !void {
-        // HAProxy's rules read the ticket at a fixed offset.
-        const ticket, const key_hash, const generation, const head = .{ formatHex(self.ticket), formatHex(self.key_hash), formatHex(self.generation), formatHex(self.head) };
-        try append(out, &.{ self.action, "|", &ticket, "|", &key_hash, "|", &generation, "|", &head, "|", self.scope, "|", self.pool, "|", self.method, "|", self.path, "\n", text });
-    }
-};
-
-fn formatHex(number: u64) [16]u8 {
-    var out: [16]u8 = undefined;
-    for (&out, 0..) |*digit, at| digit.* = "0123456789abcdef"[@as(u4, @truncate(number >> @intCast(60 - 4 * at)))];
-    return out;
-}
-
-/// The inverse of `formatHex`; does not validate the digits.
-fn parseHex(text: []const u8) ?u64 {
-    if (text.len != 16) return null;
-    var number: u64 = 0;
-    for (text[0..16]) |digit| number = number << 4 | ((digit & 15) +% (digit >> 6) *% 9);
-    return number;
-}
-
-pub fn parseFields(comptime T: type, text: []const u8) ?T {
-    const names = comptime std.meta.fieldNames(T);
-    var each = std.mem.splitScalar(u8, text, '|');
-    var out: T = undefined;
-    inline for (names, 1..) |name, count| {
-        const part = if (count == names.len) each.rest() else each.next() orelse return null;
-        @field(out, name) = if (@TypeOf(@field(out, name)) == u64) parseHex(part) orelse return null else part;
-    }
-    return out;
-}
-
-/// The pool in a miss line.
-pub fn poolOf(miss_line: []const u8) ?[]const u8 {
-    var each = std.mem.splitScalar(u8, miss_line, '|');
-    inline for (comptime std.meta.fieldNames(Miss)) |name| {
-        const part = each.next() orelse return null;
-        if (comptime eql(u8, name, "pool")) return part;
-    }
+fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u64, action: []const u8, now: i64) Miss {
+    return .{
+        .action = action,
+        .encoding = if (gzip.isAccepted(requester.headers)) "gzip" else "identity",
+        .generation = generation,
+        .head = pool.head,
+        .at = @bitCast(now),
+        .scope = if (!pool.state.sticky) "" else if (!eql(u8, requester.last_server, "0")) requester.last_server else if (pool.state.in_sync) new_client_scope else requester.client,
+        .pool = requester.pool,
+        .path = requester.path,
+        .method = requester.method,
+    };
 }
 
 // ---- State shared by all threads
@@ -133,8 +90,8 @@ pub fn recover() void {
 const Buffers = struct {
     calls: [keys.max_calls]keys.Call,
     call_keys: [max_request_bytes + 1024]u8,
-    key: [max_request_bytes]u8,
-    result: [max_response_bytes]u8,
+    key: [max_request_bytes + 1024]u8,
+    pieces: [5 * keys.max_calls + 2]Piece,
 };
 threadlocal var buffers: Buffers = undefined;
 
@@ -146,7 +103,18 @@ const Request = struct {
         for (self.calls) |call| if (!call.method.final) return false;
         return true;
     }
+
+    /// A single call's method and length, which predict the size of its response. A REST response that takes the `fill`
+    /// route gets the gateway's headers, and could not be cached.
+    fn shape(self: *const Request, form: policies.Form, pool: []const u8) ?u64 {
+        if (self.calls.len != 1 or form == .rest) return null;
+        const call = self.calls[0];
+        return std.hash.Wyhash.hash(std.hash.Wyhash.hash(call.key.len, pool), call.method.name);
+    }
 };
+
+/// The route by which a response reached the cache. On a `lane`, only its beginning is visible if it is large.
+pub const Route = enum { lane, fill };
 
 pub const Cache = struct {
     policy: *const policies.Policy,
@@ -171,17 +139,31 @@ pub const Cache = struct {
         const store = lock();
         defer unlock();
         const pool = store.pools.getPtr(requester.pool) orelse return;
-        var miss: Miss = .init(&requester, pool, store.generationOf(pool), if (bypass) "own--" else "alone");
+        var miss = missOf(&requester, pool, store.generationOf(pool), if (bypass) "own--" else "alone", self.now);
         if (bypass) {
             for (request.calls) |call| {
                 if (call.method.height != null) break;
             } else return;
         } else if (request.isFinal() or !store.isWriter(requester.pool, requester.client, self.now)) {
-            if (self.serve(store, &miss, request, "hit--", out)) return;
-            if (request.calls.len == 1) {
-                self.coalesce(store, &miss, null);
-                if (eql(u8, miss.action, "later") and self.serve(store, &miss, request, "stale", out)) return;
+            var served = self.serve(store, &miss, request, "hit--", out);
+            if (!served and request.calls.len == 1) {
+                coalesce(store, &miss, null);
+                served = miss.is("later") and self.serve(store, &miss, request, "stale", out);
             }
+            if (served) {
+                pool.stats.hits += request.calls.len;
+                return;
+            }
+        }
+        try self.writeMiss(store, &miss, request, text, out);
+    }
+
+    fn writeMiss(self: *const Cache, store: *storage.Store, miss: *Miss, request: Request, text: []const u8, out: *Writer) !void {
+        if (!miss.is("later")) {
+            if (!miss.is("own--")) store.pools.getPtr(miss.pool).?.stats.misses += request.calls.len;
+            // Until a result has shown otherwise, expect a block with whole transactions to be large.
+            const is_large = if (request.shape(self.policy.form, miss.pool)) |shape| store.large_shapes.get(shape) orelse std.mem.endsWith(u8, request.calls[0].key, ",true]") else false;
+            miss.route = if (is_large) "fill" else "";
         }
         try miss.write(out, text);
     }
@@ -195,7 +177,7 @@ pub const Cache = struct {
         defer unlock();
         const pool = store.pools.getPtr(requester.pool) orelse return;
         if (!pool.state.paid or store.isWriter(requester.pool, requester.client, self.now)) return;
-        const miss: Miss = .init(&requester, pool, store.generationOf(pool), "");
+        const miss = missOf(&requester, pool, store.generationOf(pool), "", self.now);
         var calls = keys.Calls.of(self.policy, self.scratch, body, &buffers.call_keys) orelse return;
         var found: usize = 0;
         while (calls.next()) |each| {
@@ -209,22 +191,21 @@ pub const Cache = struct {
 
     /// Repeat the lookup for a request that waits for a leader.
     pub fn poll(self: *const Cache, miss_line: []const u8, leader_gone: bool, out: *Writer) !void {
-        const line = std.mem.findScalar(u8, miss_line, '\n') orelse return;
-        const text = miss_line[line + 1 ..];
-        var miss = parseFields(Miss, miss_line[0..line]) orelse return;
+        var miss, const text = Miss.parse(miss_line) orelse return;
+        const request = self.parse(miss.path, miss.method, text) orelse return;
         const store = lock();
         defer unlock();
-        if (store.coalescer.pending.contains(miss.key_hash)) {
-            self.coalesce(store, &miss, if (leader_gone) miss.ticket else null);
-        } else {
-            const request = self.parse(miss.path, miss.method, text) orelse return;
-            if (self.serve(store, &miss, request, "hit--", out)) return;
-            miss.action = "alone";
+        const pool = store.pools.getPtr(miss.pool) orelse return;
+        // Even if there is a leader: one that it replaced may have finished.
+        if (self.serve(store, &miss, request, "hit--", out)) {
+            pool.stats.coalesced += 1;
+            return;
         }
-        try miss.write(out, text);
+        if (store.coalescer.pending.contains(miss.key_hash)) coalesce(store, &miss, if (leader_gone) miss.ticket else null) else miss.action = "alone";
+        try self.writeMiss(store, &miss, request, text, out);
     }
 
-    fn coalesce(_: *const Cache, store: *storage.Store, miss: *Miss, leader_gone: ?u64) void {
+    fn coalesce(store: *storage.Store, miss: *Miss, leader_gone: ?u64) void {
         const found = store.coalescer.join(store.allocator, miss.key_hash, leader_gone);
         miss.action = if (found.is_leader) "first" else "later";
         miss.ticket = found.ticket;
@@ -240,17 +221,30 @@ pub const Cache = struct {
     }
 
     fn writeResponse(self: *const Cache, store: *storage.Store, miss: *Miss, request: Request, action: []const u8, out: *Writer) !void {
-        try append(out, &.{ action, if (request.is_batch) "|[" else "|" });
+        var pieces: std.ArrayList(Piece) = .initBuffer(&buffers.pieces);
         for (request.calls, 0..) |*call, index| {
             const key = try keyOf(miss, call, miss.scope);
             // Include the head, so that a request for a newer head never waits for an older one.
             if (request.calls.len == 1) miss.key_hash = std.hash.Wyhash.hash(miss.generation +% if (call.method.final) 0 else miss.head << 32, key);
             const entry = store.get(key, miss.generation, miss.head) orelse return error.Missing;
             if ((if (eql(u8, action, "hit--")) entry.validity.fresh_until else entry.validity.stale_until) <= self.now) return error.Missing;
-            if (self.policy.form != .jsonrpc) return append(out, &.{entry.value});
-            try append(out, &.{ if (index > 0) "," else "", "{\"jsonrpc\":\"2.0\",\"id\":", call.id, ",\"result\":", entry.value, "}" });
+            if (self.policy.form != .jsonrpc) {
+                pieces.appendAssumeCapacity(.{ .result = entry.value });
+                break;
+            }
+            const envelope = "{\"jsonrpc\":\"2.0\",\"id\":";
+            const start = if (index > 0) "," ++ envelope else if (request.is_batch) "[" ++ envelope else envelope;
+            pieces.appendSliceAssumeCapacity(&.{ .{ .text = start }, .{ .text = call.id }, .{ .text = ",\"result\":" }, .{ .result = entry.value }, .{ .text = "}" } });
         }
-        if (request.is_batch) try append(out, &.{"]"});
+        if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (request.calls.len > 0) "]" else "[]" });
+        var size: usize = 0;
+        for (pieces.items) |piece| size += piece.bytes().len;
+        try append(out, &.{ action, "|" });
+        const compressed = size >= blobs.min_shared_bytes and eql(u8, miss.encoding, "gzip");
+        if (compressed or size > max_inline_bytes) {
+            return out.print("@{d}|{d}|{s}", .{ try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now), size, miss.encoding });
+        }
+        for (pieces.items) |piece| try append(out, &.{piece.bytes()});
     }
 
     fn keyOf(miss: *const Miss, call: *const keys.Call, scope: []const u8) ![]const u8 {
@@ -260,31 +254,51 @@ pub const Cache = struct {
     }
 
     /// Cache the results in `node`'s response, and release the requests that wait for it.
-    pub fn storeResponse(self: *const Cache, node: storage.Node, miss_line: []const u8, headers: []const u8, body: []const u8) void {
-        const line = std.mem.findScalar(u8, miss_line, '\n') orelse return;
-        const miss = parseFields(Miss, miss_line[0..line]) orelse return;
-        const request = self.parse(miss.path, miss.method, miss_line[line + 1 ..]) orelse return;
-        const readable = body.len <= max_response_bytes and responses.hasCacheableHeaders(self.policy.form, headers);
-        const response: ?responses.Response = if (readable) .parse(self.policy, self.scratch, body, request.calls) else null;
+    pub fn storeResponse(self: *const Cache, node: storage.Node, route: Route, miss_line: []const u8, headers: []const u8, body: []const u8) void {
+        const miss, const text = Miss.parse(miss_line) orelse return;
+        const request = self.parse(miss.path, miss.method, text) orelse return;
+        const encoding = responses.cacheableEncoding(self.policy.form, headers);
+        const inflated = if (encoding == .gzip) gzip.inflate(shared.allocator, body, max_response_bytes) else null;
+        defer if (inflated) |bytes| shared.allocator.free(bytes);
+        const plain = inflated orelse if (encoding == .identity and body.len <= max_response_bytes) body else "";
+        const response: ?responses.Response = .parse(self.policy, self.scratch, plain, request.calls);
+        var has_result = false;
+        if (response) |*found| for (request.calls) |*call| {
+            const item = found.match(call, request.is_batch) orelse continue;
+            const result = found.successfulResult(item) orelse continue;
+            has_result = true;
+            self.storeResult(&miss, node, found, call, item, result) catch {};
+        };
         const store = lock();
         defer unlock();
-        if (response) |*found| for (request.calls) |*call| {
-            self.storeResult(store, &miss, node, found, call, request.is_batch) catch {};
-        };
-        store.coalescer.finish(miss.key_hash, miss.ticket, false);
+        var hand_over = false;
+        if (request.shape(self.policy.form, miss.pool)) |shape| {
+            const room = @as(usize, @intCast(self.policy.room)) - header_bytes;
+            const is_truncated = route == .lane and response == null and body.len > room / 2;
+            if (has_result or is_truncated) store.setLarge(shape, is_truncated or plain.len > room);
+            // The next leader takes the `fill` route, on which all of the response is visible.
+            hand_over = is_truncated and miss.route.len == 0;
+        }
+        store.coalescer.finish(miss.key_hash, miss.ticket, hand_over);
     }
 
-    fn storeResult(self: *const Cache, store: *storage.Store, miss: *const Miss, node: storage.Node, response: *const responses.Response, call: *const keys.Call, is_batch: bool) !void {
-        const item = response.match(call, is_batch) orelse return;
-        const height = response.height(item, call);
-        if (height) |block| try store.advanceHead(miss.pool, block, node, self.now);
-        if (eql(u8, miss.action, "own--") or call.method.cache == 0) return;
-        const text = response.cacheableResult(item, &buffers.result) orelse return;
-        if (text.len + max_envelope_bytes > outputLimit(self.policy)) return;
+    fn storeResult(self: *const Cache, miss: *const Miss, node: storage.Node, response: *const responses.Response, call: *const keys.Call, item: *const json.Value, result: *const json.Value) !void {
+        // Copied before the lock is taken, because it may be megabytes.
+        const text = if (miss.is("own--") or call.method.cache == 0) null else responses.compacted(shared.allocator, result);
+        const value = if (text) |bytes| try blobs.Blob.create(shared.allocator, bytes) else null;
+        const store = lock();
+        defer unlock();
+        defer if (value) |blob| blob.release(store.allocator);
         const pool = store.pools.getPtr(miss.pool) orelse return;
+        if (!identity.matches(response.document, result, call, pool.chain)) return;
+        const height = response.height(item, call);
+        if (height) |block| if (!store.advanceHead(miss.pool, block, node, self.now)) return;
+        const blob = value orelse return;
+        if (pool.distrusted.contains(node.number())) return;
+        if (call.method.state != null and !self.hadHead(pool, miss, node)) return;
         const limits: storage.Limits = .{ .name = self.policy.name, .entries = @intCast(self.policy.answers), .bytes = @intCast(self.policy.answer_bytes) };
         var ttl_ms = call.method.cache * 1000;
-        var validity: storage.Validity = .{ .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0 };
+        var validity: storage.Validity = .{ .node = node.number(), .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0 };
         if (!call.method.final) {
             validity.head = miss.head;
             // Do not cache a response whose height is missing or behind the head.
@@ -296,19 +310,39 @@ pub const Cache = struct {
         }
         validity.fresh_until = self.now + ttl_ms;
         validity.stale_until = validity.fresh_until + call.method.stale * 1000;
-        if (call.method.final or miss.scope.len == 0) return store.put(limits, try keyOf(miss, call, ""), text, validity);
+        if (call.method.final or miss.scope.len == 0) return store.put(limits, try keyOf(miss, call, ""), blob, validity);
         // Store it for the node's clients, and for the requester if it has no node yet.
-        try store.put(limits, try keyOf(miss, call, node.id), text, validity);
+        try store.put(limits, try keyOf(miss, call, node.id), blob, validity);
         const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
         const on_all_nodes = height == null or height.? <= pool.state.height;
-        if (!has_server and (on_all_nodes or !eql(u8, miss.scope, new_client_scope))) try store.put(limits, try keyOf(miss, call, miss.scope), text, validity);
+        if (!has_server and (on_all_nodes or !eql(u8, miss.scope, new_client_scope))) try store.put(limits, try keyOf(miss, call, miss.scope), blob, validity);
+    }
+
+    /// True if the node is known to have had the head when the request arrived. A state read does not report its block,
+    /// and a lagging node's result must not be served as the head's.
+    fn hadHead(self: *const Cache, pool: *const storage.Pool, miss: *const Miss, node: storage.Node) bool {
+        const known = node_heights.of(miss.pool, node.number(), self.now) orelse return pool.state.in_sync and miss.head <= pool.state.height;
+        return known.height > miss.head or (known.height == miss.head and known.since <= @as(i64, @bitCast(miss.at)));
     }
 };
 
 /// End a request whose response is uncacheable or missing. If its client disconnected, a waiter becomes the leader.
 pub fn finish(miss_line: []const u8, disconnected: bool) void {
-    const miss = parseFields(Miss, miss_line[0 .. std.mem.findScalar(u8, miss_line, '\n') orelse return]) orelse return;
+    const miss, _ = Miss.parse(miss_line) orelse return;
     const store = lock();
     defer unlock();
     store.coalescer.finish(miss.key_hash, miss.ticket, disconnected);
+}
+
+/// Write the next chunk of a delivery; nothing after its end. Each result is compressed when it is first needed.
+pub fn read(id: u64, out: *Writer, now: i64) !void {
+    const store = lock();
+    defer unlock();
+    while (try store.deliveries.read(store.allocator, id, out, now)) |blob| {
+        unlock();
+        const segment = gzip.Segment.of(shared.allocator, blob.text);
+        _ = lock();
+        // Another thread may have been faster.
+        if (blob.compressed == null) blob.compressed = try segment else store.allocator.free((try segment).blocks);
+    }
 }

@@ -12,6 +12,8 @@ const Document = keys.Document;
 const Value = json.Value;
 const eql = std.mem.eql;
 
+/// A mainnet block with its transactions has about 20,000 JSON values.
+const max_values = 100_000;
 /// IRI returns an unknown transaction as a string that starts with this many nines.
 const unknown_transaction_nines = 2673;
 
@@ -23,7 +25,7 @@ pub const Response = struct {
 
     /// Returns null for truncated or invalid JSON, or beyond the limits on depth and number of values.
     pub fn parse(policy: *const policies.Policy, scratch: *json.Scratch, text: []const u8, calls: []const Call) ?Response {
-        return .{ .policy = policy, .document = Document.parse(scratch, text, 64, 20_000) orelse return null, .calls = calls };
+        return .{ .policy = policy, .document = Document.parse(scratch, text, 64, max_values) orelse return null, .calls = calls };
     }
 
     /// The response item for `call`; null if it is missing or ambiguous.
@@ -63,14 +65,7 @@ pub const Response = struct {
     }
 
     /// The part of a successful response to cache: everything except the JSON-RPC envelope.
-    pub fn cacheableResult(self: *const Response, item: *const Value, buffer: []u8) ?[]const u8 {
-        const value = self.successfulResult(item) orelse return null;
-        var out: std.Io.Writer = .fixed(buffer);
-        keys.compact(&out, rawText(value)) catch return null;
-        return out.buffered();
-    }
-
-    fn successfulResult(self: *const Response, item: *const Value) ?*const Value {
+    pub fn successfulResult(self: *const Response, item: *const Value) ?*const Value {
         const document = self.document;
         switch (self.policy.form) {
             .jsonrpc => {
@@ -90,23 +85,41 @@ pub const Response = struct {
     }
 };
 
-/// True if the response headers allow caching. The body must be uncompressed. A REST response must also be JSON and
-/// have no meaningful headers, since headers are not cached.
-pub fn hasCacheableHeaders(form: policies.Form, headers: []const u8) bool {
+/// A copy of `result` without whitespace; null if HAProxy could not send it unchanged. The caller frees it.
+pub fn compacted(allocator: std.mem.Allocator, result: *const Value) ?[]u8 {
+    const buffer = allocator.alloc(u8, rawText(result).len) catch return null;
+    var out: std.Io.Writer = .fixed(buffer);
+    if (keys.compact(&out, rawText(result))) {
+        if (allocator.realloc(buffer, out.end)) |text| return text else |_| {}
+    } else |_| {}
+    allocator.free(buffer);
+    return null;
+}
+
+pub const Encoding = enum { identity, gzip };
+
+/// The body's encoding, or null if the response headers rule out caching. A REST response must be JSON and have no
+/// meaningful headers, since headers are not cached.
+pub fn cacheableEncoding(form: policies.Form, headers: []const u8) ?Encoding {
     const harmless = [_][]const u8{ "content-length", "transfer-encoding", "connection", "date", "keep-alive", "server", "access-control-allow-origin" };
     const harmless_vary = [_][]const u8{ "", "origin", "accept", "accept-encoding", "accept-encoding, origin" };
     var is_json = form != .rest;
+    var encoding: Encoding = .identity;
     var start: usize = 0;
     while (find(headers, start, '\n')) |end| : (start = end + 1) {
         const line = headers[start..end];
         if (line.len < 2) break;
-        const colon = find(line, 0, ':') orelse return false;
+        const colon = find(line, 0, ':') orelse return null;
         const name, const value = .{ line[0..colon], std.mem.trim(u8, line[colon + 1 ..], " \t\r") };
-        if (json.eqlIgnoreCase(name, "content-encoding")) return false;
+        if (json.eqlIgnoreCase(name, "content-encoding")) {
+            if (encoding != .identity) return null;
+            encoding = std.meta.stringToEnum(Encoding, value) orelse return null;
+            continue;
+        }
         if (form != .rest or containsIgnoreCase(&harmless, name)) continue;
         if (json.eqlIgnoreCase(name, "vary") and containsIgnoreCase(&harmless_vary, value)) continue;
-        if (!json.eqlIgnoreCase(name, "content-type") or !std.ascii.startsWithIgnoreCase(value, "application/json")) return false;
+        if (!json.eqlIgnoreCase(name, "content-type") or !std.ascii.startsWithIgnoreCase(value, "application/json")) return null;
         is_json = true;
     }
-    return is_json;
+    return if (is_json) encoding else null;
 }

@@ -1,22 +1,22 @@
 //! The cache store: LRU entries per policy, and the per-pool state that decides whether an entry is still valid. It
-//! also tracks which nodes have a new block and which clients recently sent a transaction.
+//! also tracks new hashes, and which clients recently sent a transaction.
 //!
 //! All threads share one store under the mutex in `lookup.zig`. Times are in ms.
 
 const std = @import("std");
 const Coalescer = @import("coalescing.zig").Coalescer;
-const decisions = @import("../decision.zig");
+const Blob = @import("blob.zig").Blob;
+const Deliveries = @import("delivery.zig").Deliveries;
+const node_heights = @import("../node_heights.zig");
 
 const max_writers = 50_000;
 /// Read-your-writes: after sending a transaction, a client bypasses head-dependent entries for this long, because its
 /// receipt may be newer than they are.
 const writer_bypass_ms = 60_000;
-const max_sources = 64;
+const max_shapes = 10_000;
 const max_new_hashes = 50_000;
 /// Leading digits that are enough to identify a hash.
 const hash_prefix_digits = 12;
-/// How long a node is assumed to have a block after reporting it.
-const source_ttl_ms = 10_000;
 /// The `head` of final entries, which are valid at any head.
 pub const any_head: u64 = std.math.maxInt(u64);
 
@@ -24,13 +24,34 @@ pub const any_head: u64 = std.math.maxInt(u64);
 /// `height`. Heads returned to clients may be up to `max_lead` blocks above it. `block_ms` is the block time, 0 if
 /// unknown. `sticky`: each client stays with one node. `paid`: calls cost money or quota.
 pub const PoolState = extern struct { generation: u64, height: u64, max_lead: u64, block_ms: i64, in_sync: bool, sticky: bool, paid: bool };
-/// `head` is the newest block reported to any client, `announced` the newest reported to subscribers.
-pub const Pool = struct { state: PoolState, head: u64, announced: u64 = 0, sources: std.ArrayList(Source) = .empty };
+pub const Pool = struct {
+    state: PoolState,
+    /// The newest block reported to any client, and the server id of the node that reported it (0: the daemon).
+    head: u64,
+    head_node: u64 = 0,
+    /// The newest block reported to subscribers.
+    announced: u64 = 0,
+    /// The EVM chain id, 0 if unknown.
+    chain: u64 = 0,
+    /// The server ids of the nodes whose responses must not be cached.
+    distrusted: std.AutoHashMapUnmanaged(u64, void) = .empty,
+    distrusted_hash: u64 = 0,
+    stats: Stats = .{},
+};
+
+/// Calls since the process started: served from an entry, forwarded, and served after waiting for an identical call.
+/// `entries` and `bytes` are current.
+pub const Stats = struct { hits: u64 = 0, misses: u64 = 0, coalesced: u64 = 0, entries: u64 = 0, bytes: u64 = 0 };
 
 /// A node's server id and server name in HAProxy.
-pub const Node = struct { id: []const u8, server: []const u8 };
-/// A node that reported block `height` at time `at`.
-const Source = struct { id: u64, server: []const u8, height: u64, at: i64 };
+pub const Node = struct {
+    id: []const u8,
+    server: []const u8,
+
+    pub fn number(self: Node) u64 {
+        return std.fmt.parseInt(u64, self.id, 10) catch 0;
+    }
+};
 
 /// The cache limits of one policy.
 pub const Limits = struct { name: []const u8, entries: usize, bytes: usize };
@@ -39,10 +60,13 @@ pub const Limits = struct { name: []const u8, entries: usize, bytes: usize };
 pub const Entry = struct {
     partition: *Partition,
     link: std.DoublyLinkedList.Node = .{},
-    data: []u8,
     key: []const u8,
-    value: []const u8,
+    value: *Blob,
     validity: Validity,
+
+    pub fn size(self: *const Entry) usize {
+        return self.key.len + self.value.size();
+    }
 
     pub fn pool(self: *const Entry) []const u8 {
         return self.key[0..std.mem.findScalar(u8, self.key, '|').?];
@@ -57,13 +81,10 @@ pub const Entry = struct {
         return text[0..std.mem.findScalar(u8, text, '\n').?];
     }
 };
-pub const Validity = struct { generation: u64, head: u64, fresh_until: i64, stale_until: i64 };
+/// `node` is the server id of the node that the response came from.
+pub const Validity = struct { node: u64, generation: u64, head: u64, fresh_until: i64, stale_until: i64 };
 
 const Partition = struct { lru: std.DoublyLinkedList = .{}, count: usize = 0, bytes: usize = 0 };
-
-/// The input of `serverWith`. `newest` is the block needed; 0 or `any_block` means the newest block that the client may
-/// have seen. `affinity` identifies a sticky client, which last used `last_server`.
-pub const Routing = struct { newest: u64, client: []const u8, affinity: []const u8, last_server: u64 };
 
 pub const Store = struct {
     allocator: std.mem.Allocator,
@@ -71,10 +92,14 @@ pub const Store = struct {
     partitions: std.StringHashMapUnmanaged(*Partition) = .empty,
     entries: std.StringHashMapUnmanaged(*Entry) = .empty,
     coalescer: Coalescer = .{},
+    deliveries: Deliveries = .{},
+    /// By shape of call: whether its last result exceeded HAProxy's buffer.
+    large_shapes: std.AutoHashMapUnmanaged(u64, bool) = .empty,
     writers: std.AutoHashMapUnmanaged(u64, i64) = .empty,
     /// Hashes of recent blocks and transactions: the current set and the previous one.
     new_hashes: [2]std.AutoHashMapUnmanaged(u64, void) = @splat(.empty),
     full_purges: u64 = 0,
+    swept_at: i64 = 0,
 
     /// Apply the daemon's report. A head already returned to a client is kept unless it is too far ahead.
     pub fn updatePool(self: *Store, name: []const u8, state: PoolState, now: i64) !void {
@@ -88,9 +113,27 @@ pub const Store = struct {
         const same = pool.state.generation == state.generation;
         const keep_head = same and pool.head > state.height and pool.head - state.height <= state.max_lead;
         pool.state = state;
-        pool.head = if (keep_head) pool.head else state.height;
+        if (!keep_head) pool.head, pool.head_node = .{ state.height, 0 };
         pool.announced = if (same) @min(pool.announced, pool.head) else 0;
-        if (!same) self.clearSources(pool);
+        // The daemon reports all pools at once.
+        if (now - self.swept_at >= 1000) self.sweep(now);
+    }
+
+    /// Set a pool's chain id, and the nodes whose responses must not be cached: server ids, separated by commas. Their
+    /// entries are removed, as is a head that only one of them has reported.
+    pub fn setTrust(self: *Store, name: []const u8, chain: u64, distrusted: []const u8, now: i64) !void {
+        const pool = self.pools.getPtr(name) orelse return;
+        pool.chain = chain;
+        const hash = std.hash.Wyhash.hash(0, distrusted);
+        if (hash == pool.distrusted_hash) return;
+        pool.distrusted_hash = hash;
+        pool.distrusted.clearRetainingCapacity();
+        var ids = std.mem.tokenizeScalar(u8, distrusted, ',');
+        while (ids.next()) |id| try pool.distrusted.put(self.allocator, try std.fmt.parseInt(u64, id, 10), {});
+        if (pool.distrusted.contains(pool.head_node)) {
+            pool.head, pool.head_node = .{ pool.state.height, 0 };
+            pool.announced = @min(pool.announced, pool.head);
+        }
         self.sweep(now);
     }
 
@@ -99,29 +142,27 @@ pub const Store = struct {
         return pool.state.generation +% self.full_purges;
     }
 
-    /// Record that a client received this block from `node`. No older head is served afterwards.
-    pub fn advanceHead(self: *Store, name: []const u8, height: u64, node: Node, now: i64) !void {
-        const pool = self.pools.getPtr(name) orelse return;
-        pool.head = @max(pool.head, height);
-        const id = std.fmt.parseInt(u64, node.id, 10) catch return;
-        const source = for (pool.sources.items) |*each| {
-            if (each.id == id) break each;
-        } else new: {
-            if (pool.sources.items.len == max_sources) self.clearSources(pool);
-            const server = try self.allocator.dupe(u8, node.server);
-            errdefer self.allocator.free(server);
-            try pool.sources.append(self.allocator, .{ .id = id, .server = server, .height = 0, .at = now });
-            break :new &pool.sources.items[pool.sources.items.len - 1];
-        };
-        source.height = @max(source.height, height);
-        source.at = now;
+    /// Record that a client received this block from `node`. No older head is served afterwards. False if the height is
+    /// implausible or the node distrusted, and so ignored.
+    pub fn advanceHead(self: *Store, name: []const u8, height: u64, node: Node, now: i64) bool {
+        if (!node_heights.report(name, node.id, node.server, height, now)) return false;
+        const pool = self.pools.getPtr(name) orelse return false;
+        if (pool.distrusted.contains(node.number())) return false;
+        if (height > pool.head) pool.head, pool.head_node = .{ height, node.number() };
+        return true;
     }
 
-    /// Like `advanceHead`, for a block sent to subscribers.
-    pub fn announce(self: *Store, name: []const u8, height: u64, node: Node, now: i64) !void {
+    /// Like `advanceHead`, for a block sent to subscribers. They get it whether or not its node is trusted.
+    pub fn announce(self: *Store, name: []const u8, height: u64, node: Node, now: i64) void {
+        if (!node_heights.report(name, node.id, node.server, height, now)) return;
         const pool = self.pools.getPtr(name) orelse return;
         pool.announced = @max(pool.announced, height);
-        try self.advanceHead(name, height, node, now);
+        if (height > pool.head) pool.head, pool.head_node = .{ height, node.number() };
+    }
+
+    pub fn setLarge(self: *Store, shape: u64, is_large: bool) void {
+        if (self.large_shapes.count() >= max_shapes) self.large_shapes.clearRetainingCapacity();
+        self.large_shapes.put(self.allocator, shape, is_large) catch {};
     }
 
     /// Record new blocks and transactions. `hashes` is their concatenated hash prefixes.
@@ -144,32 +185,6 @@ pub const Store = struct {
         return self.new_hashes[0].contains(key) or self.new_hashes[1].contains(key);
     }
 
-    fn clearSources(self: *Store, pool: *Pool) void {
-        for (pool.sources.items) |each| self.allocator.free(each.server);
-        pool.sources.clearRetainingCapacity();
-    }
-
-    /// The server of a node that has the required block; null if all nodes have it or none is known to.
-    pub fn serverWith(self: *const Store, name: []const u8, routing: Routing, now: i64) ?[]const u8 {
-        const pool = self.pools.getPtr(name) orelse return null;
-        const is_sticky = std.mem.findNone(u8, routing.affinity, "0123456789") != null; // otherwise it is a random number
-        // A writer stays with its own node, which knows its transactions before they are in a block.
-        if (routing.newest == 0 and self.isWriter(name, routing.client, now)) return null;
-        const named = routing.newest != 0 and routing.newest != decisions.any_block;
-        const height = if (named) routing.newest else if (is_sticky) pool.announced else pool.head;
-        if (height == 0 or (pool.state.in_sync and height <= pool.state.height)) return null;
-        var found: [max_sources][]const u8 = undefined;
-        var count: usize = 0;
-        for (pool.sources.items) |each| {
-            if (each.height < height or now - each.at > source_ttl_ms) continue;
-            if (is_sticky and each.id == routing.last_server) return each.server;
-            found[count] = each.server;
-            count += 1;
-        }
-        const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(now), routing.affinity);
-        return if (count == 0) null else found[hash % count];
-    }
-
     /// The entry for `key`, if it is of this generation and not older than the head `since`.
     pub fn get(self: *Store, key: []const u8, generation: u64, since: u64) ?*Entry {
         const entry = self.entries.get(key) orelse return null;
@@ -180,8 +195,8 @@ pub const Store = struct {
     }
 
     /// Store a response unless there is one for a newer head. Evicts the least recently used entries.
-    pub fn put(self: *Store, limits: Limits, key: []const u8, value: []const u8, validity: Validity) !void {
-        const size = key.len + value.len;
+    pub fn put(self: *Store, limits: Limits, key: []const u8, value: *Blob, validity: Validity) !void {
+        const size = key.len + value.size();
         if (size > limits.bytes or limits.entries == 0) return;
         if (self.entries.get(key)) |old| {
             if (old.validity.generation == validity.generation and old.validity.head > validity.head) return;
@@ -193,15 +208,16 @@ pub const Store = struct {
         }
         const entry = try self.allocator.create(Entry);
         errdefer self.allocator.destroy(entry);
-        const data = try self.allocator.alloc(u8, size);
-        errdefer self.allocator.free(data);
-        @memcpy(data[0..key.len], key);
-        @memcpy(data[key.len..], value);
-        entry.* = .{ .partition = partition, .data = data, .key = data[0..key.len], .value = data[key.len..], .validity = validity };
+        entry.* = .{ .partition = partition, .key = try self.allocator.dupe(u8, key), .value = value, .validity = validity };
+        errdefer self.allocator.free(entry.key);
         try self.entries.put(self.allocator, entry.key, entry);
+        _ = value.retain();
         partition.lru.append(&entry.link);
         partition.count += 1;
         partition.bytes += size;
+        const stats = &self.pools.getPtr(entry.pool()).?.stats;
+        stats.entries += 1;
+        stats.bytes += size;
     }
 
     fn partitionOf(self: *Store, name: []const u8) !*Partition {
@@ -219,19 +235,28 @@ pub const Store = struct {
         _ = self.entries.remove(entry.key);
         entry.partition.lru.remove(&entry.link);
         entry.partition.count -= 1;
-        entry.partition.bytes -= entry.data.len;
-        self.allocator.free(entry.data);
+        entry.partition.bytes -= entry.size();
+        const stats = &self.pools.getPtr(entry.pool()).?.stats;
+        stats.entries -= 1;
+        stats.bytes -= entry.size();
+        entry.value.release(self.allocator);
+        self.allocator.free(entry.key);
         self.allocator.destroy(entry);
     }
 
     /// Remove expired and invalidated entries.
     fn sweep(self: *Store, now: i64) void {
+        self.swept_at = now;
         var each = self.iterator();
         while (each.next()) |entry| {
-            const pool = self.pools.get(entry.pool()) orelse continue;
+            const pool = self.pools.getPtr(entry.pool()).?;
             const validity = entry.validity;
-            if (validity.stale_until <= now or validity.generation != self.generationOf(&pool) or validity.head < pool.head) self.remove(entry);
+            const is_outdated = validity.stale_until <= now or validity.generation != self.generationOf(pool) or validity.head < pool.head;
+            if (is_outdated or pool.distrusted.contains(validity.node)) self.remove(entry);
         }
+        // Removals leave tombstones, which slow every lookup down.
+        if (self.entries.capacity() > 0) self.entries.rehash(std.hash_map.StringContext{});
+        self.deliveries.sweep(self.allocator, now);
     }
 
     /// Iterate over all entries. The entry last returned may be removed.

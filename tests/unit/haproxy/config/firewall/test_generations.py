@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from nodegate.common.model import PoolView, Seconds
-from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot
+from dataclasses import replace
+
+from nodegate.common.model import FleetHealth, Instant, NodeHealth, PoolView, Seconds, Status
+from nodegate.common.model.consensus import BlockRef, Consensus
+from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot, Trust, trust_of
+from support.daemon_double import an_iri
 
 START = Generations(since=1)
 
@@ -34,3 +38,34 @@ def test_a_chain_that_goes_back_or_is_another_one_ends_all_and_nothing_of_before
     assert len(set(kept[:3])) == 1
     assert len({kept[0], *kept[3:]}) == 6
     assert kept[3] == kept[4]
+
+
+def test_a_reorg_at_the_same_height_and_a_reset_chain_begin_a_generation_and_a_new_block_does_not() -> None:
+    state, generations = START, []
+    for height, hash, identity in (
+        (5, "a", None),
+        (6, "b", "x"),
+        (6, "c", "x"),
+        (7, "d", "x"),
+        (8, "e", "y"),
+    ):
+        (snapshot,) = pool(height).values()
+        consensus = Consensus(head=BlockRef(height, hash), identity=identity)
+        state = state.updated({"main": replace(snapshot, view=replace(snapshot.view, consensus=consensus))})
+        generations.append(state.numbers()["main"][0])
+    assert [generations.index(each) for each in generations] == [0, 0, 2, 2, 4]
+
+
+def test_a_node_is_trusted_while_it_is_healthy_and_passes_its_pools_comparison() -> None:
+    compared = Consensus(head=BlockRef(5, "a"), verified=frozenset({"right", "down"}))
+    views = (PoolView(pool="evm", chain="10", consensus=compared), PoolView(pool="iota", chain="mainnet"))
+    pools = {"right": "evm", "forked": "evm", "down": "evm", "uncompared": "iota"}
+    verdicts = {
+        id: NodeHealth(node_id=id, status=Status.DOWN if id == "down" else Status.UP, since=Instant(0))
+        for id in pools
+    }
+    nodes = [replace(an_iri(id), pool=name) for id, name in pools.items()]
+    assert trust_of(nodes, FleetHealth(verdicts=verdicts, pools={view.pool: view for view in views})) == {
+        "evm": Trust(chain=10, nodes=frozenset({"right"})),
+        "iota": Trust(chain=0, nodes=frozenset({"uncompared"})),
+    }

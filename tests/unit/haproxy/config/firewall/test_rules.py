@@ -123,7 +123,7 @@ def test_answers_are_looked_for_where_some_are_kept() -> None:
     assert cache.backends(gateway(nothing)) == ()
     assert "nodegate_wait" in all_rules(guarded(EVM))
     for logged in (True, False):
-        (answered,) = cache.backends(gateway(guarded(EVM), gateway={"access_log": logged}))
+        answered, _ = cache.backends(gateway(guarded(EVM), gateway={"access_log": logged}))
         assert ("lua.nodegate_logged" in text(answered.lines)) is logged
 
 

@@ -1,0 +1,42 @@
+//! A reference-counted text, which cache entries share with each other and with the responses that are being sent.
+
+const std = @import("std");
+const Segment = @import("gzip.zig").Segment;
+
+/// Results of this size are sent from their blob and keep their compressed form. Shorter ones are copied.
+pub const min_shared_bytes = 2048;
+
+/// `text` never changes. All other fields need the cache's lock once the blob is shared.
+pub const Blob = struct {
+    text: []u8,
+    compressed: ?Segment = null,
+    references: usize = 1,
+    /// How many of the references belong to responses that are being sent.
+    readers: usize = 0,
+
+    /// Takes ownership of `text`, also on failure.
+    pub fn create(allocator: std.mem.Allocator, text: []u8) !*Blob {
+        errdefer allocator.free(text);
+        const blob = try allocator.create(Blob);
+        blob.* = .{ .text = text };
+        return blob;
+    }
+
+    /// The bytes that count towards limits. Hex-encoded data compresses to about half, for which space is reserved.
+    pub fn size(self: *const Blob) usize {
+        return self.text.len + if (self.text.len < min_shared_bytes) 0 else self.text.len / 2;
+    }
+
+    pub fn retain(self: *Blob) *Blob {
+        self.references += 1;
+        return self;
+    }
+
+    pub fn release(self: *Blob, allocator: std.mem.Allocator) void {
+        self.references -= 1;
+        if (self.references > 0) return;
+        if (self.compressed) |segment| allocator.free(segment.blocks);
+        allocator.free(self.text);
+        allocator.destroy(self);
+    }
+};

@@ -1,0 +1,119 @@
+//! Cache hits that are too large for an HAProxy rule, or compressed: a Lua applet reads them in chunks. A delivery holds
+//! references to its results, so it is unaffected by their eviction. All functions need the cache's lock.
+
+const std = @import("std");
+const blobs = @import("blob.zig");
+const gzip = @import("gzip.zig");
+const Allocator = std.mem.Allocator;
+const Blob = blobs.Blob;
+
+/// Memory that slow clients can hold. Beyond it, large responses come from nodes.
+const max_held_bytes = 128 << 20;
+const max_deliveries = 20_000;
+/// An applet does not report that its client has left, so a delivery expires when it is not read.
+const idle_timeout_ms = 60_000;
+
+/// A piece of a response: a cached result, or the text around it.
+pub const Piece = union(enum) {
+    text: []const u8,
+    result: *Blob,
+
+    pub fn bytes(self: Piece) []const u8 {
+        return switch (self) {
+            .text => |text| text,
+            .result => |blob| blob.text,
+        };
+    }
+};
+
+const Delivery = struct {
+    parts: std.ArrayList(*Blob) = .empty,
+    /// The position of the next read: a part, and an offset in its plain or compressed form.
+    index: usize = 0,
+    offset: usize = 0,
+    /// Null for an uncompressed response.
+    trailer: ?gzip.Trailer,
+    started: bool = false,
+    read_at: i64,
+};
+
+pub const Deliveries = struct {
+    open: std.AutoHashMapUnmanaged(u64, Delivery) = .empty,
+    last_id: u64 = 0,
+    held_bytes: usize = 0,
+    swept_at: i64 = 0,
+
+    /// Begin to deliver `pieces`, and return the delivery's id.
+    pub fn begin(self: *Deliveries, allocator: Allocator, pieces: []const Piece, compressed: bool, now: i64) !u64 {
+        if (now - self.swept_at >= 1000) self.sweep(allocator, now);
+        if (self.held_bytes > max_held_bytes or self.open.count() >= max_deliveries) return error.Full;
+        var delivery: Delivery = .{ .trailer = if (compressed) .{} else null, .read_at = now };
+        errdefer self.release(allocator, &delivery);
+        var copied: std.ArrayList(u8) = .empty;
+        defer copied.deinit(allocator);
+        for (pieces, 1..) |piece, count| {
+            const is_shared = piece == .result and piece.result.text.len >= blobs.min_shared_bytes;
+            if (!is_shared) try copied.appendSlice(allocator, piece.bytes());
+            if (!is_shared and count < pieces.len) continue;
+            try delivery.parts.ensureUnusedCapacity(allocator, 2);
+            if (copied.items.len > 0) self.hold(&delivery, try .create(allocator, try copied.toOwnedSlice(allocator)));
+            if (is_shared) self.hold(&delivery, piece.result.retain());
+        }
+        self.last_id += 1;
+        try self.open.put(allocator, self.last_id, delivery);
+        return self.last_id;
+    }
+
+    fn hold(self: *Deliveries, delivery: *Delivery, blob: *Blob) void {
+        if (blob.readers == 0) self.held_bytes += blob.size();
+        blob.readers += 1;
+        delivery.parts.appendAssumeCapacity(blob);
+    }
+
+    fn release(self: *Deliveries, allocator: Allocator, delivery: *Delivery) void {
+        for (delivery.parts.items) |blob| {
+            blob.readers -= 1;
+            if (blob.readers == 0) self.held_bytes -= blob.size();
+            blob.release(allocator);
+        }
+        delivery.parts.deinit(allocator);
+    }
+
+    /// Fill `out` with the next bytes. The delivery ends with its last byte, so the next call writes nothing. If a part
+    /// must be compressed first, it is returned: the caller does that without the lock, and calls again.
+    pub fn read(self: *Deliveries, allocator: Allocator, id: u64, out: *std.Io.Writer, now: i64) !?*Blob {
+        const delivery = self.open.getPtr(id) orelse return null;
+        delivery.read_at = now;
+        if (delivery.trailer != null and !delivery.started) try out.writeAll(gzip.header);
+        delivery.started = true;
+        for (delivery.parts.items[delivery.index..]) |blob| {
+            const bytes = if (delivery.trailer == null) blob.text else (blob.compressed orelse return blob).blocks;
+            const length = @min(bytes.len - delivery.offset, out.unusedCapacityLen());
+            try out.writeAll(bytes[delivery.offset..][0..length]);
+            delivery.offset += length;
+            if (delivery.offset < bytes.len) return null;
+            if (delivery.trailer) |*trailer| trailer.add(blob.compressed.?);
+            delivery.index += 1;
+            delivery.offset = 0;
+        }
+        if (delivery.trailer) |trailer| {
+            const bytes = trailer.bytes();
+            if (out.unusedCapacityLen() < bytes.len) return null;
+            try out.writeAll(&bytes);
+        }
+        self.release(allocator, delivery);
+        _ = self.open.remove(id);
+        return null;
+    }
+
+    pub fn sweep(self: *Deliveries, allocator: Allocator, now: i64) void {
+        self.swept_at = now;
+        var each = self.open.iterator();
+        while (each.next()) |entry| if (now - entry.value_ptr.read_at > idle_timeout_ms) {
+            self.release(allocator, entry.value_ptr);
+            self.open.removeByPtr(entry.key_ptr);
+        };
+        // Removals leave tombstones, which slow every lookup down.
+        if (self.open.capacity() > 0) self.open.rehash(std.hash_map.AutoContext(u64){});
+    }
+};

@@ -1,0 +1,109 @@
+//! gzip (RFC 1952) for the cache. A cached result is compressed once, although each response wraps it in another id:
+//! a response is a sequence of independently compressed segments, whose checksums are combined.
+
+const std = @import("std");
+const flate = std.compress.flate;
+const Allocator = std.mem.Allocator;
+
+pub const header = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03";
+/// Shorter texts are not worth a compressor, and are stored as they are.
+const min_compressed_bytes = 512;
+
+/// True if these request headers accept gzip.
+pub fn isAccepted(headers: []const u8) bool {
+    const name = "accept-encoding:";
+    var lines = std.mem.splitScalar(u8, headers, '\n');
+    var by_wildcard = false;
+    while (lines.next()) |line| {
+        if (!std.mem.startsWith(u8, line, name)) continue;
+        var codings = std.mem.splitScalar(u8, line[name.len..], ',');
+        while (codings.next()) |item| {
+            var parts = std.mem.tokenizeAny(u8, item, "; \t\r");
+            const coding = parts.next() orelse continue;
+            const wanted = std.mem.findNone(u8, parts.next() orelse "1", "qQ=0.") != null;
+            if (std.ascii.eqlIgnoreCase(coding, "gzip")) return wanted;
+            if (std.mem.eql(u8, coding, "*")) by_wildcard = wanted;
+        }
+    }
+    return by_wildcard;
+}
+
+/// Decompress `body`; null if it is damaged, truncated, or longer than `limit` bytes. The caller frees the result.
+pub fn inflate(allocator: Allocator, body: []const u8, limit: usize) ?[]u8 {
+    if (body.len < header.len + 8) return null;
+    const size = std.mem.readInt(u32, body[body.len - 4 ..][0..4], .little);
+    if (size > limit) return null;
+    // The decompressor asks for space before it finds the end of the stream.
+    const buffer = allocator.alloc(u8, size + 512) catch return null;
+    var input: std.Io.Reader = .fixed(body);
+    var out: std.Io.Writer = .fixed(buffer);
+    var stream: flate.Decompress = .init(&input, .gzip, &.{});
+    if (stream.reader.streamRemaining(&out)) |length| {
+        if (length == size) if (allocator.realloc(buffer, size)) |text| return text else |_| {};
+    } else |_| {}
+    allocator.free(buffer);
+    return null;
+}
+
+/// A text as deflate blocks that end at a byte boundary, none of them final.
+pub const Segment = struct {
+    blocks: []u8,
+    crc: u32,
+    length: usize,
+
+    pub fn of(allocator: Allocator, text: []const u8) !Segment {
+        var out: std.Io.Writer.Allocating = try .initCapacity(allocator, 16 + @min(text.len, 65_536));
+        defer out.deinit();
+        if (text.len < min_compressed_bytes) {
+            const length: u16 = @intCast(text.len);
+            try out.writer.writeByte(0);
+            try out.writer.writeInt(u16, length, .little);
+            try out.writer.writeInt(u16, ~length, .little);
+            try out.writer.writeAll(text);
+        } else {
+            const state = try allocator.create(struct { compressor: flate.Compress, window: [flate.max_window_len]u8 });
+            defer allocator.destroy(state);
+            state.compressor = try .init(&out.writer, &state.window, .raw, .fastest);
+            try state.compressor.writer.writeAll(text);
+            try state.compressor.writer.flush();
+        }
+        return .{ .blocks = try out.toOwnedSlice(), .crc = std.hash.Crc32.hash(text), .length = text.len };
+    }
+};
+
+/// The end of a gzip stream, for the segments added so far.
+pub const Trailer = struct {
+    crc: u32 = 0,
+    length: u32 = 0,
+
+    /// CRCs are linear: appending n bytes multiplies the CRC so far by x^(8n), modulo the generator polynomial.
+    pub fn add(self: *Trailer, segment: Segment) void {
+        var power: u32 = 1 << (31 - 8);
+        var rest = segment.length;
+        while (rest != 0) : (rest >>= 1) {
+            if (rest & 1 != 0) self.crc = multiply(self.crc, power);
+            power = multiply(power, power);
+        }
+        self.crc ^= segment.crc;
+        self.length +%= @truncate(segment.length);
+    }
+
+    /// An empty final block, the checksum and the length.
+    pub fn bytes(self: Trailer) [10]u8 {
+        var out: [10]u8 = "\x03\x00".* ++ @as([8]u8, @splat(0));
+        std.mem.writeInt(u32, out[2..6], self.crc, .little);
+        std.mem.writeInt(u32, out[6..10], self.length, .little);
+        return out;
+    }
+};
+
+/// The product of two polynomials modulo that of CRC-32. The highest bit is x^0.
+fn multiply(left: u32, right: u32) u32 {
+    var product: u32 = 0;
+    var factors, var term = .{ left, right };
+    while (factors != 0) : (factors <<= 1) {
+        if (factors >> 31 != 0) product ^= term;
+        term = term >> 1 ^ (term & 1) * 0xEDB88320;
+    }
+    return product;
+}
