@@ -179,7 +179,7 @@ def test_a_node_is_added_with_all_that_was_said_of_it(daemon: DaemonDouble, comm
 def test_faults_of_an_added_node_are_named_by_field_and_exit_as_bad_document(
     daemon: DaemonDouble, command: Command
 ):
-    done = command("nodes", "add", "http://192.0.2.1/x?y", "--kind", "irc", "--option", "a=b")
+    done = command("nodes", "add", "http://192.0.2.1/x#y", "--kind", "irc", "--option", "a=b")
     assert done.code == 3
     assert "url" in done.err
     assert daemon.registry.nodes == {}
@@ -312,7 +312,10 @@ def test_weight_and_bounds_of_nodes_are_set_and_the_rest_stays(daemon: DaemonDou
     assert json.loads(command("nodes", "set", "a", "--maxconn", "0", "--json").out)["id"] == "a"
     assert daemon.registry.nodes["a"].maxconn is None
     done = command("nodes", "set", "a")
-    assert (done.code, "--weight, --maxconn, --pool, --tier, --key or --header" in done.err) == (3, True)
+    assert (done.code, "--weight, --maxconn, --pool, --tier, --label, --key or --header" in done.err) == (
+        3,
+        True,
+    )
 
 
 def test_remove_drains_first_and_now_forgets(daemon: DaemonDouble, command: Command):

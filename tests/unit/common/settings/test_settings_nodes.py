@@ -75,7 +75,8 @@ def test_a_password_may_stand_beside_the_name_of_an_account_in_the_path() -> Non
         ),
         ({"url": "https://h", "headers": {"Host": "x"}}, "'Host' is not a header"),
         ({"url": "https://h", "headers": {"X-Chain": "a  b"}}, "must be plain text"),
-        ({"url": "https://h/x?dkey=hunter2"}, "'https://h/x?…' must have no user name"),
+        ({"url": "https://h/x?dkey=hunter2&a=|"}, "has a character that must be percent-encoded"),
+        ({"url": "https://h/x?dkey=hunter2&token=hunter2"}, "is not the only secret"),
         (
             {"url": f"https://h/{DRAWN}/rpc", "headers": {"X-Token": "{key}"}, "key": "env:KEY"},
             "is not the only secret",

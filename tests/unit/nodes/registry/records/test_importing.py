@@ -100,6 +100,7 @@ def test_json_shows_every_field_and_letters_as_they_are() -> None:
         "address": None,
         "tier": 1,
         "provider": None,
+        "labels": {},
         "headers": {},
         "key": None,
     }
