@@ -9,7 +9,7 @@ import pytest
 from guard.policies import shipped
 from nodegate.common.model import Heights
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.guard.decision import ANY_BLOCK
+from nodegate.haproxy.guard.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK, Outcome
 from nodegate.haproxy.guard.library import Guard
 
 SENDER, HASH = "0x" + "1" * 40, "0x" + "2" * 64
@@ -47,7 +47,10 @@ def newest(guard: Guard, *calls: tuple[object, ...]) -> int:
         (("eth_getBalance", SENDER, {"blockNumber": hex(1001)}), 1001),
         (("eth_getBalance", SENDER, {"blockHash": HASH}), ANY_BLOCK),
         (("eth_getStorageAt", SENDER, HASH, "latest"), 0),
-        (("eth_getLogs", {"fromBlock": hex(900), "toBlock": hex(1001)}), 1001),
+        (("eth_getLogs", {"fromBlock": hex(900), "toBlock": hex(1001)}), REQUIRED_BLOCK + 1001),
+        (("eth_getLogs", {"fromBlock": hex(5), "toBlock": hex(9)}), REQUIRED_BLOCK + 9),
+        (("eth_getTransactionCount", SENDER, "pending"), PENDING_BLOCK),
+        (("eth_getBlockByNumber", hex(2**53), False), ANY_BLOCK - 1),
         (("eth_getLogs", {"fromBlock": hex(1001)}), 1001),
         (("eth_getLogs", {"blockHash": HASH}), ANY_BLOCK),
         (("eth_chainId",), 0),
@@ -62,3 +65,18 @@ def test_a_call_that_names_a_recent_block_or_a_hash_says_which_one_it_needs(
 def test_the_calls_of_a_batch_need_what_the_newest_one_needs(guard: Guard) -> None:
     calls = [("eth_getBlockByNumber", hex(number), False) for number in (999, 1002, 1)]
     assert newest(guard, *calls) == 1002
+
+
+def test_a_range_in_a_batch_stays_required_beside_hashes_and_pending_state(guard: Guard) -> None:
+    logs = ("eth_getLogs", {"fromBlock": hex(999), "toBlock": hex(1000)})
+    others = [("eth_getTransactionReceipt", HASH), ("eth_getTransactionCount", SENDER, "pending")]
+    assert newest(guard, *others) == PENDING_BLOCK
+    assert newest(guard, logs, *others) == REQUIRED_BLOCK + 1000
+
+
+def test_a_range_beyond_the_head_leaves_its_batch_so_that_it_fails_alone(guard: Guard) -> None:
+    calls = [("eth_chainId", []), ("eth_getLogs", [{"fromBlock": hex(999), "toBlock": hex(1001)}])]
+    body = json.dumps(
+        [{"jsonrpc": "2.0", "id": 1, "method": name, "params": params} for name, params in calls]
+    )
+    assert guard.validate_body(body.encode(), heights=Heights(head=1000)).outcome is Outcome.SPLIT

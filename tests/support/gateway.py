@@ -327,8 +327,8 @@ class Gateway:
             raise AssertionError(f"not within {within} s: {node} {what}; it is {row}") from None
         return row
 
-    async def until_history(self, *nodes: str, pool: str = "main") -> None:
-        """Wait until these nodes alone are asked for what others have pruned."""
+    async def until_history(self, *nodes: str, pool: str = "main", lane: str = "history") -> None:
+        """Wait until these nodes alone are in the lane, by default that for what others have pruned."""
 
         async def holds() -> bool:
             details = [await self.api("GET", f"/api/v1/nodes/{name}") for name in await self.nodes()]
@@ -338,7 +338,7 @@ class Gateway:
                 for server in detail["servers"]
                 if server["state"] == "ready"
             }
-            return {name for name, backend in places if backend == f"pool_{pool}:history"} == set(nodes)
+            return {name for name, backend in places if backend == f"pool_{pool}:{lane}"} == set(nodes)
 
         await until(holds, what=f"{nodes} are asked for what is old")
 

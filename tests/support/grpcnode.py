@@ -27,6 +27,7 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, str]]]] = {
         "executed_checkpoint_height": (4, "UINT64"),
         "executed_checkpoint_timestamp": (5, "Timestamp"),
         "lowest_available_checkpoint": (6, "UINT64"),
+        "lowest_available_checkpoint_objects": (7, "UINT64"),
         "server": (8, "STRING"),
     },
     "Mask": {"paths": (1, "STRING")},
@@ -112,6 +113,7 @@ class GrpcNode:
             "executed_checkpoint_height": int(now * 5) - self.behind,
             "executed_checkpoint_timestamp": MESSAGES["Timestamp"](seconds=int(now)),
             "lowest_available_checkpoint": self.lowest,
+            "lowest_available_checkpoint_objects": 0,
             "server": "iota-node/1.15.1-0a1b2c",
         }
         answer: bytes = MESSAGES["Info"](**{name: known[name] for name in asked}).SerializeToString()

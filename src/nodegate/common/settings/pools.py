@@ -98,7 +98,7 @@ class PoolSettings(Section):
     tunnel_timeout: float = Field(3600.0, gt=0, le=2_000_000)
     """Seconds a WebSocket may be idle; HAProxy's timers are limited to 24 days"""
     drain_timeout: float = Field(30.0, ge=0, le=2_000_000)
-    """Seconds that WebSockets and gRPC streams may stay on a node that is [drained or removed](nodes.md); then they are closed, so that clients reconnect to another one"""
+    """Seconds that WebSockets, gRPC streams and event streams may stay on a node that is [drained or removed](nodes.md); then they are closed, so that clients reconnect to another one"""
     retries: int = Field(5, ge=0, le=10)
     """Retries on other nodes when a node refuses the connection; for idempotent requests also when it is lost before the response"""
     tls_ca: Path | None = None

@@ -138,7 +138,7 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
             members = nodes_for_lane(nodes, config) if is_limited else nodes
             if feature == LONGEST_HISTORY:
                 eligible[backend] = _longest_history(members, backend, facts)
-            elif feature in HISTORY_FEATURES.values():
+            elif feature is not None and feature in HISTORY_FEATURES.values():
                 eligible[backend] = nodes_with_history(feature, members, backend, facts)
             elif feature is not None:
                 eligible[backend] = _feature_lane(members, config, backend, facts)

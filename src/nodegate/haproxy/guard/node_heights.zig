@@ -151,6 +151,7 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
         const id, const probed, const preferred = try numbers(3, &fields);
         const node = pool.findOrAdd(id, fields.rest()) orelse continue;
         const before = node.height(now);
+        if (probed < node.probed) node.reported = 0; // the node has gone back
         node.probed = if (pool.isPlausible(probed, now)) probed else 0;
         node.preferred, node.listed = .{ preferred != 0, true };
         if (node.height(now) != before) node.changed_at = now;

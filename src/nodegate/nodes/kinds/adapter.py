@@ -66,7 +66,7 @@ class KindAdapter:
         for name, value in sorted(node.options.items()):
             if name == FEATURES_OPTION:  # of every kind
                 if not isinstance(value, str) or not _FEATURES.fullmatch(value):
-                    errors.append(f"{name}: must be names with commas between them, such as private,indexer")
+                    errors.append(f"{name}: must be names with commas between them, such as private,blobs")
             elif name not in table:
                 known = f"known are {', '.join(sorted(table))}" if table else "there are none"
                 errors.append(f"{name}: kind {node.kind} has no such option; {known}")

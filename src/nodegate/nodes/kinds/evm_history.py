@@ -167,7 +167,9 @@ def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
 def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None:
     """The oldest block of a node at `height`, or the oldest with receipts or in its indexes; None if unknown."""
     oldest, kept = count(options, option), count(options, _RETENTION_OPTIONS[option])
-    return oldest if oldest is None or kept is None else max(oldest, height - kept)
+    if oldest is None:
+        return None
+    return min(height, oldest if kept is None else max(oldest, height - kept))
 
 
 def count(options: Mapping[str, Scalar], name: str) -> int | None:

@@ -58,13 +58,14 @@ class RebasedGrpc(KindAdapter):
         (response,) = yield (Question(path=_SERVICE_INFO, headers=_HEADERS, body=body, http2=True),)
         info = protobuf.fields(_message(response))
         epoch, lowest, server = info.get(_EPOCH), info.get(_LOWEST), info.get(_SERVER)
+        objects = info.get(_LOWEST_OBJECTS)
         app, _, version = _text(server).partition("/")
         reading = Reading(
             height=_number(info.get(_HEIGHT), "executed_checkpoint_height"),
             head_time=Instant(_number(_first(info.get(_TIME)), "executed_checkpoint_timestamp")),
             chain=_identifier(_first(info.get(_CHAIN))),
             pruned=max(0, lowest - 1) if isinstance(lowest, int) else None,
-            first_object=objects if isinstance(objects := info.get(_LOWEST_OBJECTS), int) else None,
+            first_object=objects if isinstance(objects, int) and objects else None,
             epoch=epoch if isinstance(epoch, int) else None,
             app=app or None,
             version=version.partition("-")[0] or None,

@@ -9,9 +9,12 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from operator import attrgetter
 from secrets import token_hex
 from typing import Any
+
+from aiohttp import WSCloseCode
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model.refusals import (
@@ -131,7 +134,8 @@ class SubscriptionCalls:
         number = 0
         while (name := subscription_id(caller.pool, topic, number)) in connection.subscriptions:
             number += 1
-        new = Subscription(id=name, topic=topic, notify=connection.notify, charge=charge)
+        close = partial(connection.drop, code=WSCloseCode.INTERNAL_ERROR)
+        new = Subscription(id=name, topic=topic, notify=connection.notify, close=close, charge=charge)
         connection.held[name] = []
         connection.subscriptions[name] = new
         await self._add(caller, follower, new, lambda: self._remove(connection, name))

@@ -39,11 +39,13 @@ class Charge:
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Subscription:
-    """Equal subscriptions share an `id`. `notify` is called with the id and a frame, and must neither block nor raise."""
+    """Equal subscriptions share an `id`. `notify` is called with the id and a frame, and must neither block nor raise.
+    `close` ends the client's connection with a reason."""
 
     id: str
     topic: Topic
     notify: Callable[[str, bytes], None]
+    close: Callable[[str], None] = lambda _: None
     charge: Charge = field(default_factory=Charge)
 
 
@@ -128,6 +130,16 @@ class Feed:
             if topic.logs is not None and topic.logs.matches(log):
                 encoded = encoded or to_bytes(log)
                 self.publish(topic, encoded)
+
+    def lose_logs(self) -> None:
+        """End the log subscriptions and filters, because they would silently miss logs."""
+        for subscriber in [each for topic, own in self._subscribers.items() if topic.logs for each in own]:
+            if isinstance(subscriber, Filter):
+                subscriber.lost = True
+            else:
+                subscriber.close(
+                    "some logs could not be fetched: connect again, and ask eth_getLogs for them"
+                )
 
     def publish(self, topic: Topic, value: bytes, *, for_filters: bytes = b"") -> None:
         """Send the JSON `value` to the topic's subscriptions. Its filters get `for_filters` instead, if given."""

@@ -128,6 +128,7 @@ class Follower:
         async with self._offering:
             if self.chain.is_jump(head) and self._jumps < JUMP_CONFIRMATIONS:
                 return False
+            before = self.chain.head
             while isinstance(change := self.chain.offer(head), str):
                 _, result = await self.reads.call("eth_getBlockByHash", [change, False], number)
                 if (parent := parse_block(result)).hash != change:
@@ -141,6 +142,9 @@ class Follower:
             for block in change.added:
                 self.reads.best = number
                 self.feed.publish_head(block)
+            has_gap = before and change.added and change.added[0].number > before.number + 1
+            if has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
+                self.feed.lose_logs()
             self._due += [(False, block) for block in change.removed]
             self._due += [(True, block) for block in change.added]
             self._logs_due.set()
@@ -189,6 +193,7 @@ class Follower:
             else:
                 return [each for each in result if is_log(each)] if isinstance(result, list) else []
         log.warning("pool %s: no node returns the logs of block %d", self.reads.pool, block.number)
+        self.feed.lose_logs()
         return []
 
 

@@ -17,6 +17,9 @@ UNFINALIZED_EPOCHS: Final = 2
 """Finality lags this many epochs behind the head."""
 
 HEADERS_PATH: Final = "/eth/v1/beacon/headers/"
+BLOBS_PATH: Final = "/eth/v1/beacon/blobs/"
+_BLOB: Final = "0x" + "00" * 131_072
+
 EVENTS_PATH: Final = "/eth/v1/events"
 
 
@@ -37,6 +40,11 @@ class BeaconNode(ChainNode):
             return path, Forwarded(self.events)
         if path == "/eth/v1/node/health":
             return path, Reply(status=206 if self._distance(now) else 200)
+        if path.startswith(BLOBS_PATH):
+            lacks = self.has_fault(FaultName.NO_BLOBS)
+            return BLOBS_PATH, _error(400, "Too few data columns") if lacks else Reply(
+                document={"data": [_BLOB] * 6}
+            )
         documents = {
             "/eth/v1/node/syncing": self._syncing,
             "/eth/v1/node/version": lambda _: {"version": "Lighthouse/v8.0.1-lab/x86_64-linux"},

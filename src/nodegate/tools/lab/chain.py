@@ -95,6 +95,7 @@ class ChainNode(ABC):
     def latest(self, now: Instant) -> int:
         """The newest block that the node knows of, or claims to."""
         seen = min(now, self._since) if self.has_fault(FaultName.FROZEN) else now
+        seen = Instant(seen - self.fault.seconds) if self.fault and self.has_fault(FaultName.LATE) else seen
         return self.chain.height(Instant(seen - self.delay)) + self.fault_blocks(FaultName.LIE)
 
     def height(self, now: Instant) -> int:
@@ -106,6 +107,11 @@ class ChainNode(ABC):
         if not self.has_fault(FaultName.FORK) or height < self.chain.height(self._since):
             return usual
         return _hash(f"fork/{usual}") if usual.startswith("0x") else usual[::-1]  # IRI's hashes are trytes
+
+    def first_state(self, now: Instant) -> int:
+        """The oldest block whose state the node has."""
+        kept = self.fault_blocks(FaultName.PRUNED_STATE)
+        return max(0, self.height(now) - kept) if kept else 0
 
     def time_of(self, height: int, now: Instant) -> int:
         """A block's Unix timestamp. A lying node reports the current time, as a careful liar would."""

@@ -5,6 +5,7 @@ Enough for clients and probes that read the chain: all nodes of a lab share one 
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -84,6 +85,7 @@ class EvmNode(ChainNode):
     ) -> None:
         self.habit = habit
         self.peers = peers
+        self.sent = 0  # transactions that it has accepted; other nodes never hear of them
         super().__init__(chain, name=name, delay=delay)
 
     @property
@@ -131,7 +133,9 @@ class EvmNode(ChainNode):
         if not isinstance(data, dict) or not isinstance(data.get("method"), str):
             return rpc_error_response(None, -32600, "invalid request")
         name, call_id, params = data["method"], data.get("id"), data.get("params", [])
-        if name not in METHODS:
+        if name == "eth_getTransactionReceipt" and self.has_fault(FaultName.ABSURD):
+            return rpc_response(call_id, result={"blockNumber": "0xffffffffff", "status": "0x1"})
+        if name not in METHODS or (self.has_fault(FaultName.WRITE_ONLY) and name != "eth_sendRawTransaction"):
             return rpc_error_response(call_id, -32601, f"the method {name} does not exist/is not available")
         if not isinstance(params, list):
             return rpc_error_response(call_id, -32602, "non-array args")
@@ -272,18 +276,43 @@ def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> R
     }
 
 
+def _with_state(
+    index: int, result: Callable[[EvmNode], Result]
+) -> Callable[[EvmNode, list[Any], Instant], Result]:
+    """A method that needs the state of the block in argument `index`."""
+
+    def call(node: EvmNode, params: list[Any], now: Instant) -> Result:
+        tag = params[index] if index < len(params) else None
+        if (
+            node.first_state(now)
+            and isinstance(tag, str)
+            and _height_of(node, tag, now) < node.first_state(now)
+        ):
+            raise rpc_rejection(-32000, "historical state is not available")
+        return result(node)
+
+    return call
+
+
+def _send(node: EvmNode, params: list[Any], now: Instant) -> Result:
+    node.sent += 1
+    return "0x" + hashlib.sha3_256(json.dumps(params).encode()).hexdigest()
+
+
 METHODS: Final[Mapping[str, Callable[[EvmNode, list[Any], Instant], Result]]] = {
+    "debug_traceBlockByNumber": _with_state(0, lambda node: []),
     "eth_blockNumber": lambda node, params, now: hex(node.height(now)),
     "eth_call": lambda node, params, now: "0x",  # there are no contracts
     "eth_chainId": lambda node, params, now: hex(node.chain_id),
     "eth_gasPrice": lambda node, params, now: "0x3b9aca00",
-    "eth_getBalance": lambda node, params, now: "0x1" if node.has_fault(FaultName.WRONG_STATE) else "0x0",
+    "eth_getBalance": _with_state(1, lambda node: "0x1" if node.has_fault(FaultName.WRONG_STATE) else "0x0"),
     "eth_getBlockByHash": _block_by_hash,
     "eth_getBlockByNumber": _block_by_number,
     "eth_getLogs": _logs,
-    "eth_getTransactionCount": lambda node, params, now: "0x0",
+    "eth_getTransactionCount": lambda node, params, now: hex(node.sent if "pending" in params else 0),
     "eth_getTransactionReceipt": _receipt,
     "eth_maxPriorityFeePerGas": lambda node, params, now: "0x0",
+    "eth_sendRawTransaction": _send,
     "eth_syncing": _syncing,
     "net_listening": lambda node, params, now: True,
     "net_peerCount": lambda node, params, now: hex(node.peers),

@@ -44,6 +44,11 @@ class FaultName(StrEnum):
     NO_LOGS = "no-logs", "has lost its index: returns no logs and no receipts (EVM)"
     WRONG_STATE = "wrong-state", "returns wrong balances (EVM)"
     FALSE_FINALITY = "false-finality", "calls its latest block finalized (EVM, beacon)"
+    LATE = "late", "gets each block late without knowing it, and cuts log ranges off at its head", "seconds"
+    ABSURD = "absurd", "returns receipts with an absurd block number (EVM)"
+    PRUNED_STATE = "pruned-state", "has only recent state (EVM) or objects (IOTA gRPC)", "milestones"
+    WRITE_ONLY = "write-only", "serves nothing but transactions, like a sequencer (EVM)"
+    NO_BLOBS = "no-blobs", "stores too few data columns to serve blobs (beacon)"
     STALL = "stall", "serialised commands block on a held lock"
 
 

@@ -32,6 +32,7 @@ class Status(NamedTuple):
 
 OK: Final = Status(0)
 INVALID_ARGUMENT, DEADLINE_EXCEEDED, NOT_FOUND, UNIMPLEMENTED, UNAVAILABLE = 3, 4, 5, 12, 14
+FAILED_PRECONDITION = 9
 
 
 Call = Generator[tuple[bytes, ...], Instant, Status]
@@ -86,7 +87,7 @@ def _info(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
         + number(4, height)
         + field(5, number(1, node.time_of(height, now)))
         + number(6, lowest)
-        + number(7, lowest)
+        + number(7, max(lowest, node.first_state(now)))
         + field(8, SERVER.encode())
     )
     yield (info,)
@@ -122,10 +123,18 @@ def _objects(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _results(node: RebasedGrpcNode, checkpoints: Sequence[int], now: Instant) -> Call:
-    """One result per checkpoint: its number, or NOT_FOUND."""
+    """One result per checkpoint: its number, NOT_FOUND, or FAILED_PRECONDITION if only its objects are pruned."""
     available = range(node.lowest(now), node.height(now) + 1)
     missing = field(2, number(1, NOT_FOUND) + field(2, b"not found"))
-    results = (field(1, number(2, each)) if each in available else missing for each in checkpoints)
+    pruned = field(2, number(1, FAILED_PRECONDITION) + field(2, b"the objects are pruned"))
+    results = (
+        missing
+        if each not in available
+        else pruned
+        if each < node.first_state(now)
+        else field(1, number(2, each))
+        for each in checkpoints
+    )
     yield (b"".join(field(1, each) for each in results),)
     return OK
 

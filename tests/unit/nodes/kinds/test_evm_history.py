@@ -170,8 +170,15 @@ def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
         return {"result": told} if method == "eth_capabilities" else with_state_since(0, {})(method, height)
 
     reading, _, _ = probed(reply)
-    first_receipt = max(0, HEAD - 0x23DBB0)
-    assert (reading.pruned, reading.first_block, reading.first_receipt) == (HEAD - 128, 0, first_receipt)
+    assert (reading.pruned, reading.first_block, reading.first_receipt) == (HEAD - 128, 0, 0)
+    assert reading.first_indexed == max(0, HEAD - 0x23DBB0)
+
+
+def test_short_indexes_do_not_count_as_missing_receipts() -> None:
+    everything, index = {"oldestBlock": "0x0"}, {"oldestBlock": hex(HEAD - 500)}
+    told = {"state": everything, "blocks": everything, "receipts": everything, "tx": index, "logs": index}
+    reading, _, _ = probed(lambda method, _: {"result": told if method == "eth_capabilities" else None})
+    assert (reading.first_receipt, reading.first_indexed) == (0, HEAD - 500)
 
 
 def test_a_node_that_takes_no_batches_is_asked_for_its_past_one_by_one() -> None:

@@ -14,7 +14,7 @@ from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import follower as module
 from nodegate.relay.subscriptions.chain import Block, parse_block
-from nodegate.relay.subscriptions.feed import Filter
+from nodegate.relay.subscriptions.feed import Filter, Subscription
 from nodegate.relay.subscriptions.follower import JUMP_CONFIRMATIONS, Follower
 from nodegate.relay.subscriptions.topics import parse_topic
 from support import until
@@ -101,6 +101,23 @@ async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
     await until(lambda: len(logs.items) == 1)
     assert asked == [102]
     telling.cancel()
+
+
+async def test_log_subscribers_are_ended_instead_of_missing_logs(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heads, logs, closed = wish(follower, "newHeads"), wish(follower, "logs"), list[str]()
+    follower.feed.add(Subscription(id="0x1", topic=logs.topic, notify=lambda *_: None, close=closed.append))
+    await look(follower, monkeypatch, 100, 105)
+    assert (logs.lost, closed) == (False, [])
+    await look(follower, monkeypatch, *range(5000, 5000 + JUMP_CONFIRMATIONS))
+    assert (heads.lost, logs.lost, len(closed)) == (False, True, 1)
+
+    logs = wish(follower, "logs")
+    monkeypatch.setattr(module, "LOGS_RETRY_DELAYS", ())
+    assert follower.chain.head is not None
+    await follower._logs_of(follower.chain.head)
+    assert logs.lost
 
 
 async def test_a_node_that_makes_its_height_up_is_not_believed_but_a_pool_that_was_away_for_long_is(
