@@ -97,6 +97,7 @@ _KEPT = {
     CachedFor.CHAIN: "chain",
     CachedFor.CALLS: "calls",
     CachedFor.SOME: "0",
+    CachedFor.QUORUM: "0",
 }
 
 

@@ -81,7 +81,9 @@ def test_the_calls_of_a_batch_agree_with_their_decisions(
         assert decision.serialize() == call.serialized
         assert call.id == decision.id
         assert call.is_read_only == (allowed is None or allowed.idempotent)
-        assert call.is_cacheable == (allowed is not None and allowed.cached_for is not CachedFor.NOTHING)
+        assert call.is_cacheable == (
+            allowed is not None and allowed.cached_for not in {CachedFor.NOTHING, CachedFor.QUORUM}
+        )
 
 
 def test_a_change_touches_only_its_own_fields() -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.patterns import Atom, Segment, parse_path, parse_pattern
+from nodegate.core.policy.quorum import is_comparable
 from nodegate.core.policy.reasons import (
     RULES,
     describe_any_of,
@@ -100,7 +101,7 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
     yield {"t": "client", **rules, "local": client.local, "numbers": _account_limits(policy, None)}
     for name, key in policy.keys.items():
         if not key.disabled:
-            identity = {"name": name, "hash": key.hash, "methods": key.methods}
+            identity = {"name": name, "hash": key.hash, "methods": key.methods, "quorum": key.quorum}
             yield {"t": "key", **identity, "numbers": _account_limits(policy, name)}
     for name, rule in RULES.items():
         refusal = {"status": status_of(name, policy.form), "code": rule.code, "say": _hex(rule.text)}
@@ -137,6 +138,7 @@ _COPIED_FIELDS = {
     "stale",
     "height",
     "nodes",
+    "quorum",
     "websocket",
     "token",
     "without_pow",
@@ -153,6 +155,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "lane": policy.lane(name, method),
         "old_lane": policy.old_lane(name, method),
         "idem": method.idempotent,
+        "comparable": is_comparable(name, method),
         "ms": milliseconds(method.timeout),
         "cache": policy.cached(name, method),
         **{key: _argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},

@@ -89,7 +89,7 @@ def json_field(response: bytes | bytearray, name: str) -> Any:
     return document.get(name) if isinstance(document, dict) else None
 
 
-def parsed_size(body: bytes) -> int:
+def parsed_size(body: bytes | bytearray) -> int:
     """An estimate of the bytes that a request takes once it is parsed, split and encoded again. The guard limits its values."""
     return 3 * len(body) + 100 * min(body.count(b","), 100_000)
 

@@ -9,7 +9,8 @@ from collections.abc import Sequence
 
 from guard.reference.refusal import Refusal
 from nodegate.common.addresses import limit_key_of
-from nodegate.core.policy.values import KEY_HEADER, Policy, key_hash
+from nodegate.core.policy.quorum import is_comparable
+from nodegate.core.policy.values import KEY_HEADER, UNLISTED, Method, Policy, key_hash
 from nodegate.enforcement.dry_run import Client
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -58,11 +59,14 @@ def policy_for(
     )
     if client.key is None and (names & _BROWSER_HEADERS or not (client.trusted or local)):
         return policy
-    lifted = {"restricted": False}
-    methods = {name: method.model_copy(update=lifted) for name, method in policy.methods.items()}
-    return policy.model_copy(
-        update={"methods": methods, "unlisted": policy.unlisted.model_copy(update=lifted)}
-    )
+    of_key = policy.keys[client.key].quorum if client.key is not None else 1
+
+    def for_client(name: str, method: Method) -> Method:
+        quorum = max(method.quorum, of_key if is_comparable(name, method) else 1)
+        return method.model_copy(update={"restricted": False, "quorum": quorum})
+
+    methods = {name: for_client(name, method) for name, method in policy.methods.items()}
+    return policy.model_copy(update={"methods": methods, "unlisted": for_client(UNLISTED, policy.unlisted)})
 
 
 def _within(peer: str, networks: Sequence[str]) -> bool:

@@ -76,10 +76,12 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
         raise Refusal("rpc-params", method=asked)
     with asked_for(asked):
         cost = price(name, method, params, own=None, heights=heights)
-        uncached = notification or names_other_block(method, params)
+        uncached = notification or method.quorum > 1 or names_other_block(method, params)
         lane = lane_of_past(method, params, heights)
         lane = lane and (policy.old_lane(name, method) or lane)
-        several = notification or method.nodes > 1 or is_wide(name, method, params, heights)
+        several = (
+            notification or max(method.nodes, method.quorum) > 1 or is_wide(name, method, params, heights)
+        )
         return Call(name, method, cost, asked, uncached, lane, several, ends_beyond(method, params, heights))
 
 

@@ -104,6 +104,20 @@ def methods_listing(nodes: tuple[NodeCosts, ...]) -> Listing:
     return Listing(("NODE", "METHOD", *_COUNTS), rows, right=_COUNTS)
 
 
+def errors_listing(node: NodeDetail) -> Listing:
+    counts = ("CALLS", "ERRORS", "FAULTS", "ERROR RATE")
+    rows = (
+        (
+            row.method,
+            *map(number, (row.calls, row.errors, row.faults)),
+            f"{row.error_rate:.1%}",
+            row.causes_text,
+        )
+        for row in node.methods
+    )
+    return Listing(("METHOD", *counts, "CAUSES"), rows, right=counts, below=("CAUSES",))
+
+
 def node_facts(node: NodeDetail) -> dict[str, object]:
     probe, usage = node.observed, {}
     if node.usage is not None:

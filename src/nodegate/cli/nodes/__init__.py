@@ -14,7 +14,13 @@ from rich.live import Live
 from typer import Argument, Option
 
 from nodegate.cli.common import options, output
-from nodegate.cli.common.fleet import costs_listing, methods_listing, node_facts, nodes_listing
+from nodegate.cli.common.fleet import (
+    costs_listing,
+    errors_listing,
+    methods_listing,
+    node_facts,
+    nodes_listing,
+)
 from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.waiting import note_on_interrupt, until
 from nodegate.cli.nodes import changing, roll, transfer
@@ -103,6 +109,9 @@ def show_node(
             raise no_such_nodes([node_id], daemon.nodes().nodes) from None
     if not options.printed(detail):
         output.console().print(output.facts_table(node_facts(detail)))
+        if detail.methods:
+            output.console().print()
+            output.show(errors_listing(detail))
 
 
 @nodes.command("add")

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from nodegate.common.model.times import Instant
+
 
 class CallOutcome(StrEnum):
     """What a node's response says about the node. The guard classifies it (`failover/classify.zig`)."""
@@ -43,18 +45,16 @@ class CallCount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MethodStats:
-    """Recent calls of one method at one node; older ones weigh less. `errors` are all that failed, `defects` those with
-    `CallOutcome.is_defect`, and `faults` those with which another node succeeded. `cause` is the latest of these."""
+    """The calls of one method at one node. `outcomes` and `faults` (the confirmed ones) are totals since the daemon
+    started. In the `recent_` sums, as of `at`, older calls weigh less."""
 
-    calls: float = 0.0
-    errors: float = 0.0
-    defects: float = 0.0
-    faults: float = 0.0
-    cause: CallOutcome | None = None
+    at: Instant
+    outcomes: Mapping[CallOutcome, int] = field(default_factory=dict)
+    faults: int = 0
+    recent_calls: float = 0.0
+    recent_errors: float = 0.0
+    recent_defects: float = 0.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CallStats:
-    """`MethodStats` by node id and method."""
-
-    nodes: Mapping[str, Mapping[str, MethodStats]] = field(default_factory=dict)
+CallStats = Mapping[str, Mapping[str, MethodStats]]
+"""By node id and method."""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from nodegate.common.model.call_stats import CallStats
 from nodegate.common.model.consensus import Consensus
 from nodegate.common.model.inventory import Inventory, Node
 from nodegate.common.model.probing import Observation
@@ -85,6 +86,7 @@ class NodeHealth:
     failures: int = 0
     rules: tuple[str, ...] = ()
     reserve: bool = False
+    ramp: float = 1.0  # the share of its weight that it has while it returns from an ejection
     standing: Standing = Standing.SERVES
     rests_until: Instant | None = None
     memory: tuple[tuple[float, ...], ...] = ()
@@ -146,6 +148,7 @@ class Snapshot:
     running: Running | None = None
     websockets: Mapping[str, int] = field(default_factory=dict)
     usage: Mapping[str, Usage] = field(default_factory=dict)
+    calls: CallStats = field(default_factory=dict)
     registry_error: str | None = None
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()

@@ -46,7 +46,7 @@ ALERT_EVENTS = (
     "banned", "unbanned", "block-refused",
     "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
-    "reloaded", "reload-failed", "dominant-client",
+    "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted",
 )  # fmt: skip
 """One-off events: a rule on one of them fires at once and resolves after `clear` seconds."""
 

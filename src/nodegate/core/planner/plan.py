@@ -233,7 +233,7 @@ def _weight(node: Node, health: NodeHealth, pool: _Pool) -> int:
     if health.reserve:
         return RESERVE_WEIGHT
     share = pool.settings.degraded_weight if health.status is Status.DEGRADED else 1.0
-    return max(1, round(node.weight * share / pool.divisor))
+    return max(1, round(node.weight * share * health.ramp / pool.divisor))
 
 
 def _retire(current: Server) -> Server | None:

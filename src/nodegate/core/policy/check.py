@@ -131,6 +131,16 @@ def _limits(policy: Policy) -> Iterable[RawFinding]:
             yield _warning((*key, "batch"), "a batch counts once towards a rate limit; set batch = false")
 
 
+def _quorums(policy: Policy) -> Iterable[RawFinding]:
+    methods = {("methods", name): method for name, method in _open_methods(policy)}
+    for key, method in (*methods.items(), (("unlisted",), policy.unlisted)):
+        if method.quorum > 1 and (policy.form != "jsonrpc" or not method.idempotent or method.subscription):
+            yield _error((*key, "quorum"), "only idempotent JSON-RPC methods can go to several nodes")
+    for name, api_key in policy.keys.items():
+        if api_key.quorum > 1 and policy.form != "jsonrpc":
+            yield _error(("keys", name, "quorum"), "only JSON-RPC calls can go to several nodes")
+
+
 def _is_number(rule: ArgRule | None) -> bool:
     """True if only numbers pass. With a min or max, the only exceptions are block tags."""
     if rule is None:
@@ -311,6 +321,7 @@ def covers(wide: PathRule, narrow: PathRule) -> bool:
 _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _arguments,
     _limits,
+    _quorums,
     _unreachable,
     _open_access,
     _networks,

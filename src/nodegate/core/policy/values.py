@@ -167,6 +167,9 @@ def _parse_price(value: Any) -> Any:
     return {"base": value} if isinstance(value, int) and not isinstance(value, bool) else value
 
 
+Quorum = Annotated[int, Field(ge=1, le=5)]
+
+
 class Method(Section):
     """One method (command, JSON-RPC method, or REST path)."""
 
@@ -182,6 +185,8 @@ class Method(Section):
     idempotent: bool = False
     nodes: int = Field(1, ge=1, le=9)
     """Nodes that get the call in parallel; the first good response wins (JSON-RPC)."""
+    quorum: Quorum = 1
+    """Nodes that must return the same response (JSON-RPC)."""
     cache: int = Field(0, ge=0, le=86_400)  # cache TTL in seconds
     final: bool = False  # responses are immutable: cache entries survive a new head
     stale: int = Field(0, ge=0, le=86_400)
@@ -345,6 +350,7 @@ class ApiKey(Rate):
 
     hash: KeyHash
     methods: tuple[MethodName, ...] | None = None
+    quorum: Quorum = 1  # for the methods that `quorum.is_comparable`
     disabled: bool = False
 
 

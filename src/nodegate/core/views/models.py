@@ -167,11 +167,29 @@ class ObservationView(View):
     epoch: int | None = None
 
 
+class MethodErrors(View):
+    """A node's JSON-RPC requests of one method, or `batch`, since nodegate started."""
+
+    method: str
+    calls: int
+    errors: int
+    causes: Mapping[str, int] = Field(
+        description="the errors by outcome: client, unsupported, pruned, missing, internal or refused"
+    )
+    faults: int = Field(description="errors after which another node succeeded with the same request")
+    error_rate: float = Field(description="share of errors in its last minute or so of requests, 0 to 1")
+
+    @property
+    def causes_text(self) -> str:
+        return ", ".join(f"{count:,} {cause}" for cause, count in sorted(self.causes.items()))
+
+
 class NodeDetail(NodeRow):
     """One node with its last probe and its HAProxy servers."""
 
     observed: ObservationView | None
     servers: tuple[ServerRow, ...]
+    methods: tuple[MethodErrors, ...] = ()
 
 
 class NodesDocument(View):

@@ -27,6 +27,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.node_alias import alias
 from nodegate.common.settings import ProviderSettings
+from nodegate.core.views.calls import method_errors
 from nodegate.core.views.costs import usage_fields
 from nodegate.core.views.formats import iso, milliseconds, readable
 from nodegate.core.views.models import (
@@ -111,6 +112,7 @@ def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
         **_fields(node, snapshot, by_node),
         observed=None if observation is None else _observation_view(observation),
         servers=tuple(ServerRow(**asdict(server)) for server in by_node[node.id].servers),
+        methods=method_errors(snapshot.calls.get(node.id, {})),
     )
 
 

@@ -70,6 +70,10 @@ class Quotas:
         """Count calls that the daemon has sent to a node directly."""
         self._probes[node_id] += calls
 
+    def count_call(self, node_id: str) -> None:
+        """Count a call of the daemon that is not part of a probe."""
+        self._probes[node_id] += 1
+
     async def update(self, inventory: Inventory, running: Running, now: Instant) -> ProviderState:
         """Update the usage and return the nodes' current allowances. Raises Unavailable if HAProxy does not respond."""
         nodes = [node for node in inventory.nodes if node.provider is not None]

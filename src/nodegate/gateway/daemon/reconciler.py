@@ -24,10 +24,12 @@ from nodegate.common.model import (
     Source,
     Status,
 )
+from nodegate.common.model.call_stats import CallStats
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import evaluate_health, restore_since
 from nodegate.core.health.memory import with_memory_rules
+from nodegate.core.health.outliers import Ejection, with_ejections
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.lanes import main_lane
@@ -94,6 +96,8 @@ class Reconciler:
     on_snapshot: Callable[[Snapshot], None] = lambda snapshot: None
     cached_inventory: Callable[[], Inventory | None] = lambda: None
     storage_faults: Callable[[], tuple[str, ...]] = lambda: ()
+    ejections: Callable[[], Mapping[str, Ejection]] = dict
+    call_stats: Callable[[], CallStats] = dict
 
     def __post_init__(self) -> None:
         self._settings, self._clock = self.context.settings, self.context.clock
@@ -200,7 +204,7 @@ class Reconciler:
         if before.inventory is None:
             self._publish()
             return
-        facts = self._evaluate(before.inventory, before.judgement)
+        facts = with_ejections(self._evaluate(before.inventory, before.judgement), self.ejections())
         await self.chains.save()  # before a node of a newly elected chain serves
         known = replace(before, at=facts.now, observations=facts.observations, judgement=facts.judgement)
         try:
@@ -210,7 +214,7 @@ class Reconciler:
         duration = Seconds(self._clock.now() - facts.now)
         self.snapshot = replace(
             after, passes=before.passes + 1, pass_duration=duration, registry_error=self.snapshot.registry_error,
-            inventory=self.snapshot.inventory, storage_faults=self.storage_faults(),
+            inventory=self.snapshot.inventory, storage_faults=self.storage_faults(), calls=self.call_stats(),
             ready=before.ready or (after.haproxy_error is None and self._all_probed(after, facts.inventory)),
         )  # fmt: skip
         self.context.telemetry.in_flight.set(self.prober.stats().in_flight)

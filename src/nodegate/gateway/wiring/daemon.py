@@ -20,6 +20,7 @@ from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
+from nodegate.gateway.daemon.outliers import Outliers, canary_sender
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.quotas import Quotas
 from nodegate.gateway.daemon.reconciler import Reconciler
@@ -127,7 +128,13 @@ class Daemon:
     def _make_reconciler(self) -> Reconciler:
         self.quotas = Quotas(self.directory.path / "provider-usage.json", self.driver.provider_counters)
         self.chains = ChainMemory(self.directory.path / "chains.json")
+        self.outliers = Outliers(
+            clock=self.clock, snapshot=self.context.snapshot, take=self.driver.outcomes.take,
+            send=canary_sender(self.settings), emit=self.alerting.emit, wake=self.context.wake,
+            spent=self.quotas.count_call,
+        )  # fmt: skip
         return Reconciler(
+            ejections=lambda: self.outliers.ejections, call_stats=lambda: self.outliers.stats,
             context=self.context, driver=self.driver, policies=self.policies, quotas=self.quotas, chains=self.chains,
             cache=self.cache, on_snapshot=self._on_snapshot, cached_inventory=self._cached_inventory, storage_faults=self._storage_faults,
         )  # fmt: skip
@@ -262,6 +269,7 @@ class Daemon:
             "passes": self.reconciler.reconcile_forever,
             "consensus": self.reconciler.consensus.run,
             "hanging nodes": hanging.run,
+            "outliers": self.outliers.run,
             "history": self.watch.run,
             "events": self.alerting.run,
             "alerts": self.alerting.outboxes.run,

@@ -86,6 +86,7 @@ class CachedFor(StrEnum):
     CHAIN = "c"  # until the pool gets another chain
     CALLS = "b"  # each call of the batch has its own cache entry
     SOME = "p"  # only some calls of the batch are cacheable
+    QUORUM = "q"  # never cached: `DecisionField.NODES` nodes must agree on the response
 
 
 class RefusalField(IntEnum):
@@ -309,10 +310,10 @@ class BatchCall:
 
     @property
     def is_cacheable(self) -> bool:
-        return (
-            self.serialized[:2] in _ALLOWING
-            and DecisionField.CACHED_FOR.of(self.serialized) != CachedFor.NOTHING
-        )
+        return self.serialized[:2] in _ALLOWING and DecisionField.CACHED_FOR.of(self.serialized) not in {
+            CachedFor.NOTHING,
+            CachedFor.QUORUM,
+        }
 
 
 def parse_batch(text: str, body: bytes) -> tuple[BatchCall, ...]:

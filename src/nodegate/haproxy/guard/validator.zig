@@ -58,6 +58,8 @@ pub const Call = struct {
     needs_relay: bool = false,
     /// The persistent cache may have its result.
     finalized: bool = false,
+    /// Number of nodes that must agree on its response.
+    quorum: i64 = 1,
 
     /// True if it may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
@@ -313,7 +315,8 @@ pub const Validator = struct {
         const to_cache = totals.finalized and totals.idempotent;
         self.writePrefix(if (totals.needs_relay or to_cache) "os" else if (rated or special or self.client.key != null or self.headers.needs_stripping or self.may_have_trailers) "oa" else if (other_lane) "ol" else "ok");
         out.put(if (totals.idempotent) "1" else "0");
-        out.put(if (!totals.any_cached) "0" else if (!totals.all_cached) "p" else if (totals.count == 1) method.cached_for[0..1] else "b");
+        const quorum = totals.lead.?.quorum;
+        out.put(if (quorum > 1) "q" else if (!totals.any_cached) "0" else if (!totals.all_cached) "p" else if (totals.count == 1) method.cached_for[0..1] else "b");
         out.put(if (rated) "1" else "0");
         out.put(if (other_lane) "1" else "0");
         out.fixed(16, totals.blocks.newest);
@@ -321,7 +324,7 @@ pub const Validator = struct {
         out.fixed(7, totals.ms);
         out.fixed(4, totals.count);
         out.put(&method.rates.digits);
-        out.fixed(1, if (to_cache) 0 else method.nodes);
+        out.fixed(1, if (to_cache) 0 else if (quorum > 1) quorum else method.nodes);
         out.put(self.policy.name);
         out.put("/");
         out.put(method.name);
@@ -393,13 +396,16 @@ pub const Validator = struct {
             .object => if (!self.policy.named) return self.refuse("rpc-params", ""),
             else => return self.refuse("rpc-params", ""),
         };
+        const of_key = if (self.client.key) |key| (if (method.comparable) key.quorum else 1) else 1;
+        const quorum = if (is_notification) 1 else @max(method.quorum, of_key);
         return .{
             .method = method,
+            .quorum = quorum,
             .cost = try arguments.price(self, method, params, ""),
-            .uncached = is_notification or try blocks.namesOtherBlock(self, method, params) or self.isNewStateRead(method, params),
-            .finalized = !is_notification and try finalized.isCall(self, method, params),
+            .uncached = is_notification or quorum > 1 or try blocks.namesOtherBlock(self, method, params) or self.isNewStateRead(method, params),
+            .finalized = !is_notification and quorum == 1 and try finalized.isCall(self, method, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
-            .needs_relay = is_notification or method.nodes > 1 or try self.needsRangeSplit(method, params),
+            .needs_relay = is_notification or quorum > 1 or method.nodes > 1 or try self.needsRangeSplit(method, params),
         };
     }
 

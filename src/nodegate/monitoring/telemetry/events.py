@@ -56,6 +56,8 @@ class Kind(StrEnum):
     POOL_SERVING = "pool-serving", _I, "service"  # a pool has a node for requests again
     POOL_STILL = "pool-still", _C, "motion"  # a pool is stalled: milestones or blocks have stopped
     POOL_MOVING = "pool-moving", _I, "motion"  # a pool's height rises again
+    QUORUM_FAILED = "quorum-failed", _W  # too few nodes agreed on a quorum read
+    QUORUM_OUTVOTED = "quorum-outvoted"  # a quorum read succeeded, but a node disagreed
     WITHHELD = "withheld", _W, "safety"  # a safety check withholds changes to a pool
     RELEASED = "released", _I, "safety"  # none of its changes are withheld any more
     REFUSED = "refused", _W  # HAProxy rejected a change

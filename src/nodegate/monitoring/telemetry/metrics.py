@@ -12,6 +12,7 @@ from prometheus_client.process_collector import ProcessCollector
 
 from nodegate.common.model import Observation, Reading, Snapshot
 from nodegate.common.ports import Clock
+from nodegate.monitoring.telemetry.calls import CallCollector
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.monitoring.telemetry.logs import status_changes
 from nodegate.monitoring.telemetry.state import StateCollector
@@ -31,6 +32,7 @@ class Telemetry:
         self.registry = own = CollectorRegistry()
         self.state = StateCollector(clock)
         own.register(self.state)
+        own.register(CallCollector(lambda: self.state.snapshot))
         ProcessCollector(registry=own)
         GCCollector(registry=own)
         text = "Always 1; the labels give the versions."

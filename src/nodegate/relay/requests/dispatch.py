@@ -16,7 +16,7 @@ from nodegate.haproxy.config.backend.error_responses import LARGE_BODY_ERRORS
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, RATED, ROUTE
-from nodegate.haproxy.guard.decision import NO_ID, Decision, Outcome, Refusal
+from nodegate.haproxy.guard.decision import NO_ID, CachedFor, Decision, Outcome, Refusal
 from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.jsonrpc import parsed_size
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
@@ -27,6 +27,7 @@ from nodegate.relay.requests.broadcasts import Broadcasts
 from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.forwarding import NoResponse, client_headers, forward, target
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
+from nodegate.relay.requests.quorum import handle_quorum_read
 from nodegate.relay.requests.responses import REQUEST_BYTES
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
 
@@ -120,7 +121,10 @@ class Dispatcher:
 
     async def _fan_out(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
         """Handle a call that HAProxy has admitted, and that may need several nodes or expects no response."""
+        needs_quorum = decision.allowed is not None and decision.allowed.cached_for is CachedFor.QUORUM
         decision = decision.admitted(rates_counted=bool(sender.request.headers.get(RATED)))
+        if needs_quorum:
+            return await handle_quorum_read(sender, decision, body)
         if not decision.id:  # an IRI command
             return await handle_get_trytes(sender, decision, body)
         if decision.allowed and decision.allowed.nodes > 1:

@@ -14,7 +14,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant, Seconds
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.subscriptions.topics import parse_filter
-from nodegate.tools.lab import habits
+from nodegate.tools.lab import habits, rpc_errors
 from nodegate.tools.lab.chain import RETAINED_BLOCKS, Chain, ChainNode
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.habits import Habit
@@ -108,6 +108,8 @@ class EvmNode(ChainNode):
             data = json.loads(request.body)
         except (ValueError, RecursionError):
             return "unreadable", Reply(document=rpc_error_response(None, -32700, "parse error"))
+        if rpc_errors.is_refused(self.fault, data):
+            return "refused", Reply(status=402, document=rpc_error_response(None, *rpc_errors.PLAN_EXHAUSTED))
         if not isinstance(data, list):
             return self._counter_name(data), Reply(document=self._call(data, now))
         if not data:
@@ -139,6 +141,8 @@ class EvmNode(ChainNode):
             return rpc_error_response(call_id, -32601, f"the method {name} does not exist/is not available")
         if not isinstance(params, list):
             return rpc_error_response(call_id, -32602, "non-array args")
+        if error := rpc_errors.error_of(self.fault, name):
+            return rpc_error_response(call_id, *error)
         try:
             fields = {"result": METHODS[name](self, params, now)}
         except Rejected as rejected:

@@ -34,6 +34,13 @@ class FaultName(StrEnum):
     GARBAGE = "garbage", "responds with meaningless bytes", "layer"
     WRONG_CHAIN = "wrong-chain", "belongs to another network"
     ERROR = "error", "fails every request with a server error", "status"
+    MISSING_DATA = (
+        "missing-data",
+        "fails reads of state, logs and receipts for lack of data (EVM)",
+        "software",
+    )
+    INTERNAL_ERROR = "internal-error", "fails those reads with an internal error (EVM)", "software"
+    PLAN_EXHAUSTED = "plan-exhausted", "refuses those reads with status 402, like a provider (EVM)"
     HALF = "half", "closes the connection in the middle of the response"
     SNAPSHOT = "snapshot", "has processed no milestone since its snapshot (IRI)"
     SILENT = "silent", "some of its neighbours stop sending (IRI)", "neighbours"
@@ -74,6 +81,7 @@ class Fault:
     milestones: Annotated[int, Field(strict=True, ge=1, le=1_000_000_000)] = 20
     status: Annotated[int, Field(strict=True, ge=500, le=599)] = 503
     layer: Layer = "body"
+    software: Literal["geth", "erigon", "nethermind", "besu", "reth"] = "geth"  # whose wording errors have
     neighbours: Annotated[int, Field(strict=True, ge=1, le=1000)] = 1
 
     def document(self) -> dict[str, Any]:

@@ -55,6 +55,10 @@ GATEWAY: tuple[Panel, ...] = (
     Panel("Methods", [(f"topk(10, {_rate('nodegate_method_requests_total', 'method')})", "{{method}}")], "reqps"),
     Panel("Failures", [(_rate("nodegate_method_failures_total", "kind"), "{{kind}} 5xx"),
                        (_rate("nodegate_method_errors_total", "kind"), "{{kind}} 4xx")], "reqps"),
+    Panel("Errors by node", [(f'topk(10, sum by (node, outcome) (rate(nodegate_node_calls_total{{{_NODEGATE_LABELS}, outcome!="ok"}}'
+                              "[$__rate_interval])))", "{{node}} {{outcome}}")], "reqps"),
+    Panel("Faults by node", [(f"topk(10, {_rate('nodegate_node_faults_total', 'node, method')})", "{{node}} {{method}}")], "reqps",
+          about="Requests that failed at a node and succeeded at another."),
     Panel("Nodes by status", [(f"sum by (pool, status) (nodegate_nodes{{{_NODEGATE_LABELS}}})", "{{pool}} {{status}}")], stacked=True),
     Panel("Height", [(f"max by (pool) (nodegate_pool_height{{{_NODEGATE_LABELS}}})", "{{pool}}")], "none",
           about="The height that a quorum of the pool supports."),

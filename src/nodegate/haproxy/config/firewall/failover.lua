@@ -12,8 +12,6 @@
 
 guard.setenv("NODEGATE_FAULT", native and "var(txn.line),nodegate_fault" or "status")
 
-local retry_elsewhere, hash_key_for -- for the parts that follow
-
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`
   -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
@@ -62,7 +60,7 @@ do
   -- A value for txn.home that HAProxy hashes to the server with this id. A retry ignores `use-server`, but hashes again.
   -- A server's first point on the ring is that of the key whose SDBM hash is 4096 times its id.
   local hash_keys = {}
-  function hash_key_for(id)
+  local function hash_key_for(id)
     local FACTOR, MASK, number = 65599, 0xffffffff, 0
     local square = FACTOR * FACTOR & MASK
     while not hash_keys[id] do -- a few hundred rounds, until three more bytes can make up the difference
@@ -78,7 +76,7 @@ do
 
   -- From a `tcp-res` action: retry the request on a node of its lane that has not had it and that `accepts(name)`, if
   -- there is one. `fault` is a key of MAX_NODES.
-  function retry_elsewhere(txn, fault, accepts)
+  local function retry_elsewhere(txn, fault, accepts)
     local f = txn.f
     local backend, current = f:be_name(), f:srv_name()
     local tried, count = tried_by(txn)
@@ -114,8 +112,8 @@ do
       guard.count(txn.f:be_name(), txn.f:srv_name(), outcome, method)
     end
     -- A node that lacks the last block of a range would leave out its logs.
-    local needs_block = method == "eth_getLogs" and txn:get_var("txn.ahead") and guard.cut(txn:get_var("txn.line"), "newest")
-    if MAX_NODES[outcome] and not needs_block then retry_elsewhere(txn, outcome) end
+    local accepts = txn:get_var("txn.no_block") and function(server) return has_block(txn, server) end
+    if MAX_NODES[outcome] then retry_elsewhere(txn, outcome, accepts) end
   end)
 
   core.register_action("nodegate_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)

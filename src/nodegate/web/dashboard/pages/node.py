@@ -44,6 +44,13 @@ METHODS = (
     Column("failed", "Failed", "number", key="failed"),
     Column("mean", "Mean time, ms", "number", key="mean"),
 )
+ERROR_RATES = (
+    Column("method", "Method", key="method"),
+    Column("calls", "Calls", "number", key="calls"),
+    Column("errors", "Errors", "number", key="errors", under="causes_text"),
+    Column("faults", "Succeeded elsewhere", "number", key="faults"),
+    Column("rate", "Recent error rate", text=lambda row: f"{row.error_rate:.1%}", key="error_rate"),
+)
 
 
 async def build(frame: Frame) -> None:
@@ -77,11 +84,16 @@ async def build(frame: Frame) -> None:
         reasons.set_text("; ".join(fresh.reasons))
         put(_facts(fresh, frame.zone, data.at))
         traffic.show(_servers(data, fresh))
+        error_rates.show(fresh.methods)
 
     with ui.element("div").classes("cards"):
         _charts(frame, detail)
     nothing = "No request failed at this node, as far back as the access log goes."
     errors_card(frame, "Latest errors", nothing, node_id)
+    with card("Error rates"):
+        error_rates = Grid(
+            frame, "Error rates", "rates", ERROR_RATES, key="method", empty="No JSON-RPC call yet."
+        )
     _history(frame, node_id)
     with card("In HAProxy"):
         traffic = Grid(frame, "Traffic by backend", "backend", SERVERS, empty="The node is not in HAProxy.")

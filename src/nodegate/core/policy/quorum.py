@@ -1,0 +1,22 @@
+"""The methods to which an API key's quorum applies."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+
+from nodegate.core.policy.values import Method
+
+NODE_SPECIFIC = (
+    "web3_*", "net_*", "txpool_*", "admin_*", "parity_pending*", "hardhat_*", "rpc.discover",
+    "eth_blockNumber", "eth_syncing", "eth_protocolVersion", "eth_accounts", "eth_config", "eth_capabilities",
+    "eth_gasPrice", "eth_maxPriorityFeePerGas", "eth_*[bB]aseFee", "eth_feeHistory",
+    "eth_estimateGas", "eth_createAccessList", "eth_fillTransaction",
+    "iota_getLatestCheckpointSequenceNumber", "iota_getTotalTransactionBlocks", "iota_isTransactionIndexedOnNode",
+)  # fmt: skip
+"""Methods on which healthy nodes disagree: they describe the node, its head or its mempool, or they are estimates."""
+
+
+def is_comparable(name: str, method: Method) -> bool:
+    """True if several nodes may get a call of this method, and should return the same."""
+    is_specific = any(fnmatchcase(name, pattern) for pattern in NODE_SPECIFIC)
+    return method.idempotent and not method.subscription and not is_specific

@@ -1,0 +1,231 @@
+"""Collects the outcomes of clients' calls from HAProxy, tests the nodes that fail too many, and reports quorum reads
+that have disagreed. `nodegate.core.health.outliers` has the decisions."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Answer, Instant, Intent, Node, Question, Routing, Seconds, Snapshot
+from nodegate.common.model.call_stats import CallOutcome, CallStats
+from nodegate.common.ports import Clock
+from nodegate.common.redaction import without_secrets
+from nodegate.common.settings import Settings
+from nodegate.core.health.outliers import Ejection, after_test, suspects, with_counts
+from nodegate.haproxy.guard.library import classify
+from nodegate.haproxy.runtime.outcomes import Collected
+from nodegate.monitoring.telemetry.events import Event, Kind, event
+from nodegate.nodes.kinds.canaries import canaries
+from nodegate.nodes.probe.exchange import Deadline, Exchanger
+from nodegate.nodes.probe.target import subject_of, upstreams_of
+
+POLL_INTERVAL = 1.0
+"""Seconds between two collections."""
+
+ATTEMPTS, MIN_FAILURES = 5, 2
+"""A node fails a test if a canary call fails this often, so that one that fails only half of its calls is caught too."""
+
+WITNESSES = 2
+"""Other nodes to try until one succeeds with the call that the suspect has failed."""
+
+TEST_INTERVAL, PROVIDER_TEST_INTERVAL = Seconds(5.0), Seconds(60.0)
+"""The minimum time between two tests of a node, whatever clients provoke. Providers charge for the calls."""
+
+MAX_CONCURRENT_TESTS = 20
+
+EVENT_INTERVAL, MAX_EVENTS = Seconds(60.0), 20
+"""Equal disagreements make one event in this time, and all together this many."""
+
+MAX_MESSAGE_CHARS = 120
+
+_CAUSES = {
+    CallOutcome.MISSING: "missing data",
+    CallOutcome.INTERNAL: "internal errors",
+    CallOutcome.REFUSED: "access refused",
+}
+_MESSAGE = re.compile(r'"message"\s*:\s*("(?:[^"\\]|\\.){0,1000}+)')
+
+Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
+"""Sends a request to a node at an address; None if there is no response. Raises Unavailable on a local failure."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Outliers:
+    """`stats` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take` collects HAProxy's
+    counts, and `spent` is called with a node's id for each call that it gets from here."""
+
+    clock: Clock
+    snapshot: Callable[[], Snapshot]
+    take: Callable[[Routing], Awaitable[Collected]]
+    send: Send
+    emit: Callable[[Event], None]
+    wake: Callable[[], None]
+    spent: Callable[[str], None]
+    stats: CallStats = field(default_factory=dict)
+    ejections: dict[str, Ejection] = field(default_factory=dict)
+    _urls: dict[str, str] = field(default_factory=dict)
+    _next_test: dict[str, Instant] = field(default_factory=dict)
+    _testing: set[str] = field(default_factory=set)
+    _reported: dict[tuple[str, str], Instant] = field(default_factory=dict)
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tests:
+            while True:
+                for node, methods in await self.collect():
+                    tests.create_task(self.test(node, methods))
+                await asyncio.sleep(POLL_INTERVAL)
+
+    async def collect(self) -> list[tuple[Node, Collection[str]]]:
+        """Update `stats`. Returns the nodes to `test` now, each with the methods that it is suspected of failing."""
+        snapshot = self.snapshot()
+        if snapshot.running is None:
+            return []
+        try:
+            counts, disagreements = await self.take(snapshot.running.routing)
+        except Unavailable:  # the reconciler reports it
+            return []
+        now = self.clock.now()
+        self._report(disagreements, now)
+        self.stats = with_counts(self.stats, counts, now)
+        due: dict[str, Collection[str]] = dict(suspects(self.stats, counts))
+        if not self.stats:
+            return []
+        nodes = {node.id: node for node in snapshot.nodes}
+        self._forget_changed(nodes)
+        for node_id, ejection in self.ejections.items():
+            if ejection.is_active:
+                due.pop(node_id, None)  # a safety check keeps it serving
+                if now >= ejection.until:
+                    due[node_id] = ejection.methods
+        ready = [
+            (nodes[node_id], methods)
+            for node_id, methods in due.items()
+            if node_id in nodes and node_id not in self._testing and now >= self._next_test.get(node_id, now)
+        ]
+        return ready[: MAX_CONCURRENT_TESTS - len(self._testing)]
+
+    async def test(self, node: Node, methods: Collection[str]) -> None:
+        """Eject the node, or let it return, by whether it fails the canary calls for `methods`."""
+        self._testing.add(node.id)
+        try:
+            failure = await self._failure(node, methods)
+        except Unavailable:  # a local failure, which the regular probes log
+            return
+        finally:
+            self._testing.discard(node.id)
+            pause = TEST_INTERVAL if node.provider is None else PROVIDER_TEST_INTERVAL
+            self._next_test[node.id] = Instant(self.clock.now() + pause)
+        last = self.ejections.get(node.id)
+        ejection = after_test(last, methods, failure, self.clock.now())
+        if ejection is not None and ejection != last and self._urls.get(node.id) == node.url:
+            self.ejections[node.id] = ejection
+            self.wake()
+
+    async def _failure(self, node: Node, methods: Collection[str]) -> str:
+        """How the node fails a canary call with which another node succeeds; empty if it does not."""
+        witnesses = self._witnesses(node)
+        for method, request in canaries(node.kind, methods).items() if witnesses else ():
+            failures = 0
+            for _ in range(ATTEMPTS if node.provider is None else MIN_FAILURES):
+                outcome, response = await self._call(node, method, request)
+                failures += outcome is not None and outcome.is_defect
+                if failures == MIN_FAILURES or response is None:
+                    break
+            if failures < MIN_FAILURES or outcome is None or response is None:
+                continue
+            for witness in witnesses:
+                if (await self._call(witness, method, request))[0] is CallOutcome.OK:
+                    detail = describe(response, node.secret.value)
+                    return f"{_CAUSES[outcome]}: {method} fails with {detail}, but succeeds on {witness.id}"
+        return ""
+
+    async def _call(
+        self, node: Node, method: str, request: Question
+    ) -> tuple[CallOutcome | None, Answer | None]:
+        health = self.snapshot().judgement.verdicts.get(node.id)
+        self.spent(node.id)
+        response = await self.send(node, health.address if health else None, request)
+        return (
+            (None, None) if response is None else (classify(method, response.status, response.body), response)
+        )
+
+    def _witnesses(self, suspect: Node) -> Sequence[Node]:
+        """Other healthy nodes of the pool, those without a provider first."""
+        snapshot = self.snapshot()
+        others = [
+            node
+            for node in snapshot.nodes
+            if node.pool == suspect.pool
+            and node.id != suspect.id
+            and node.intent is Intent.SERVE
+            and (health := snapshot.judgement.verdicts.get(node.id)) is not None
+            and health.status.is_healthy
+            and health.rests_until is None
+        ]
+        return sorted(others, key=lambda node: (self._defect_rate(node.id) > 0.5, node.provider is not None))[
+            :WITNESSES
+        ]
+
+    def _defect_rate(self, node_id: str) -> float:
+        methods = self.stats.get(node_id, {}).values()
+        return max(
+            (each.recent_defects / each.recent_calls for each in methods if each.recent_calls), default=0.0
+        )
+
+    def _forget_changed(self, nodes: Mapping[str, Node]) -> None:
+        """Forget the nodes that are gone or have another URL."""
+        urls = {node_id: nodes[node_id].url for node_id in self.stats if node_id in nodes}
+        gone = {
+            each for each in self.stats if each not in urls or self._urls.get(each, urls[each]) != urls[each]
+        }
+        self._urls = urls
+        if gone:
+            self.stats = {node_id: methods for node_id, methods in self.stats.items() if node_id not in gone}
+        for node_id in gone:
+            self.ejections.pop(node_id, None)
+            self._next_test.pop(node_id, None)
+
+    def _report(self, disagreements: Mapping[tuple[str, str], int], now: Instant) -> None:
+        self._reported = {key: at for key, at in self._reported.items() if now - at < EVENT_INTERVAL}
+        kinds = Counter(report.partition(" ")[0] for _, report in self._reported)
+        for pool, report in sorted(disagreements.keys() - self._reported.keys()):
+            result, _, text = report.partition(" ")
+            if kinds[result] < MAX_EVENTS:
+                kinds[result] += 1
+                self._reported[pool, report] = now
+                kind = Kind.QUORUM_FAILED if result == "failed" else Kind.QUORUM_OUTVOTED
+                self.emit(event(now, kind, f"pool/{pool}", text, calls=disagreements[pool, report]))
+
+
+def describe(response: Answer, key: str | None) -> str:
+    """A failed call's response in a few words, without the node's `key`, which a provider may echo."""
+    text = response.body.decode(errors="replace")
+    message = ""
+    if match := _MESSAGE.search(text):
+        with suppress(ValueError):
+            message = json.loads(match[1] + '"')
+    message = without_secrets(message.replace(key, "{key}") if key else message)[:MAX_MESSAGE_CHARS]
+    status = "" if response.status == 200 else f"status {response.status}"
+    return " ".join(filter(None, (status, message and json.dumps(message)))) or "null"
+
+
+def canary_sender(settings: Settings) -> Send:
+    """Sends canary calls directly, like probes, so that they reach nodes that are out of service."""
+    upstreams = upstreams_of(settings)
+
+    async def send(node: Node, address: str | None, request: Question) -> Answer | None:
+        subject = subject_of(node, upstreams)
+        if subject.fault:
+            return None
+        target = replace(subject.target, pinned=node.address or address)
+        async with Exchanger(max_bytes=settings.probe.max_bytes) as exchanger:
+            result = await exchanger.send(target, request, Deadline.within(settings.probe.timeout))
+        return result.outcome if isinstance(result.outcome, Answer) else None
+
+    return send

@@ -1,0 +1,82 @@
+"""Outlier ejection in a whole gateway."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import aiohttp
+import pytest
+
+from support import until
+from support.gateway import Gateway, calm_lab, ids
+from support.geth import Geth, needs_geth
+from support.rpc_nodes import ADDRESS, NONCE, rpc
+
+pytestmark = pytest.mark.scenario
+
+
+async def post(session: aiohttp.ClientSession, url: str, call: object) -> Any:
+    async with session.post(url, json=call) as response:
+        return await response.json()
+
+
+async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns_gradually() -> None:
+    async with calm_lab() as lab, aiohttp.ClientSession() as session:
+        nodes = await lab.start(3, "evm")
+        broken = nodes[2].id
+        async with Gateway(nodes) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            await lab.fault(broken, "missing-data")
+
+            async def is_ejected() -> bool:
+                responses = await asyncio.gather(*(post(session, gateway.url, NONCE) for _ in range(10)))
+                assert [each.get("result") for each in responses] == ["0x0"] * 10
+                return bool((await gateway.nodes())[broken]["status"] == "down")
+
+            await until(is_ejected, every=0.1)
+            await gateway.until_out(
+                broken, 'missing data: eth_getTransactionCount fails with "missing trie node'
+            )
+            (row,) = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["methods"]
+            assert (row["method"], row["error_rate"]) == (NONCE["method"], 1)
+            assert row["faults"] == row["causes"]["missing"] == row["calls"] > 0
+            assert "100.0%" in (await gateway.cli("nodes", "show", broken)).out
+            token = {"Authorization": f"Bearer {(gateway.state / 'token').read_text().strip()}"}
+            async with session.get(f"http://{gateway.admin}/metrics", headers=token) as response:
+                metrics = await response.text()
+            assert f'nodegate_node_faults_total{{method="{NONCE["method"]}",node="{broken}"}}' in metrics
+
+            await lab.heal(broken)
+            await gateway.until_node(
+                broken, lambda row: "10% of its weight" in str(row["reasons"]), "returns"
+            )
+            await gateway.until_serving(broken)
+            servers = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["servers"]
+            assert max(server["weight"] for server in servers) < 100
+
+
+@needs_geth
+async def test_geths_compressed_errors_are_classified() -> None:
+    async with Geth("geth") as geth, aiohttp.ClientSession() as session, Gateway([geth]) as gateway:
+        (sender, *_) = (await post(session, geth.url, rpc("eth_accounts")))["result"]
+        await post(
+            session, geth.url, rpc("eth_sendTransaction", {"from": sender, "to": ADDRESS})
+        )  # the first block
+        await gateway.until_serving(geth.id, within=60)
+        for call in (
+            rpc("eth_getBalance", ADDRESS, {"blockHash": "0x" + "ab" * 32}),
+            rpc("eth_call", {"data": "0x60006000fd"}, "latest"),
+            NONCE,
+        ):
+            await post(session, gateway.url, call)
+
+        async def causes() -> dict[str, Any] | None:
+            rows = (await gateway.api("GET", f"/api/v1/nodes/{geth.id}"))["methods"]
+            return {row["method"]: row["causes"] for row in rows} if len(rows) == 3 else None
+
+        assert await until(causes) == {
+            "eth_getBalance": {"missing": 1},
+            "eth_call": {"client": 1},
+            NONCE["method"]: {},
+        }

@@ -1,0 +1,190 @@
+"""Outlier ejection, with simulated time and nodes."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import cycle, pairwise
+
+import pytest
+
+from nodegate.common.model import (
+    Answer,
+    FleetHealth,
+    Instant,
+    Node,
+    NodeHealth,
+    Question,
+    Routing,
+    Running,
+    Seconds,
+    Snapshot,
+    Status,
+)
+from nodegate.common.model.call_stats import CallCount, CallOutcome
+from nodegate.core.health.outliers import MAX_EJECTION, with_ejections
+from nodegate.core.planner.diff import applied
+from nodegate.core.planner.steps import plan_changes
+from nodegate.gateway.daemon.outliers import MAX_EVENTS, Outliers, describe
+from nodegate.haproxy.runtime.outcomes import Collected
+from nodegate.monitoring.telemetry.events import Event
+from support.planning import NOW, a_shape, facts_of
+from support.rpc_nodes import MISSING
+
+
+def response(fields: object, status: int = 200) -> Answer:
+    return Answer(status=status, body=json.dumps(fields).encode(), duration=Seconds(0.0))
+
+
+class Pool:
+    """Nodes `n0`, `n1`, …, of which those in `broken` fail canary calls whenever their function says so."""
+
+    def __init__(self, size: int = 3) -> None:
+        self.time = NOW
+        self.nodes = [Node(id=f"n{n}", url=f"http://192.0.2.{n + 1}:8545", kind="evm") for n in range(size)]
+        self.broken: dict[str, Callable[[], bool]] = {}
+        self.spent = Counter[str]()
+        self.events: list[Event] = []
+        self.routing = Routing(config_hash="s")
+        self._collected = Collected((), {})
+        self.outliers = Outliers(
+            clock=self, snapshot=self._snapshot, take=self._take, send=self._send, emit=self.events.append,
+            wake=lambda: None, spent=lambda node: self.spent.update([node]),
+        )  # fmt: skip
+        self._reconcile()
+
+    def now(self) -> Instant:
+        return self.time
+
+    @property
+    def down(self) -> set[str]:
+        return {name for name, health in self.judgement.verdicts.items() if health.status is Status.DOWN}
+
+    @property
+    def weights(self) -> dict[str, int]:
+        return {each.name: each.weight for each in self.routing.servers.values() if each.is_up}
+
+    async def run(self, seconds: int, *calls: CallCount, reports: tuple[str, ...] = ()) -> None:
+        """Each second, the nodes that serve get these calls."""
+        for _ in range(seconds):
+            self.time = Instant(self.time + 1)
+            served = tuple(each for each in calls if each.node_id in self.weights)
+            self._collected = Collected(served, {("main", report): 1 for report in reports})
+            for node, methods in await self.outliers.collect():
+                await self.outliers.test(node, methods)
+            self._reconcile()
+
+    def _reconcile(self) -> None:
+        up = {node.id: NodeHealth(node_id=node.id, status=Status.UP, since=NOW) for node in self.nodes}
+        facts = facts_of(self.nodes, self.routing, now=self.time, judgement=FleetHealth(verdicts=up))
+        facts = with_ejections(facts, self.outliers.ejections)
+        self.judgement, self.inventory = facts.judgement, facts.inventory
+        self.routing = applied(self.routing, plan_changes(facts, a_shape()).changes)
+
+    def _snapshot(self) -> Snapshot:
+        running = Running(routing=self.routing, pid=1, uptime=Seconds(0.0))
+        return Snapshot(
+            at=self.time, started_at=NOW, inventory=self.inventory, judgement=self.judgement, running=running
+        )
+
+    async def _take(self, _: Routing) -> Collected:
+        return self._collected
+
+    async def _send(self, node: Node, address: str | None, request: Question) -> Answer:
+        return response(MISSING if self.broken.get(node.id, bool)() else {"result": "0x0"})
+
+
+def failing(node: str, outcome: CallOutcome = CallOutcome.MISSING, method: str = "eth_call") -> CallCount:
+    return CallCount(node_id=node, method=method, outcome=outcome, count=10)
+
+
+def always() -> bool:
+    return True
+
+
+@pytest.mark.parametrize("method", ["eth_call", "batch", "debug_traceCall"])
+async def test_a_broken_node_stays_out_until_it_works_and_then_returns_gradually(method: str) -> None:
+    pool = Pool()
+    pool.broken["n2"] = always
+    await pool.run(1, failing("n2", method=method))
+    assert (
+        pool.judgement.verdicts["n2"]
+        .reasons[0]
+        .startswith('missing data: eth_call fails with "missing trie node')
+    )
+    for _ in range(100):
+        await pool.run(1)
+        assert pool.weights == {"n0": 100, "n1": 100}
+    pool.broken.clear()
+    weights = []
+    for _ in range(45):
+        await pool.run(1)
+        weights.append(pool.weights.get("n2", 0))
+    assert list(dict.fromkeys(filter(None, weights))) == [10, 25, 50, 100]
+
+
+@pytest.mark.parametrize("outcome", [each for each in CallOutcome if each is not CallOutcome.OK])
+async def test_clients_that_provoke_errors_for_half_an_hour_get_no_node_ejected(outcome: CallOutcome) -> None:
+    pool, calls = Pool(), failing("n0", outcome)
+    for _ in range(1800):
+        await pool.run(1, calls, replace(calls, confirmed=True))
+        assert not pool.down
+    assert pool.spent.total() <= 1800 * outcome.is_defect
+
+
+async def test_a_node_that_fails_every_other_call_is_ejected() -> None:
+    pool = Pool()
+    pool.broken["n2"] = cycle([False, True]).__next__
+    await pool.run(1, failing("n2"), failing("n2", CallOutcome.OK))
+    assert pool.down == {"n2"}
+
+
+@pytest.mark.parametrize(
+    ("size", "broken", "down", "serving"),
+    [(1, 1, 0, 1), (2, 1, 1, 1), (2, 2, 0, 2), (3, 2, 2, 2), (3, 3, 0, 3), (5, 4, 4, 3)],
+)
+async def test_ejection_needs_a_node_that_works_and_keeps_within_the_safety_limits(
+    size: int, broken: int, down: int, serving: int
+) -> None:
+    pool = Pool(size)
+    pool.broken = {f"n{number}": always for number in range(broken)}
+    await pool.run(60, *map(failing, pool.broken))
+    assert (len(pool.down), len(pool.weights)) == (down, serving)
+
+
+async def test_a_flapping_node_stays_out_longer_each_time() -> None:
+    pool, ejected_at = Pool(), set[float]()
+    pool.broken["n2"] = lambda: "n2" in pool.weights  # it fails only under load
+    for _ in range(1000):
+        await pool.run(1, failing("n2"))
+        ejected_at.add(pool.outliers.ejections["n2"].since)
+    gaps = [later - earlier for earlier, later in pairwise(sorted(ejected_at))]
+    assert gaps == sorted(gaps)
+    assert gaps[0] < 20 < MAX_EJECTION <= gaps[-1]
+
+
+async def test_a_node_with_a_new_url_starts_afresh() -> None:
+    pool = Pool()
+    pool.broken["n2"] = always
+    await pool.run(1, failing("n2"))
+    pool.nodes[2] = replace(pool.nodes[2], url="http://192.0.2.99:8545")
+    await pool.run(2)
+    assert (pool.down, pool.outliers.stats) == (set(), {})
+
+
+async def test_disagreements_make_a_bounded_number_of_events() -> None:
+    pool = Pool()
+    await pool.run(90, reports=("failed no quorum",))
+    assert [(each.kind, each.subject, each.text) for each in pool.events] == [
+        ("quorum-failed", "pool/main", "no quorum")
+    ] * 2
+    await pool.run(10, reports=tuple(f"outvoted {number}" for number in range(1000)))
+    assert len(pool.events) == 2 + MAX_EVENTS
+
+
+def test_a_reason_has_no_key_no_control_character_and_no_megabyte() -> None:
+    text = describe(response({"error": {"message": "key abc123 is \x1b[0m" + "x" * 2**20}}, 403), "abc123")
+    assert text.startswith('status 403 "key {key} is \\u001b')
+    assert len(text) < 150

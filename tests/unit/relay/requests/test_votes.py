@@ -1,0 +1,59 @@
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nodegate.relay.requests.votes import at_block, vote_of
+
+
+def vote(**fields: object) -> bytes | None:
+    return vote_of(json.dumps({"jsonrpc": "2.0", "id": 1, **fields}).encode())
+
+
+def test_responses_of_different_node_software_agree() -> None:
+    other = (
+        b'{ "result": {"hash": "0x1", "yParity": "0x0", "to": null, "logs": []},\n"id": 1, "jsonrpc": "2.0" }'
+    )
+    assert vote(result={"logs": [], "hash": "0x1"}) == vote_of(other) is not None
+
+
+def test_responses_with_another_meaning_do_not() -> None:
+    results = [
+        None,
+        [],
+        {},
+        "0x",
+        "0x1",
+        True,
+        1,
+        ["a", "b"],
+        ["b", "a"],
+        {"status": "0x1"},
+        {"status": "0x1", "to": "0x"},
+    ]
+    errors = [{"message": "reverted", "data": data} for data in ("0x1", "0x2", None)]
+    votes = [*(vote(result=each) for each in results), *(vote(error=each) for each in errors)]
+    assert len(set(votes) - {None}) == len(votes)
+
+
+@pytest.mark.parametrize(
+    "body", [b"", b"[]", b"{}", b"<html>", b"[" * 100_000, b'{"jsonrpc":"2.0","result":"0x1","result":"0x2"}']
+)
+def test_what_is_not_a_clear_response_is_no_vote(body: bytes) -> None:
+    assert vote_of(body) is None
+
+
+@given(st.binary())
+def test_any_body_can_be_judged(body: bytes) -> None:
+    assert vote_of(b'{"jsonrpc":"2.0","result":' + body) != vote_of(b'{"jsonrpc":"2.0","error":{}}')
+
+
+def test_only_the_tag_latest_is_pinned() -> None:
+    call = {"id": "latest", "params": [{"fromBlock": "0x1", "toBlock": "latest"}, "latest", "pending"]}
+    pinned = [{"fromBlock": "0x1", "toBlock": "0x10"}, "0x10", "pending"]
+    body = json.dumps(call).encode()
+    assert json.loads(at_block(body, 16)) == call | {"params": pinned}
+    assert at_block(body, None) == body
