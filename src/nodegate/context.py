@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import date
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 from nodegate import __version__
 from nodegate.common.errors import Refused
@@ -13,7 +14,9 @@ from nodegate.common.model import Snapshot
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
+from nodegate.core.api_keys import KeySettings
 from nodegate.core.policy.active import Policies
+from nodegate.core.views.api_keys import Dimension, IssuedKey, KeyRow, UsageDocument
 from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.models import OpenCounts, StatusDocument, SubscriptionsView
@@ -52,6 +55,34 @@ class Firewall(Protocol):
 
     async def unban(self, client: str) -> bool:
         """Lift a ban; False when there was none."""
+
+
+class ApiKeys(Protocol):
+    """Clients' API keys (`nodegate.gateway.api_keys`). All raise Unavailable, and NotFound for an unknown name. Changes
+    raise Refused for a policy's key, Conflict after a concurrent change, and BadDocument for an unknown pool."""
+
+    async def rows(self) -> Sequence[KeyRow]:
+        """The stored keys and those of policies, by name."""
+
+    async def row(self, name: str) -> KeyRow:
+        """One of them."""
+
+    async def add(self, name: str, settings: KeySettings) -> IssuedKey:
+        """Create a key. Raises Conflict if the name is taken."""
+
+    async def update(self, name: str, changes: Mapping[str, Any]) -> KeyRow:
+        """Replace these fields of `KeySettings`, which must be valid."""
+
+    async def rotate(self, name: str, grace: float) -> IssuedKey:
+        """Replace the secret. The old one works for `grace` more seconds."""
+
+    async def revoke(self, name: str) -> KeyRow:
+        """Refuse the key from now on."""
+
+    async def usage(
+        self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]
+    ) -> UsageDocument:
+        """The usage of one key or all; by default in this month. Raises Unsafe if it has too many rows."""
 
 
 class Registrations(Protocol):
@@ -137,6 +168,7 @@ class GatewayContext:
     """Returns the number of access log lines that could not be written."""
     scaling: Callable[[], ScalingDocument] = lambda: ScalingDocument(pools=())
     """Returns the state of the autoscaled pools."""
+    api_keys: ApiKeys | None = None
     registrations: Registrations | None = None
     """None while there is no portal."""
     gateways: Callable[[], GatewaysDocument] = lambda: GatewaysDocument(me=None)

@@ -9,6 +9,7 @@ import random
 import re
 import socket
 
+import aiohttp
 import pytest
 
 from guard.reference.clients import client_address
@@ -168,10 +169,14 @@ async def test_a_key_for_some_methods_opens_neither_in_a_batch_nor_on_a_websocke
         verdict = validate_request(policy, GuardRequest(body=several, headers=[key]))
         assert [call.rule for call in verdict.calls] == ["", "key-method", ""]
         assert len(node.requests) == 4
-        upgrade = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec_WebSocket_Key": "x" * 22 + "=="}
-        assert rule(await rig.ask(b"", method="GET", X_Api_Key="secret", **upgrade)) == "key-method"
+        async with aiohttp.ClientSession() as session:
+            socket = await session.ws_connect(f"ws://127.0.0.1:{rig.port}/", headers={"X-Api-Key": "secret"})
+            await socket.send_json(other)
+            assert "key-method" in (await socket.receive_json())["error"]["message"]
+        # Without subscriptions the WebSocket would go to a node, where nothing checks its calls.
+        closed = {name: method for name, method in policy.methods.items() if not method.subscription}
         sent = GuardRequest(method="GET", headers=[key, ("Upgrade", b"websocket")])
-        assert validate_request(policy, sent).rule == "key-method"
+        assert validate_request(policy.model_copy(update={"methods": closed}), sent).rule == "key-method"
 
 
 @pytest.mark.parametrize("count", ['"1024"', '"\\u0030x400"', "1e3", "1024.0", "1025", "-1", "null"])

@@ -50,6 +50,7 @@ COMMANDS = {
     "plan": "Show pending and withheld HAProxy changes.",
     "policy": "Show, check, apply and try out policies for client requests.",
     "clients": "Show the busiest clients; ban and unban.",
+    "keys": "Manage clients' API keys, and show their usage.",
     "cache": "Show or purge the response cache.",
     "registrations": "Manage nodes that owners register: approve, reject, ban.",
     "why": "Explain how one request was handled.",

@@ -69,6 +69,7 @@ SECRET_PATTERNS: Mapping[str, Pattern[str]] = {
     "webhook": re.compile(r"(?i)https?://(?:hooks\.slack\.com/(?:services|workflows)/|discord(?:app)?\.com/api/webhooks/|api\.telegram\.org/bot|[\w.-]*webhook\.office\.com/)(?P<secret>[^\s\"'<>]+)"),
     "URL of a service": re.compile(r"(?i)\b(?!(?:n?https?|wss?|tcp|udp|unix|file|ftp|dns|consuls?|git\+\w+|qemu[+\w]*)://)[a-z0-9]+://(?P<secret>[^\s\"'<>]+)"),
     "authorization": re.compile(r"(?i)\b(?:Bearer|Basic)\s+(?P<secret>[A-Za-z0-9+/_.~=-]{8,})"),
+    "API key": re.compile(r"(?i)ngk_[A-Za-z0-9]{8,}"),
     "link of an owner": re.compile(r"\bWyI[\w-]{20,}\.[\w-]{10,}"),
     "JWT": re.compile(r"\beyJ[A-Za-z0-9_-]{5,}\.[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]*)?"),
     "provider key": re.compile(r"\b(?:AKIA|ASIA)[A-Z0-9]{16}\b|\bgh[pousr]_[A-Za-z0-9]{20,}|\bgithub_pat_\w{20,}|\bglpat-[\w-]{15,}|\bxox[abprs]-[\w-]{8,}|\bsk-[\w-]{16,}|\bhvs\.[\w-]{16,}"),

@@ -17,7 +17,7 @@ class Right(Enum):
     METRICS = "read the metrics"
     LOOK = "see nodes, clients, events and alerts"
     OWNERS = "see who the owners of registered nodes are"
-    CHANGE = "change nodes, policies, bans, silences and registrations"
+    CHANGE = "change nodes, policies, API keys, bans, silences and registrations"
 
 
 class Role(StrEnum):

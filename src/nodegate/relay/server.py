@@ -49,6 +49,7 @@ from nodegate.relay.requests.block_ranges import TOO_LARGE, result_items
 from nodegate.relay.requests.dispatch import Dispatcher
 from nodegate.relay.requests.responses import CHUNK_BYTES, REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
 from nodegate.relay.requests.sender import Sender, call_headers
+from nodegate.relay.revocation import Revocations
 from nodegate.relay.subscriptions.admission import Admission
 from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_open
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
@@ -106,13 +107,15 @@ class Server:
         )
         self._dispatcher = Dispatcher(paths, self._fresh, self._budget)
         self._grpc = GrpcProxy(paths, self._budget)
+        self._revocations = Revocations(paths.api_keys)
         self._admission = Admission(paths, self._connections.values, self._recheck)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         if HEIGHTS in request.headers:
             return await self._dispatcher.handle(request)
         if GRPC in request.headers:
-            return await self._grpc.handle(request)
+            with self._revocations.watching(request):
+                return await self._grpc.handle(request)
         if "upgrade" in request.headers:
             if request.headers.get(CONNECTION):  # from `_recheck`
                 return web.Response(status=204)
@@ -190,7 +193,8 @@ class Server:
         )  # fmt: skip
         self._connections[name] = connection
         try:
-            await connection.serve(self._gateway, self._fresh)
+            with self._revocations.watching(request, connection.drop):
+                await connection.serve(self._gateway, self._fresh)
         finally:
             del self._connections[name]
             self._calls.forget(connection)

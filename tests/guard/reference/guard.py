@@ -62,7 +62,7 @@ def guard(policy: Policy, request: GuardRequest) -> DryRunResult:
         client = identify(policy, request.peer, request.headers, keyless=request.method == "OPTIONS")
         policy = policy_for(policy, client, request.peer, request.headers)
         outcome, rest_method = check_head(policy, request.method, request.target, request.headers)
-        if outcome is Outcome.UPGRADE:
+        if outcome is Outcome.UPGRADE and not policy.has_subscriptions:
             _check_key(policy, client, ())
         if outcome in {Outcome.PREFLIGHT, Outcome.UPGRADE}:
             return DryRunResult(outcome=outcome, client=client)

@@ -44,7 +44,7 @@ SIGNALS: Mapping[str, str] = {
 ALERT_EVENTS = (
     "node-added", "node-removed", "intent", "refused", "registry-fault", "haproxy-restarted", "relay-restarted",
     "banned", "unbanned", "block-refused",
-    "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
+    "key-changed", "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
     "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted",
 )  # fmt: skip

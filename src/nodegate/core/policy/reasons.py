@@ -63,6 +63,10 @@ RULES: Mapping[str, Rule] = {
     "network-not-allowed": Rule(403, "only listed networks are served", key="client.allowed"),
     "key-unknown": Rule(401, "the API key is not known", key="keys"),
     "key-required": Rule(401, "an API key is required", key="client.key_required"),
+    "key-revoked": Rule(401, "the API key has been revoked"),
+    "key-expired": Rule(401, "the API key has expired"),
+    "key-pool": Rule(403, "the API key is not valid for this pool"),
+    "key-origin": Rule(403, "the API key is not valid for this origin"),
     "token": Rule(401, "a token of a node of this pool is required", key="methods.METHOD.token"),
     "key-method": _call(403, "the method {} does not exist for this API key", NO_SUCH_METHOD, "keys"),
     "body-size": Rule(413, "the body is longer than {} bytes", INVALID_REQUEST, key="body.max_bytes"),
@@ -100,7 +104,7 @@ RULES: Mapping[str, Rule] = {
     ),
     "method-restricted": _call(
         403,
-        "{} is restricted: send an API key as X-Api-Key, or connect from a trusted or local network without a browser or "
+        "{} is restricted: send an API key in the URL or as X-Api-Key, or connect from a trusted or local network without a browser or "
         "proxy. The gateway's operator can add your address to client.trusted",
         SERVER_ERROR,
         "methods.METHOD.restricted",
@@ -167,6 +171,8 @@ LIMITS: Mapping[str, GatewayResponse] = {
 
 GATEWAY_RESPONSES = {
     **LIMITS,
+    "key-quota-day": GatewayResponse(429, "the daily quota of this API key is exhausted until 00:00 UTC", 60),
+    "key-quota-month": GatewayResponse(429, "the monthly quota of this API key is exhausted", 60),
     **{rule: GatewayResponse(RULES[rule].status, RULES[rule].text) for rule in ("token", "trailers")},
 }
 """HAProxy's responses for its own refusals, by rule. The guard's refusals carry their own status and message."""

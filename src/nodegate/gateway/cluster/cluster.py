@@ -69,8 +69,8 @@ class Cluster:
             changed=context.wake,
         )
         self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
-        self._keys, self.membership = self._join(self.store)
-        keys = self._keys
+        self.keys, self.membership = self._join(self.store)
+        keys = self.keys
         self.policies = SharedPolicies(
             context.policies, keys, me=self.me, clock=context.clock, changed=context.wake
         )
@@ -143,7 +143,7 @@ class Cluster:
     async def secret(self) -> bytes:
         """The cluster secret. Raises like `shared_secret`."""
         cache = self.context.directory / "cluster.secret"
-        return await shared_secret(self._settings.secret_file, self._keys, cache)
+        return await shared_secret(self._settings.secret_file, self.keys, cache)
 
     def live_gateways(self) -> frozenset[str]:
         """The names of the live gateways, always including this one."""

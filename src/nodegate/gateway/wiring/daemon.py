@@ -15,6 +15,7 @@ from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import TokenFile
 from nodegate.context import GatewayContext
 from nodegate.core.access import Role, role_of
+from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.gateway.cluster.cluster import Cluster
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
@@ -92,6 +93,8 @@ class Daemon:
             else None
         )
         self.cluster = self._make_cluster()
+        self.api_keys = ApiKeyService(self.context, self.driver.paths, self.cluster and self.cluster.keys)
+        self.context.api_keys = self.api_keys
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
         log = self.driver.paths.access_log if settings.gateway.access_log else None
         dominant = None if log is None else DominantClient(self.context, self.driver)
@@ -106,6 +109,7 @@ class Daemon:
         }  # fmt: skip
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self.inner.close)
+            stack.push_async_callback(self.api_keys.close)
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
             portal = await stack.enter_async_context(portal_jobs(self.context))
@@ -195,6 +199,7 @@ class Daemon:
         return (
             *self.driver.storage_faults(),
             *self.quotas.faults,
+            *self.api_keys.faults,
             *self.chains.faults,
             *self.reconciler.consensus.faults,
             *([] if events is None else [events]),
@@ -226,6 +231,7 @@ class Daemon:
         await self.reconciler.read_registry()
         if self.cluster is not None:
             await self.driver.share_aliases(self.cluster.secret)
+        await self.api_keys.start()
         await self.relay.upgrade()
         config = self.reconciler.static_config()
         timeout = 0.0 if self.settings.gateway.start_haproxy else HAPROXY_START_TIMEOUT
@@ -286,6 +292,7 @@ class Daemon:
             "persistent cache": self.cache.run,
             "open subscriptions": self.relay_monitor.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
+            **self.api_keys.jobs(),
         }
         if self.settings.sources:
             jobs["sources"] = self.sourced.run

@@ -78,6 +78,8 @@ class Paths:
     """The same for pools that identify the selected node by an internal header instead of Host."""
     peers_socket = _File("peers.sock")
     """Where a replaced process hands its counters to its successor."""
+    api_keys = _File("api-keys")
+    """The stored API keys, for the guard (`haproxy.runtime.key_files`)."""
     quotas = _File("quotas")
     """The remaining provider quotas, for a process that has not counted anything yet."""
     listeners_socket = _File("listeners.sock")

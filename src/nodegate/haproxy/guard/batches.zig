@@ -60,7 +60,7 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
 pub fn calls(self: *Validator, request: Request) void {
     const text = request.body;
     self.headers.parse(request.headers);
-    self.identify(request) catch return writeCall(self, text, text, null);
+    _ = self.identify(request) catch return writeCall(self, text, text, null);
     _ = self.parse(text) catch return writeCall(self, text, text, null);
     const root = &self.values[0];
     if (root.kind != .array) return writeCall(self, self.text, compare.rawText(root), root);

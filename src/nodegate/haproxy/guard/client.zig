@@ -2,7 +2,9 @@
 //! account whose counters and limits apply.
 
 const std = @import("std");
+const credentials = @import("keys/credentials.zig");
 const json = @import("json.zig");
+const stored_keys = @import("keys/table.zig");
 const policies = @import("policy.zig");
 const Headers = @import("headers.zig").Headers;
 const Error = json.Error;
@@ -141,10 +143,11 @@ pub const Client = struct {
     account: AddressString = .{},
     trusted: bool = false,
     key: ?*const policies.Key = null,
+    /// What `key` points to for a stored key.
+    stored: policies.Key = undefined,
 
-    /// `peer` is the connection's address; without it, network rules are skipped. A CORS `preflight` needs no API key,
-    /// because browsers never send one with it.
-    pub fn identify(self: *Client, policy: *const policies.Policy, peer: ?Address, headers: *const Headers, preflight: bool, reason: *json.Reason) Error!void {
+    /// `peer` is the connection's address; without it, network rules are skipped.
+    pub fn identify(self: *Client, policy: *const policies.Policy, peer: ?Address, headers: *const Headers, reason: *json.Reason) Error!void {
         const rules = &policy.client;
         if (peer) |peer_address| {
             const address = forwardedClient(rules.proxies, peer_address, headers);
@@ -155,22 +158,32 @@ pub const Client = struct {
             if (denied >= 0 and denied >= @max(trusted, allowed)) return reason.refuse("network-denied", .none);
             if (rules.allowed.len > 0 and @max(trusted, allowed) < 0) return reason.refuse("network-not-allowed", .none);
         }
-        var keys = headers.values("x-api-key");
-        const secret = keys.next() orelse return if (rules.key_required and !preflight) reason.refuse("key-required", .none);
-        if (keys.next() != null) return reason.refuse("header-repeated", .{ .text = "x-api-key" });
-        var digest: [32]u8 = undefined;
-        std.crypto.hash.sha2.Sha256.hash(secret, &digest, .{});
-        const hex = std.fmt.bytesToHex(digest, .lower);
-        for (policy.keys) |*key| if (std.mem.eql(u8, key.hash, &hex)) {
-            self.key = key;
-        };
-        if (self.key == null) return reason.refuse("key-unknown", .none);
     }
 
-    /// True if the API key has a method allowlist that lacks `method`.
+    /// Find and check the API key: `in_url`, or else one in the headers. A CORS `preflight` needs none, because browsers
+    /// send no headers with it.
+    pub fn authenticate(self: *Client, policy: *const policies.Policy, pool: []const u8, in_url: ?[]const u8, headers: *const Headers, preflight: bool, reason: *json.Reason) Error!void {
+        var keys = headers.values("x-api-key");
+        const in_header = keys.next();
+        if (in_header != null and keys.next() != null) return reason.refuse("header-repeated", .{ .text = "x-api-key" });
+        const secret = in_url orelse credentials.fromAuthorization(policy, headers) orelse in_header orelse
+            return if (policy.client.key_required and !preflight) reason.refuse("key-required", .none);
+        const match = stored_keys.find(secret) orelse {
+            self.key = credentials.policyKey(policy, secret) orelse return reason.refuse("key-unknown", .none);
+            return;
+        };
+        self.stored = match.key.under(policy);
+        self.key = &self.stored;
+        var origins = headers.values("origin");
+        if (match.refusal(stored_keys.clock(), pool, origins.next())) |rule| return reason.refuse(rule, .none);
+    }
+
+    /// True if the API key has a method allowlist that lacks `method`. An entry that ends in `*` is a prefix.
     pub fn isMethodBlocked(self: *const Client, method: []const u8) bool {
         const key = self.key orelse return false;
-        for (key.methods orelse return false) |name| if (std.mem.eql(u8, name, method)) return false;
+        for (key.methods orelse return false) |name| {
+            if (if (std.mem.endsWith(u8, name, "*")) std.mem.startsWith(u8, method, name[0 .. name.len - 1]) else std.mem.eql(u8, name, method)) return false;
+        }
         return true;
     }
 

@@ -145,11 +145,13 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallSummary:
-    """The call as the access log records it; `-` stands for unknown."""
+    """The call as the access log records it; `-` stands for unknown. `calls` is what an API key is charged: `METHOD CALLS UNITS`
+    for each method of a mixed batch, `-` for nothing, and otherwise empty."""
 
     method: str = "-"
     class_: str = "-"
     lane: str = "-"
+    calls: str = ""
     cost: int = 0
 
 
@@ -184,7 +186,11 @@ class Decision:
             refusal=_parse_refusal(line) if outcome is Outcome.REFUSED else None,
             id=call_id,
             call=CallSummary(
-                method=call["method"], class_=call["class"], lane=call["lane"], cost=call["cost"]
+                method=call["method"],
+                class_=call["class"],
+                lane=call["lane"],
+                calls=call.get("calls", ""),
+                cost=call["cost"],
             ),
             key=call["key"],
             client=client,
@@ -199,6 +205,7 @@ class Decision:
             "method": call.method,
             "class": call.class_,
             "lane": call.lane,
+            **({"calls": call.calls} if call.calls else {}),
             "cost": call.cost,
         }
         log_fields = json.dumps(logged, ensure_ascii=False, separators=(",", ":"))[1:-1]
@@ -223,7 +230,9 @@ class Decision:
 
     def without_cost(self) -> Self:
         """For a retry, or a further request, on behalf of a call that has already been charged."""
-        return replace(self._without_rates(), call=replace(self.call, cost=0))
+        return replace(
+            self._without_rates(), call=replace(self.call, calls="" if self.key == "-" else "-", cost=0)
+        )
 
     def in_lane(self, lane: str) -> Self:
         """Route the request to `lane`, which is not the pool's main lane."""

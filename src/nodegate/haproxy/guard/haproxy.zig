@@ -8,6 +8,7 @@ const block_routing = @import("block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
 const api = @import("lua.zig");
+const api_keys = @import("keys/binding.zig");
 const guard = @import("guard.zig");
 const validation = @import("validator.zig");
 const policies = @import("policy.zig");
@@ -61,7 +62,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
-    inline for (functions ++ failover.functions ++ pools.functions ++ block_routing.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
+    inline for (functions ++ api_keys.functions ++ failover.functions ++ pools.functions ++ block_routing.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
     return 1;
 }
 
@@ -181,6 +182,7 @@ fn register() void {
     inline for (comptime std.enums.values(decisions.Part)) |part| {
         addConverter("lua.nodegate_" ++ @tagName(part), if (part.isNumber()) cutNumber else cut, @backingInt(part)) catch return;
     }
+    api_keys.register() catch return;
     cache_binding.register() catch return;
     failover.register() catch return;
     block_routing.register() catch return;

@@ -83,7 +83,24 @@ def _library() -> ctypes.CDLL:
         function.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Request), ctypes.c_char_p, ctypes.c_size_t]
     library.guard_classify.restype = ctypes.c_char_p
     library.guard_classify.argtypes = [_Slice, ctypes.c_int64, _Slice]
+    library.guard_refresh_keys.restype = None
+    library.guard_refresh_keys.argtypes = [ctypes.c_char_p]
+    library.guard_key_refusal.restype = ctypes.c_size_t
+    library.guard_key_refusal.argtypes = [_Slice, _Slice, _Slice, ctypes.c_char_p]
     return library
+
+
+def refresh_keys(file: Path) -> None:
+    """Load the stored API keys for all guards of this process, if `file` has changed. Raises GuardUnavailable."""
+    _library().guard_refresh_keys(bytes(file))
+
+
+def key_refusal(secret: str, pool: str, origin: str) -> str:
+    """The rule that now refuses this use of a stored API key; empty if it is allowed. Raises GuardUnavailable."""
+    rule = ctypes.create_string_buffer(32)
+    texts = (_slice(text.encode(errors="replace")) for text in (secret, pool, origin))
+    length = _library().guard_key_refusal(*texts, rule)
+    return rule.raw[:length].decode()
 
 
 def classify(method: str, status: int, body: bytes) -> CallOutcome:

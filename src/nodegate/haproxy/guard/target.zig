@@ -42,12 +42,18 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
         if (method_websocket) |accepts| websocket = accepts and json.eqlIgnoreCase(verb, "get");
         if (!websocket) return self.refuse("upgrade", "");
         if (method_websocket != true) {
-            if (self.client.hasMethodAllowlist()) return self.refuse("key-method", "a WebSocket");
+            if (self.client.hasMethodAllowlist() and !relaysWebsockets(policy)) return self.refuse("key-method", "a WebSocket");
             self.writeOutcome("up");
             return .decided;
         }
     }
     return if (rest) |method| .{ .method = method } else .body;
+}
+
+/// True if the relay terminates WebSockets, so that each of their calls is validated.
+fn relaysWebsockets(policy: *const policies.Policy) bool {
+    for (policy.methods) |*method| if (!method.deny and eql(u8, method.lane, "subscriptions")) return true;
+    return false;
 }
 
 /// HAProxy strips any other protocol that a client offers.

@@ -7,6 +7,7 @@ const arguments = @import("arguments.zig");
 const batches = @import("batches.zig");
 const blocks = @import("blocks.zig");
 const compare = @import("compare.zig");
+const credentials = @import("keys/credentials.zig");
 const finalized = @import("finalized.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
@@ -15,6 +16,7 @@ const Address = @import("client.zig").Address;
 const Headers = @import("headers.zig").Headers;
 const target = @import("target.zig");
 const Output = @import("decision.zig").Output;
+const Tally = @import("keys/usage.zig").Tally;
 const Value = json.Value;
 const Error = json.Error;
 const Policy = policies.Policy;
@@ -99,6 +101,7 @@ pub const Validator = struct {
     /// Offset of the current decision in `out`.
     start: usize = 0,
     client: Client = .{},
+    tally: Tally = .{},
     peer: ?Address = null,
     /// The body is in HAProxy and has no Content-Length, so later rules check for trailers.
     may_have_trailers: bool = false,
@@ -126,17 +129,22 @@ pub const Validator = struct {
         self.checkBody(text) catch self.writeRefusal();
     }
 
-    pub fn identify(self: *Validator, request: Request) Error!void {
+    /// Returns the request's target without the API key.
+    pub fn identify(self: *Validator, request: Request) Error![]const u8 {
         self.peer = request.peer;
-        if (request.peer == null and !request.check_key) return;
-        return self.client.identify(self.policy, request.peer, &self.headers, eql(u8, request.verb, "OPTIONS"), &self.reason);
+        if (request.peer == null and !request.check_key) return request.target;
+        try self.client.identify(self.policy, request.peer, &self.headers, &self.reason);
+        const url = credentials.splitTarget(self.policy, request.target);
+        try self.client.authenticate(self.policy, self.pool, url.secret, &self.headers, eql(u8, request.verb, "OPTIONS"), &self.reason);
+        return url.target;
     }
 
     fn checkRequest(self: *Validator, request: Request) Error!void {
         const policy = self.policy;
         self.headers.parse(request.headers);
-        try self.identify(request);
-        const posted = switch (try target.validate(self, request)) {
+        var for_node = request;
+        for_node.target = try self.identify(request);
+        const posted = switch (try target.validate(self, for_node)) {
             .decided => return,
             .body => null,
             .method => |method| method,
@@ -157,7 +165,7 @@ pub const Validator = struct {
         const method = posted orelse return self.checkBody(request.body);
         if (compare.matchesAnyGlob(policy.denied, request.body, false)) return self.refuse("body-pattern", "");
         const effective = try self.blockSubmissionMethod(method, request);
-        return self.allowSingle(.{ .method = effective, .cost = effective.cost, .finalized = finalized.isPath(self, effective, request.verb, request.target) });
+        return self.allowSingle(.{ .method = effective, .cost = effective.cost, .finalized = finalized.isPath(self, effective, request.verb, for_node.target) });
     }
 
     pub fn writeRefusal(self: *Validator) void {
@@ -204,7 +212,9 @@ pub const Validator = struct {
         const out = &self.out;
         const client = &self.client;
         const key = if (client.key) |key| key.name else "-";
-        for ([_][]const u8{ "\n", self.id, "\n\"key\":\"", key, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane, "\",\"cost\":" }) |part| out.put(part);
+        for ([_][]const u8{ "\n", self.id, "\n\"key\":\"", key, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane }) |part| out.put(part);
+        if (client.key != null and class[0] != '-') self.tally.write(out);
+        out.put("\",\"cost\":");
         out.number(cost);
         out.put("\n");
         out.put(client.address.slice());
@@ -282,6 +292,8 @@ pub const Validator = struct {
 
     pub fn add(self: *Validator, totals: *Totals, call: Call) void {
         const method = call.method;
+        if (totals.count == 0) self.tally.length = 0;
+        if (self.client.key != null) self.tally.add(method.name, call.cost);
         totals.count += 1;
         totals.cost += call.cost;
         totals.idempotent = totals.idempotent and method.idem;

@@ -75,6 +75,7 @@ class Kind(StrEnum):
     BLOCK_REFUSED = "block-refused", _W  # a node wants a client blocked that it may not block
     POLICY_APPLIED = "policy-applied", _I, "policy"  # another version of a policy is active
     POLICY_FAULT = "policy-fault", _W  # a policy document could not be applied
+    KEY_CHANGED = "key-changed"  # an API key was added, changed, rotated or revoked
     CERTIFICATE_ENDING = "certificate-ending", _W, "certificate"  # the listener's certificate expires soon
     CERTIFICATE_GOOD = "certificate-good", _I, "certificate"  # it no longer expires soon
     CERTIFICATE_REFUSED = "certificate-refused", _W  # a changed certificate file cannot be used
@@ -101,7 +102,7 @@ class Kind(StrEnum):
 class Event:
     """One thing that happened.
 
-    `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `channel/NAME`, `registration/ID`,
+    `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `key/NAME`, `channel/NAME`, `registration/ID`,
     `gateway`, `registry` or `haproxy`. `text` is one sentence, and `data` holds JSON-serialisable values. `id` is the
     sequence number in the log, 0 until it is stored."""
 

@@ -14,6 +14,7 @@ from nodegate.common.model import Observation, Reading, Snapshot
 from nodegate.common.ports import Clock
 from nodegate.monitoring.telemetry.calls import CallCollector
 from nodegate.monitoring.telemetry.events import Event
+from nodegate.monitoring.telemetry.key_metrics import KeyCollector
 from nodegate.monitoring.telemetry.logs import status_changes
 from nodegate.monitoring.telemetry.state import StateCollector
 
@@ -33,6 +34,8 @@ class Telemetry:
         self.state = StateCollector(clock)
         own.register(self.state)
         own.register(CallCollector(lambda: self.state.snapshot))
+        self.api_keys = KeyCollector()
+        own.register(self.api_keys)
         ProcessCollector(registry=own)
         GCCollector(registry=own)
         text = "Always 1; the labels give the versions."

@@ -17,7 +17,7 @@ from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, RATED, ROUTE
 from nodegate.haproxy.guard.decision import NO_ID, CachedFor, Decision, Outcome, Refusal
-from nodegate.haproxy.guard.library import Guard
+from nodegate.haproxy.guard.library import Guard, refresh_keys
 from nodegate.relay.jsonrpc import parsed_size
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
@@ -65,6 +65,7 @@ class Dispatcher:
     def __init__(self, paths: Paths, gateway: aiohttp.ClientSession, budget: MemoryBudget) -> None:
         self._socket_path = str(paths.calls_socket)
         self._guards = Guards(paths.map_file(GUARD))
+        self._api_keys = paths.api_keys
         self._budget = budget
         self._gateway = gateway
         self._ranges = BlockRanges()
@@ -142,6 +143,8 @@ class Dispatcher:
 
     def _guard_for(self, request: web.BaseRequest) -> tuple[Guard, dict[str, Any]]:
         """The guard for a request, and its keyword arguments."""
+        if "x-api-key" in request.headers:
+            refresh_keys(self._api_keys)
         guard = self._guards.for_policy(request.headers[ROUTE].rpartition("/")[2])
         headers = [(name.decode("latin-1"), value) for name, value in client_headers(request)]
         return guard, {"headers": headers, "heights": heights_of(request), "peer": request.headers[CLIENT]}

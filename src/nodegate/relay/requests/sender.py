@@ -15,6 +15,7 @@ from aiohttp import web
 
 from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.config.relay.headers import (
+    CHARGED,
     CLIENT,
     CONNECTION,
     DECISION,
@@ -76,7 +77,7 @@ def heights_of(request: web.BaseRequest) -> Heights:
 
 def identity_headers(headers: Mapping[str, str], decision: Decision | None) -> dict[str, str]:
     """The headers that identify a returning request's client to HAProxy, and carry the guard's decision, if any."""
-    own = {name: headers.get(name, "") for name in (CLIENT, ID, ROUTE, CONNECTION)}
+    own = {name: headers.get(name, "") for name in (CLIENT, ID, ROUTE, CONNECTION, CHARGED)}
     return own | ({DECISION: base64.b64encode(decision.serialize().encode()).decode()} if decision else {})
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Annotated, Any
 
@@ -78,6 +79,8 @@ async def status(context: Context) -> StatusDocument:
 async def metrics(context: Context, accept: Annotated[str, Header()] = "") -> Response:
     """Prometheus text format, or OpenMetrics if the scraper requests it."""
     context.telemetry.state.figures = await figures_of(context)
+    with suppress(Unavailable):  # the daemon reports it as a fault
+        context.telemetry.api_keys.rows = await context.api_keys.rows() if context.api_keys else ()
     text, content_type = context.telemetry.exposition(accept)
     return Response(text, media_type=content_type)
 

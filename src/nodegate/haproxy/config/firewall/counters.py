@@ -32,6 +32,9 @@ TRACK_FIRST = TRACK_BAN
 TRACK_BACKLOG = TRACK_RULE
 """Tracks a lane's backlog (`shedding`). The slot is free in lanes, because only refusals count their rule."""
 
+TRACK_TUNNEL = TRACK_BAN
+"""Tracks a WebSocket with an API key (`api_keys`). The slot is free: it is neither refused nor coalesced."""
+
 THROUGHPUT_SECONDS = 3
 """The window in which a lane's completed requests are counted."""
 
@@ -44,6 +47,7 @@ RULES = "st_rules"
 BANS = "st_bans"
 FIRST = "st_first"
 BACKLOGS = "st_backlogs"
+TUNNELS = "st_tunnels"
 
 TABLES: Mapping[str, tuple[int, str, str, str]] = {
     # name: (key length, entries, expiry, counters)
@@ -60,12 +64,13 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     RULES: (128, "10k", "24h", "gpc0,gpc0_rate(1m)"),
     BANS: (48, "100k", "595h", "gpt0,gpc0"),
     FIRST: (24, "50k", "10m", "conn_cur,gpt0,gpc0"),
+    TUNNELS: (128, "200k", "10s", "conn_cur"),
     BACKLOGS: (12, "10k", "10m", f"conn_cur,conn_rate(1s),gpc0,gpc0_rate({THROUGHPUT_SECONDS}s)"),
 }
 """Always created, so that any limit can change at run time. An entry takes about 200 bytes. A ban's entry expires a fixed
 time after its creation: bans last at most 24 days, and HAProxy supports at most 596 hours."""
 
-PER_PROCESS_TABLES = (CONNECTIONS, FIRST, BACKLOGS)
+PER_PROCESS_TABLES = (CONNECTIONS, FIRST, TUNNELS, BACKLOGS)
 """Tables of one process's in-flight work, which are not handed to its successor."""
 
 RATE_LIMIT_TABLES = (CLIENTS, CLIENTS_1M, RATES)

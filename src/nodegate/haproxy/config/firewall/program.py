@@ -27,6 +27,7 @@ BEFORE_LUA = (
 
 PARTS = (
     ("nodegate.haproxy.guard", "guard.lua"),
+    ("nodegate.haproxy.guard", "keys/binding.lua"),
     ("nodegate.haproxy.guard", "cache/binding.lua"),
     ("nodegate.haproxy.config.firewall", "batch.lua"),
     ("nodegate.haproxy.guard", "block_routing.lua"),

@@ -184,7 +184,7 @@ def _response(style: error_responses.Style, status: int, text: str, *when: str) 
     )  # fmt: skip
 
 
-_GATEWAY_HEADERS = "cache-control,x-api-key"
+_GATEWAY_HEADERS = "authorization,cache-control,x-api-key"
 """Headers addressed to the gateway itself. Browsers may send them under any policy."""
 
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import HISTORY_LANE, SUBSCRIPTIONS_LANE, UPGRADE_LANE
+from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.common.redaction import COOKIE_PREFIX
-from nodegate.haproxy.config.firewall import cache, tokens, trailers
+from nodegate.haproxy.config.firewall import api_keys, cache, tokens, trailers
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
     CLIENTS,
@@ -32,7 +32,6 @@ from nodegate.haproxy.config.language.conditions import (
     guard_flag,
     if_found,
     if_guard,
-    if_lane,
     if_outcome,
     set_var,
     stop_if_refused,
@@ -85,17 +84,17 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from cache.lookup_lines(gateway, *if_guard("cached"))
     yield words("http-request", f"track-sc{TRACK_METHOD}", from_guard("plain"), "table", METHODS)
     yield words("http-request", "allow", "if", *if_guard("plain"))
+    if not returned:
+        yield from api_keys.moving_lines()
     yield from tokens.issuer_lines(gateway.guarded)
-    # For subscriptions, the relay needs the client's API key for the calls that it sends back.
-    served = any(policy.subscriptions for policy in gateway.policies)
-    to_node = ("!", *if_lane(SUBSCRIPTIONS_LANE)) if served else ()
     further = if_outcome(Outcome.EXTRA_RULES)
-    yield words("http-request", "del-header", "X-Api-Key", "if", *further, *to_node)
+    yield from api_keys.removal_lines(gateway)
     yield _mark_proxied()
     yield from sanitize_headers(forwarded=gateway.services is not None)
     yield from trailers.refusal_lines(gateway)
     # The request counts for its method only if nothing else refuses it.
     yield from rate_limit_lines(gateway.guarded.sharing)
+    yield from api_keys.charging_lines(gateway, returned=returned)
     yield stop_if_refused()
     yield words(
         "http-request", f"track-sc{TRACK_METHOD}", from_guard("key"), "table", METHODS, "if", *further

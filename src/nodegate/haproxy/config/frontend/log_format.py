@@ -102,7 +102,7 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         fields["body"] = f'"%[{_BODY}]"'
         # Runs of 27 or more trytes reveal who owns what, so they are redacted.
         yield set_var(Var.BODY, f"req.body,bytes(0,{bodies}),regsub([A-Z9]{{27}}[A-Z9]*,~,g)")
-    yield set_var(Var.PATH, "path,bytes(0,256)")
+    yield set_var(Var.PATH, "path,lua.nodegate_logged_path" if gateway.policies else "path,bytes(0,256)")
     if gateway.policies and not gateway.all_guarded:
         # Pools without a policy have methods, too.
         yield words(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend.backends import milliseconds
-from nodegate.haproxy.config.firewall import failover, rules
+from nodegate.haproxy.config.firewall import api_keys, failover, rules
 from nodegate.haproxy.config.frontend import acme, client_address, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -40,6 +40,7 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
     if returned and gateway.policies:
         yield from failover.pick_lines(gateway)
     if gateway.policies:
+        yield from api_keys.unguarded_lines(gateway)
         # Before the first refusal, which a page of an allowed origin may read.
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
@@ -70,6 +71,7 @@ def _admission_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool)
     if gateway.policies:
         yield from rules.validation_lines(gateway, returned=returned)
     if speaks_grpc and not returned:
+        yield from api_keys.moving_lines() if gateway.policies else ()
         # Before the call is counted: that happens when it comes back from the relay.
         yield from grpc.relay_lines(gateway)
     if gateway.policies:

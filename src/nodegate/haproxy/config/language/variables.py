@@ -44,6 +44,12 @@ class Var(StrEnum):
     PAIR = "txn.pair"  # account and method, for per-client rate limits
     RULE = "txn.rule"  # the rule behind a refusal, which ends the frontend's rules, or behind a node error
 
+    # `firewall.api_keys`.
+    URL_KEY = "txn.url_key"  # the API key that was in the path or query
+    AUTHORIZATION_KEY = "txn.authorization_key"  # the one that was in that header
+    CHARGED = "txn.charged"  # `charged` once the calls count for the key, or the rule of an exhausted quota
+    TUNNEL = "txn.tunnel"  # the key's name and the connection of a WebSocket that goes to a node
+
     # `relay.handover`.
     CONNECTION = "txn.connection"  # the WebSocket that the call came through
 

@@ -12,7 +12,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import set_var
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.headers import CLIENT, CONNECTION, ID, ROUTE
+from nodegate.haproxy.config.relay.headers import CHARGED, CLIENT, CONNECTION, ID, ROUTE
 
 CALLS = "calls"
 """The frontend for returning requests."""
@@ -51,6 +51,7 @@ def identity_headers(gateway: GatewaySpec) -> dict[str, str]:
         ID: "%[unique-id]",
         ROUTE: f"%[var({Var.POOL})]/0/{policy}",
         CONNECTION: f"%[var({Var.CONNECTION})]",
+        CHARGED: f"%[var({Var.CHARGED})]",
     }
 
 
@@ -64,5 +65,6 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
+        set_var(Var.CHARGED, f"req.hdr({CHARGED})"),
         words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
     )

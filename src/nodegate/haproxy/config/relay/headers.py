@@ -13,6 +13,9 @@ ROUTE = "x-nodegate-route"
 CONNECTION = "x-nodegate-connection"
 """The WebSocket that the call came through; empty for others."""
 
+CHARGED = "x-nodegate-charged"
+"""Whether the request that the call came with was charged to its API key (`firewall.api_keys`)."""
+
 CLIENT_KEY = "x-nodegate-who"
 """The key by which the client is counted."""
 

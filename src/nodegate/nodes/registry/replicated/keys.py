@@ -23,6 +23,8 @@ from nodegate.nodes.registry.records.node import read_records, write_record
 
 POLL_INTERVAL = 1.0
 """Seconds between polls of an apparently unchanged file, so that damage is noticed."""
+MAX_CHANGE_BYTES = 4 * 2**20
+"""Bytes of values after which a batch of changes ends, so that it fits into a response."""
 TOMBSTONE_TTL = Seconds(30 * 86_400.0)
 VERSIONS_PER_MS = 1000
 """A version is epoch milliseconds times this, plus the file's `part`, so that gateways generate distinct versions."""
@@ -112,10 +114,14 @@ class ReplicatedKeys(SqliteStore):
         """Up to `limit` changes after sequence number `after` (latest per key, oldest first), and the last number."""
 
         def work(db: sqlite3.Connection) -> tuple[tuple[KeyChange, ...], int]:
-            rows = db.execute(
+            found = db.execute(
                 "SELECT key, value, version, number FROM keys WHERE number > ? ORDER BY number LIMIT ?",
                 (after, limit),
-            ).fetchall()
+            )
+            rows, size = [], 0
+            while size < MAX_CHANGE_BYTES and (row := found.fetchone()) is not None:
+                rows.append(row)
+                size += len(row[1] or b"")
             return tuple(KeyChange(*row[:3]) for row in rows), rows[-1][3] if rows else after
 
         return await self.transact(work, write=False)

@@ -1,0 +1,260 @@
+"""`nodegate keys`: clients' API keys and their usage."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass, fields
+from datetime import UTC, date, datetime, timedelta
+from typing import Annotated, Any
+
+import typer
+from typer import Argument, Option
+
+from nodegate.cli.common import output
+from nodegate.cli.common.options import JsonOptions, parse_span, span_seconds
+from nodegate.common.errors import BadDocument
+from nodegate.common.model.api_keys import KEY_PREFIX
+from nodegate.core.views import api_keys as views
+
+keys = typer.Typer(no_args_is_help=True)
+
+NONE = "none"
+"""The value that lifts a restriction."""
+CHART_WIDTH = 40
+
+Name = Annotated[str, Argument(metavar="NAME", help="The key's name, as `nodegate keys list` shows it.")]
+
+
+def _option(name: str, metavar: str, text: str) -> Any:
+    return Option(name, metavar=metavar, help=text, rich_help_panel=f"Restrictions; `{NONE}` lifts one")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SettingOptions:
+    """The options for the fields of `KeySettings`."""
+
+    note: Annotated[str | None, Option("--note", help="Free text, such as the customer.")] = None
+    per_10s: Annotated[
+        str | None, _option("--per-10s", "UNITS", "Rate limit per 10 s (default: the policy's).")
+    ] = None
+    per_1m: Annotated[
+        str | None, _option("--per-1m", "UNITS", "Rate limit per minute (default: the policy's).")
+    ] = None
+    calls_per_day: Annotated[str | None, _option("--per-day", "CALLS", "Quota per day, in UTC.")] = None
+    calls_per_month: Annotated[str | None, _option("--per-month", "CALLS", "Quota per calendar month.")] = (
+        None
+    )
+    pools: Annotated[list[str] | None, _option("--pool", "POOL", "Only this pool; repeatable.")] = None
+    methods: Annotated[
+        list[str] | None, _option("--method", "METHOD", "Only this method, or eth_*; repeatable.")
+    ] = None
+    origins: Annotated[
+        list[str] | None, _option("--origin", "ORIGIN", "Only pages of https://app.example.com; repeatable.")
+    ] = None
+    expires_at: Annotated[
+        str | None, _option("--expires", "WHEN", "After 30d, or at 2030-01-31 or 2030-01-31T12:00.")
+    ] = None
+    quorum: Annotated[int | None, Option("--quorum", help="Nodes that must agree on a read; 1 is off.")] = (
+        None
+    )
+
+    def document(self) -> dict[str, Any]:
+        """The given settings, as the admin API takes them. Raises BadDocument."""
+        given = {each.name: getattr(self, each.name) for each in fields(self)}
+        return {
+            name: _setting(name, value) for name, value in given.items() if value is not None and value != []
+        }
+
+
+def _setting(name: str, value: Any) -> Any:
+    if name in {"note", "quorum"}:
+        return value
+    if isinstance(value, list):
+        return [] if value == [NONE] else [part.strip() for each in value for part in each.split(",")]
+    if value == NONE:
+        return None
+    if name == "expires_at":
+        return _expiry(value).isoformat()
+    if not value.isdecimal() or len(value) > 18:
+        option = "--" + name.removeprefix("calls_").replace("_", "-")
+        raise BadDocument.at(option, f"{value!r} is not a whole number or `{NONE}`")
+    return int(value)
+
+
+def _expiry(text: str) -> datetime:
+    try:
+        if seconds := span_seconds(text):
+            return datetime.now(UTC) + timedelta(seconds=seconds)
+        moment = datetime.fromisoformat(text)
+    except (ValueError, OverflowError):
+        raise BadDocument.at(
+            "--expires", f"{text!r} is not a time: write 30d, 2030-01-31 or `{NONE}`"
+        ) from None
+    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+
+
+def _day(text: str | None, option: str) -> date | None:
+    try:
+        if text is not None and (seconds := span_seconds(text)):
+            return (datetime.now(UTC) - timedelta(seconds=seconds)).date()
+        return None if text is None else date.fromisoformat(text)
+    except (ValueError, OverflowError):
+        raise BadDocument.at(
+            option, f"{text!r} is not a day: write 2030-01-31, or 7d for a week ago"
+        ) from None
+
+
+def _path(name: str) -> tuple[str, str]:
+    if KEY_PREFIX in name:  # it must not get into a URL
+        raise BadDocument.at(
+            "NAME", "that is a secret, not a key's name; `nodegate keys list` shows how each secret ends"
+        )
+    return "keys", name
+
+
+def _print_secret(issued: views.IssuedKey, options: JsonOptions) -> None:
+    if not options.printed(issued):
+        output.note(
+            f"The secret of {issued.key.name}, shown only now. Clients append it to the gateway's URL: …/SECRET"
+        )
+        print(issued.secret)
+
+
+@keys.command("add")
+def add(
+    *,
+    name: Annotated[
+        str, Argument(metavar="NAME", help="Letters, digits, _ . and -; it appears in logs and usage.")
+    ],
+    settings: SettingOptions,
+    options: JsonOptions,
+) -> None:
+    """Create a key, and print its secret once."""
+    _print_secret(
+        options.call(views.IssuedKey, "POST", "keys", document={"name": name, **settings.document()}), options
+    )
+
+
+@keys.command("list")
+def list_keys(*, options: JsonOptions) -> None:
+    """Show all keys, with their calls today and in this month."""
+    document = options.call(views.KeysDocument, "GET", "keys")
+    if options.printed(document):
+        return
+    if not document.keys:
+        output.note("there are no API keys; `nodegate keys add NAME` creates one")
+        return
+    rows = (
+        (
+            row.name, row.status, _secret(row), views.of_quota(row.calls_today, row.calls_per_day),
+            views.of_quota(row.calls_this_month, row.calls_per_month), _expires(row), row.note,
+        )
+        for row in document.keys
+    )  # fmt: skip
+    names = ("NAME", "STATE", "SECRET", "TODAY", "THIS MONTH", "EXPIRES", "NOTE")
+    output.show(output.Listing(names, rows, right=names[3:5], below=("NOTE",), spare=("EXPIRES", "SECRET")))
+
+
+def _secret(row: views.KeyRow) -> str:
+    return "in a policy" if row.source == "policy" else f"…{row.ends_with}"
+
+
+def _expires(row: views.KeyRow) -> str | None:
+    return row.expires_at and f"{row.expires_at:%Y-%m-%d %H:%M} UTC"
+
+
+@keys.command("show")
+def show(*, name: Name, options: JsonOptions) -> None:
+    """Show one key's settings and usage."""
+    row = options.call(views.KeyRow, "GET", *_path(name))
+    if options.printed(row):
+        return
+    rates = [
+        f"{units:,} units per {window}"
+        for units, window in ((row.per_10s, "10 s"), (row.per_1m, "minute"))
+        if units
+    ]
+    facts = {
+        "name": row.name, "state": row.status, "note": row.note, "secret": _secret(row),
+        "old secret works until": row.previous_expires_at, "created": row.created_at, "revoked": row.revoked_at,
+        "expires": _expires(row) or "never", "calls today": views.of_quota(row.calls_today, row.calls_per_day),
+        "calls this month": views.of_quota(row.calls_this_month, row.calls_per_month),
+        "rate limit": ", ".join(rates) or "the policy's budget", "pools": ", ".join(row.pools) or "all",
+        "methods": ", ".join(row.methods) or "all", "origins": ", ".join(row.origins) or "all",
+        "quorum": row.quorum if row.quorum > 1 else None,
+    }  # fmt: skip
+    output.console().print(output.facts_table({label: value for label, value in facts.items() if value}))
+
+
+@keys.command("set")
+def change(*, name: Name, settings: SettingOptions, options: JsonOptions) -> None:
+    """Change a key's settings; its secret stays the same."""
+    if not (changes := settings.document()):
+        raise BadDocument.at("nodegate keys set", "name a setting to change, such as --per-day 100000")
+    options.report(options.call(views.KeyRow, "PATCH", *_path(name), document=changes), f"{name} is changed")
+
+
+@keys.command("rotate")
+def rotate(
+    *,
+    name: Name,
+    grace: Annotated[
+        str | None,
+        Option("--grace", metavar="DURATION", help="Let the old secret work for this long, such as 24h."),
+    ] = None,
+    options: JsonOptions,
+) -> None:
+    """Give a key a new secret; its settings and usage stay."""
+    rotation = {"grace_seconds": 0 if grace is None else parse_span(grace, "--grace")}
+    _print_secret(options.call(views.IssuedKey, "POST", *_path(name), "rotate", document=rotation), options)
+
+
+@keys.command("revoke")
+def revoke(*, name: Name, options: JsonOptions) -> None:
+    """Refuse a key from now on, and close its WebSockets."""
+    options.report(options.call(views.KeyRow, "DELETE", *_path(name)), f"{name} is revoked")
+
+
+@keys.command("usage")
+def usage(
+    *,
+    name: Annotated[str | None, Argument(metavar="[NAME]", help="Only this key.")] = None,
+    since: Annotated[
+        str | None,
+        Option(metavar="DAY", help="2030-01-31, or 7d for a week ago (default: the first of the month)."),
+    ] = None,
+    until: Annotated[str | None, Option(metavar="DAY", help="The last day (default: today, in UTC).")] = None,
+    by: Annotated[str, Option(metavar="FIELDS", help="What to group by.")] = "day,key,method",
+    chart: Annotated[bool, Option("--chart", help="Add a bar for the calls of each row.")] = False,
+    as_csv: Annotated[bool, Option("--csv", help="Print CSV.")] = False,
+    options: JsonOptions,
+) -> None:
+    """Show calls and units by day, key and method, summed over the cluster."""
+    groups = [each.strip() for each in by.split(",")]
+    if not set(groups) <= set(views.DIMENSIONS):
+        raise BadDocument.at("--by", f"{by!r} is not a list of day, key and method")
+    period = {"since": _day(since, "--since"), "until": _day(until, "--until")}
+    document = options.call(
+        views.UsageDocument, "GET", "usage", key=name and _path(name)[1], by=groups, **period
+    )
+    if as_csv:
+        sys.stdout.write(views.usage_csv(document))
+    elif not options.printed(document):
+        _print_usage(document, chart=chart)
+
+
+def _print_usage(document: views.UsageDocument, *, chart: bool) -> None:
+    highest = max((row.calls for row in document.rows), default=1)
+    rows = [
+        (
+            *(getattr(row, name) for name in document.by), output.number(row.calls), output.number(row.units),
+            *(["█" * max(1, round(CHART_WIDTH * row.calls / highest))] if chart else []),
+        )
+        for row in document.rows
+    ]  # fmt: skip
+    if rows:
+        names = (*map(str.upper, document.by), "CALLS", "UNITS", *([""] if chart else []))
+        output.show(output.Listing(names, rows, right=("CALLS", "UNITS")))
+    output.note(
+        f"{sum(row.calls for row in document.rows):,} calls from {document.since} to {document.until} (UTC)"
+    )

@@ -1,0 +1,172 @@
+"""Stored API keys: their settings, their record, and how a record changes. Pure.
+
+Only a hash of the secret is stored. A revoked key keeps its record for as long as its usage is kept.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime
+from functools import cached_property
+from typing import Annotated, Any, Literal
+
+from pydantic import AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field
+
+from nodegate.common.model.api_keys import KEY_PREFIX, EnforcedKey
+
+MAX_KEYS = 50_000
+RETENTION_MONTHS = 13
+"""Complete months of usage that are kept, besides the current one."""
+MAX_GRACE_SECONDS = 90 * 86_400
+
+State = Literal["active", "expired", "revoked"]
+
+
+def _matching(pattern: str, expected: str) -> AfterValidator:
+    """A validator that does not repeat its input, which may be a secret that was pasted into the wrong place."""
+    valid = re.compile(pattern)
+
+    def check(text: str) -> str:
+        if KEY_PREFIX in text:
+            raise ValueError(f"must not contain {KEY_PREFIX}, with which secrets begin")
+        if valid.fullmatch(text) is None or not text.isprintable():
+            raise ValueError(f"must be {expected}")
+        return text
+
+    return AfterValidator(check)
+
+
+def _in_range(moment: datetime) -> datetime:
+    if not 2000 <= moment.year < 9999:
+        raise ValueError("must be between the years 2000 and 9998")
+    return moment.astimezone(UTC).replace(microsecond=0)
+
+
+KeyName = Annotated[
+    str,
+    _matching(r"[A-Za-z][A-Za-z0-9_.-]{0,63}", "a letter and up to 63 more letters, digits, '_', '.' or '-'"),
+]
+_Pool = Annotated[str, _matching(r"[A-Za-z0-9_.-]{1,128}", "a pool's name")]
+_Method = Annotated[
+    str,
+    _matching(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}\*?", "a method's name, or its start and *, as in eth_*"),
+]
+_Origin = Annotated[
+    str,
+    _matching(
+        r"[A-Za-z*][A-Za-z0-9+.*-]{0,31}://[A-Za-z0-9_.:*\[\]-]{1,255}",
+        "an origin without a path, such as https://app.example.com or https://*.example.com",
+    ),
+]
+_Units = Annotated[int, Field(ge=1, le=2_000_000_000, strict=True)]
+_Calls = Annotated[int, Field(ge=1, le=10**15, strict=True)]
+
+
+class KeySettings(BaseModel):
+    """What a key may do. Null and empty lists mean no restriction."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    note: Annotated[str, _matching(r".{0,200}", "one line of at most 200 characters")] = ""
+    per_10s: _Units | None = Field(
+        None, description="rate limit in units per 10 s; null: the policy's budget"
+    )
+    per_1m: _Units | None = Field(
+        None, description="rate limit in units per minute; null: the policy's budget"
+    )
+    calls_per_day: _Calls | None = Field(None, description="quota per day, in UTC")
+    calls_per_month: _Calls | None = Field(None, description="quota per calendar month, in UTC")
+    pools: tuple[_Pool, ...] = Field((), max_length=200)
+    methods: tuple[_Method, ...] = Field((), max_length=200, description="a trailing * matches the rest")
+    origins: tuple[_Origin, ...] = Field(
+        (), max_length=50, description="for the Origin header; * is anything"
+    )
+    expires_at: Annotated[AwareDatetime, AfterValidator(_in_range)] | None = None
+    quorum: int = Field(1, ge=1, le=5, strict=True, description="nodes that must agree on a read")
+
+
+_Hash = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
+
+
+class KeyRecord(BaseModel):
+    """A key as it is stored. Times are seconds since the epoch. `generation` counts its secrets, `revision` all changes.
+    `previous_hash` is that of the secret before the last rotation."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    format: Literal[1] = 1
+    name: KeyName
+    settings: KeySettings
+    hash: _Hash
+    ends_with: str
+    created_at: float
+    revoked_at: float | None = None
+    previous_hash: _Hash | None = None
+    previous_expires_at: float = 0
+    generation: int = 1
+    revision: int = 1
+
+    def changed(self, **fields: Any) -> KeyRecord:
+        known = {name: getattr(self, name) for name in KeyRecord.model_fields}
+        return KeyRecord(**known | fields | {"revision": self.revision + 1})
+
+    def rotated(self, *, hash: str, ends_with: str, now: float, grace: float) -> KeyRecord:
+        """With a new secret, which also ends a revocation. The old one works for `grace` more seconds, unless it was revoked."""
+        keeps_old = grace > 0 and self.revoked_at is None
+        return self.changed(
+            hash=hash, ends_with=ends_with, generation=self.generation + 1, revoked_at=None,
+            previous_hash=self.hash if keeps_old else None, previous_expires_at=now + grace if keeps_old else 0,
+        )  # fmt: skip
+
+    def state(self, now: float) -> State:
+        if self.revoked_at is not None:
+            return "revoked"
+        return "expired" if 0 < self.enforced.expires <= now else "active"
+
+    def supersedes(self, other: KeyRecord) -> bool:
+        """True if this is a later version of the same key. Of concurrent changes, a revocation wins over new settings."""
+        return self.created_at == other.created_at and self._order > other._order
+
+    @property
+    def _order(self) -> tuple[int, bool, int]:
+        return self.generation, self.revoked_at is not None, self.revision
+
+    def is_obsolete(self, today: date) -> bool:
+        return self.revoked_at is not None and day_of(self.revoked_at) < first_retained_day(today)
+
+    @cached_property
+    def enforced(self) -> EnforcedKey:
+        settings = self.settings
+        return EnforcedKey(
+            name=self.name, revoked=int(self.revoked_at is not None),
+            expires=int(settings.expires_at.timestamp()) if settings.expires_at else 0,
+            previous_expires=int(self.previous_expires_at),
+            per_10s=settings.per_10s or 0, per_1m=settings.per_1m or 0,
+            calls_per_day=settings.calls_per_day or 0, calls_per_month=settings.calls_per_month or 0,
+            quorum=settings.quorum, hashes=(self.hash, *filter(None, [self.previous_hash])),
+            pools=settings.pools, methods=settings.methods, origins=settings.origins,
+        )  # fmt: skip
+
+
+def valid_hashes(key: EnforcedKey, now: float) -> tuple[str, ...]:
+    """The hashes of the secrets that work now."""
+    if key.revoked or 0 < key.expires <= now:
+        return ()
+    return key.hashes if now < key.previous_expires else key.hashes[:1]
+
+
+def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now: float) -> bool:
+    """True if a connection that was admitted `then` might be refused `now`."""
+    if new is None or not set(valid_hashes(old, then)) <= set(valid_hashes(new, now)):
+        return True
+    lists = zip((old.pools, old.methods, old.origins), (new.pools, new.methods, new.origins), strict=True)
+    return any(after and not (before and set(before) <= set(after)) for before, after in lists)
+
+
+def day_of(instant: float) -> date:
+    return datetime.fromtimestamp(instant, UTC).date()
+
+
+def first_retained_day(today: date) -> date:
+    year, month = divmod(today.year * 12 + today.month - 1 - RETENTION_MONTHS, 12)
+    return date(year, month + 1, 1)

@@ -1,0 +1,117 @@
+"""Documents about API keys and their usage."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from datetime import date
+from typing import Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from nodegate.common.model import Instant
+from nodegate.common.model.api_keys import CallTotals
+from nodegate.core.api_keys import KeyRecord, KeySettings, State
+from nodegate.core.views.formats import iso
+
+Dimension = Literal["day", "key", "method"]
+DIMENSIONS: tuple[Dimension, ...] = ("day", "key", "method")
+
+
+class _View(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+
+class KeyRow(KeySettings):
+    """An API key, without its secret."""
+
+    name: str
+    source: Literal["store", "policy"] = Field(
+        "store", description="a policy's key is changed in that policy"
+    )
+    state: State
+    ends_with: str | None = Field(None, description="the last four characters of the secret")
+    created_at: str | None = None
+    revoked_at: str | None = None
+    previous_expires_at: str | None = Field(None, description="until when the secret before a rotation works")
+    calls_today: int = Field(0, description="in the whole cluster")
+    calls_this_month: int = 0
+
+    @property
+    def quota_used(self) -> float | None:
+        """The used share of the quota that is closest to its end; None without any."""
+        pairs = ((self.calls_today, self.calls_per_day), (self.calls_this_month, self.calls_per_month))
+        return max((calls / quota for calls, quota in pairs if quota), default=None)
+
+    @property
+    def status(self) -> str:
+        """The state, or `exhausted` for an active key whose quota is used up."""
+        return "exhausted" if self.state == "active" and (self.quota_used or 0) >= 1 else self.state
+
+
+class KeysDocument(_View):
+    """All API keys, by name."""
+
+    keys: tuple[KeyRow, ...]
+
+
+class IssuedKey(_View):
+    """A key with its new secret, which cannot be shown again."""
+
+    secret: str
+    key: KeyRow
+
+
+class UsageRow(_View):
+    """Calls that were admitted, and their cost. A field is null if the usage is not grouped by it."""
+
+    day: date | None = None
+    key: str | None = None
+    method: str | None = None
+    calls: int
+    units: int
+
+
+class UsageDocument(_View):
+    """The usage of the whole cluster from one day to another, both included, in UTC."""
+
+    since: date
+    until: date
+    by: tuple[Dimension, ...]
+    rows: tuple[UsageRow, ...]
+
+
+def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
+    in_grace = record.revoked_at is None and record.previous_expires_at > now
+    return KeyRow.model_construct(  # validating 10,000 keys again would take a third of a second
+        **dict(record.settings), name=record.name, state=record.state(now), ends_with=record.ends_with,
+        created_at=iso(Instant(record.created_at)),
+        revoked_at=None if record.revoked_at is None else iso(Instant(record.revoked_at)),
+        previous_expires_at=iso(Instant(record.previous_expires_at)) if in_grace else None,
+        calls_today=totals.day, calls_this_month=totals.month,
+    )  # fmt: skip
+
+
+def of_quota(calls: int, quota: int | None) -> str:
+    return f"{calls:,}" if quota is None else f"{calls:,} of {quota:,}"
+
+
+def usage_csv(usage: UsageDocument) -> str:
+    """The usage as CSV. Names cannot start a formula; those that a spreadsheet would convert, as it does `007`, `TRUE` or
+    `mar-1`, get a leading apostrophe."""
+    text, columns = io.StringIO(), (*usage.by, "calls", "units")
+    writer = csv.writer(text)
+    writer.writerow(columns)
+    writer.writerows([_cell(getattr(row, name)) for name in columns] for row in usage.rows)
+    return text.getvalue()
+
+
+_CONVERTED = re.compile(
+    r"(?i)[^a-z_].*|true|false|(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?"
+    r"|sep(?:t|tember)?|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)[-.]?[0-9][-.0-9]*"
+)
+
+
+def _cell(value: object) -> object:
+    return f"'{value}" if isinstance(value, str) and _CONVERTED.fullmatch(value) else value

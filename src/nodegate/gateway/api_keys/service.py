@@ -1,0 +1,314 @@
+"""The daemon's API keys: operators' changes, the guard's copy of the keys, and the collection of their usage."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import string
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, timedelta
+from typing import Any
+
+from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
+from nodegate.common.model.api_keys import KEY_PREFIX, CallTotals, EnforcedKey
+from nodegate.common.ports import KeyValues
+from nodegate.common.suggestions import did_you_mean
+from nodegate.context import GatewayContext
+from nodegate.core.api_keys import (
+    MAX_KEYS,
+    KeyRecord,
+    KeySettings,
+    day_of,
+    first_retained_day,
+    has_lost_access,
+)
+from nodegate.core.policy.values import ApiKey, key_hash
+from nodegate.core.views.api_keys import Dimension, IssuedKey, KeyRow, UsageDocument, key_row
+from nodegate.gateway.api_keys.shared_usage import SharedUsage
+from nodegate.gateway.api_keys.store import KeyStore
+from nodegate.gateway.api_keys.usage import UsageStore
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.runtime.key_files import KeyFiles
+
+UPDATE_INTERVAL = 2.0
+"""Seconds between two collections of the usage. The counters are in a file, so nothing is lost if the daemon dies."""
+
+SHUTDOWN_TIMEOUT = 2.0
+"""Seconds for sharing the last usage."""
+
+_SECRET_CHARS, _SECRET_LENGTH = string.ascii_letters + string.digits, 32
+_NO_CALLS = CallTotals()
+
+
+class ApiKeyService:
+    """`context.ApiKeys` for the HAProxy at `paths`. `shared` is the cluster's store, if there is one."""
+
+    def __init__(self, context: GatewayContext, paths: Paths, shared: KeyValues | None) -> None:
+        self._context, self._clock = context, context.clock
+        self._files = KeyFiles(paths)
+        self._wake = asyncio.Event()
+        self._store = KeyStore(
+            context.directory / "api-keys.db", shared, clock=self._clock, emit=context.alerting.emit,
+            changed=self._wake.set,
+        )  # fmt: skip
+        self._usage = UsageStore(context.directory / "key-usage.db")
+        self._shared_usage = None if shared is None else SharedUsage(self._usage, shared, self._clock)
+        self._collecting, self._publishing = asyncio.Lock(), asyncio.Lock()
+        self._others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
+        self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
+        self._cleaned_on: date | None = None
+        self._faults: dict[str, str] = {}
+
+    @property
+    def faults(self) -> tuple[str, ...]:
+        shared = self._shared_usage and self._shared_usage.fault
+        return (*self._faults.values(), *self._store.faults.values(), *([shared] if shared else []))
+
+    def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
+        jobs = {"API keys": self._enforce_forever, "API key usage": self._collect_forever}
+        if self._shared_usage is None:
+            return jobs
+        return {
+            **jobs,
+            "shared API keys": self._store.follow,
+            "shared API key usage": self._shared_usage.follow,
+        }
+
+    async def start(self) -> None:
+        """Give the guard the keys and their usage so far. Errors become `faults`."""
+        await self._attempt("the usage of API keys cannot be stored", self._collect)
+        await self._attempt("API keys cannot be updated", self._publish)
+
+    async def close(self) -> None:
+        """Share the last usage, since a container's state directory may not outlive it, and close the files."""
+        if self._shared_usage is not None:
+            with suppress(NodegateError, TimeoutError):
+                async with asyncio.timeout(SHUTDOWN_TIMEOUT):
+                    await self._collect()
+                    await self._shared_usage.sync(self._today)
+        await self._store.close()
+        await self._usage.close()
+
+    # Reading
+
+    async def rows(self) -> Sequence[KeyRow]:
+        await self._store.load()
+        totals, now = await self._totals(), self._clock.now()
+        rows = {
+            name: _policy_row(name, key, totals.get(name, _NO_CALLS))
+            for name, key in self._policy_keys().items()
+        }
+        records = list(self._store.records.values())
+        stored = await asyncio.to_thread(
+            lambda: {each.name: key_row(each, totals.get(each.name, _NO_CALLS), now) for each in records}
+        )
+        return [row for _, row in sorted((rows | stored).items())]
+
+    async def row(self, name: str) -> KeyRow:
+        await self._store.load()
+        totals = (await self._totals()).get(name, _NO_CALLS)
+        if name not in self._store.records and (key := self._policy_keys().get(name)) is not None:
+            return _policy_row(name, key, totals)
+        return key_row(self._require(name, self._store.records.get(name)), totals, self._clock.now())
+
+    async def usage(
+        self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]
+    ) -> UsageDocument:
+        until = until or self._today
+        since = since or until.replace(day=1)
+        if since > until:
+            raise BadDocument.at("request", f"{since} is after {until}", key="since")
+        await self._collect()
+        rows = await self._usage.rows(since, until, key, by)
+        if key is not None and not rows:
+            await self.row(key)
+        return UsageDocument(since=since, until=until, by=tuple(by), rows=rows)
+
+    # Changing
+
+    async def add(self, name: str, settings: KeySettings) -> IssuedKey:
+        secret, stored = _new_secret()
+
+        def create(old: KeyRecord | None) -> KeyRecord:
+            if old is not None:
+                raise Conflict(
+                    f"there is already a key {name}; `nodegate keys rotate {name}` gives it a new secret"
+                )
+            if name in self._policy_keys():
+                raise Conflict(f"a policy already has a key {name}; choose another name")
+            if len(self._store.records) >= MAX_KEYS:
+                raise Refused(f"there are already {MAX_KEYS:,} API keys, which is the limit")
+            return KeyRecord(name=name, settings=settings, created_at=self._clock.now(), **stored)
+
+        self._check_pools(settings.pools)
+        return IssuedKey(secret=secret, key=await self._change(name, "added", create))
+
+    async def update(self, name: str, changes: Mapping[str, Any]) -> KeyRow:
+        def apply(old: KeyRecord | None) -> KeyRecord:
+            record = self._require(name, old)
+            settings = KeySettings(**{**dict(record.settings), **changes})
+            self._check_pools([pool for pool in settings.pools if pool not in record.settings.pools])
+            return record if settings == record.settings else record.changed(settings=settings)
+
+        return await self._change(name, "changed", apply)
+
+    async def rotate(self, name: str, grace: float) -> IssuedKey:
+        secret, stored = _new_secret()
+        row = await self._change(
+            name,
+            "rotated",
+            lambda old: self._require(name, old).rotated(now=self._clock.now(), grace=grace, **stored),
+        )
+        return IssuedKey(secret=secret, key=row)
+
+    async def revoke(self, name: str) -> KeyRow:
+        def apply(old: KeyRecord | None) -> KeyRecord:
+            record = self._require(name, old)
+            return record if record.revoked_at is not None else record.changed(revoked_at=self._clock.now())
+
+        return await self._change(name, "revoked", apply)
+
+    async def _change(
+        self, name: str, action: str, update: Callable[[KeyRecord | None], KeyRecord]
+    ) -> KeyRow:
+        record = await self._store.change(name, action, update)
+        try:
+            await self._publish()
+        except Unavailable as error:
+            raise Unavailable(
+                f"the key {name} was {action}, but this gateway does not enforce it yet: {error}"
+            ) from error
+        totals = {} if action == "added" else await self._totals(or_none=True)
+        return key_row(record, totals.get(name, _NO_CALLS), self._clock.now())
+
+    def _require(self, name: str, record: KeyRecord | None) -> KeyRecord:
+        if record is not None:
+            return record
+        if name in self._policy_keys():
+            raise Refused(f"the key {name} belongs to a policy: change it there, under [keys.{name}]")
+        if KEY_PREFIX in name:
+            raise NotFound(
+                "that is a secret, not a key's name; `nodegate keys list` shows how each secret ends"
+            )
+        raise NotFound(f"there is no key {name!r}{did_you_mean(name, self._store.records)}")
+
+    def _check_pools(self, pools: Sequence[str]) -> None:
+        guarded = {pool for each in self._context.policies.in_use() for pool in each.pools}
+        for pool in pools:
+            if pool not in guarded:
+                message = f"there is no pool {pool!r} with a policy{did_you_mean(pool, guarded)}"
+                raise BadDocument.at("request", message, key="pools")
+
+    def _policy_keys(self) -> dict[str, ApiKey]:
+        policies = (each.loaded.policy for each in self._context.policies.in_use())
+        return {name: key for policy in policies for name, key in policy.keys.items()}
+
+    # The guard's keys and counters
+
+    @property
+    def _today(self) -> date:
+        return day_of(self._clock.now())
+
+    async def _totals(self, *, or_none: bool = False) -> Mapping[str, CallTotals]:
+        try:
+            await self._collect()
+            return await self._usage.totals(self._today)
+        except Unavailable:
+            if or_none:
+                return {}
+            raise
+
+    async def _attempt(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+            self._faults.pop(what, None)
+        except NodegateError as error:
+            self._faults[what] = f"{what}: {error}"
+
+    async def _collect_forever(self) -> None:
+        while True:
+            await asyncio.sleep(UPDATE_INTERVAL)
+            await self._attempt("the usage of API keys cannot be stored", self._collect)
+            await self._attempt("old usage of API keys cannot be deleted", self._clean_up)
+
+    async def _collect(self) -> None:
+        """Copy the counter files to the database, and sum what today's file does not include. Raises Unavailable."""
+        async with self._collecting:
+            today, current = self._today, ""
+            for day, file in self._files.counter_files().items():
+                try:
+                    source, parts = await asyncio.to_thread(self._files.read_counters, day, file)
+                    await self._usage.merge(parts)
+                except BaseException:
+                    self._files.forget_reads()
+                    raise
+                if day == today:
+                    current = source
+                elif day < today - timedelta(1):
+                    file.unlink(missing_ok=True)
+                    self._files.forget_reads()
+            others = today, await self._usage.totals(today, without=current)
+            if others != self._others:
+                self._others = others
+                self._wake.set()
+
+    async def _clean_up(self) -> None:
+        if (today := self._today) != self._cleaned_on:
+            await self._usage.forget_before(first_retained_day(today))
+            await self._store.forget_obsolete()
+            self._cleaned_on = today
+
+    async def _enforce_forever(self) -> None:
+        """Update the guard after each change, and close connections also when a secret expires."""
+        while True:
+            self._wake.clear()
+            await self._attempt("API keys cannot be updated", self._publish)
+            now, is_done = self._clock.now(), "API keys cannot be updated" not in self._faults
+            try:
+                await self._close_tunnels(now)
+            except NodegateError:  # the reconciler reports that HAProxy does not respond
+                is_done = False
+            keys = (record.enforced for record in self._store.records.values())
+            waits = (end - now for key in keys for end in (key.expires, key.previous_expires) if end > now)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(waits, default=None) if is_done else UPDATE_INTERVAL):
+                    await self._wake.wait()
+
+    async def _publish(self) -> None:
+        async with self._publishing:
+            await self._store.load()
+            day, others = self._others
+            await self._files.publish([each.enforced for each in self._store.records.values()], others, day)
+
+    async def _close_tunnels(self, now: float) -> None:
+        keys = {name: record.enforced for name, record in self._store.records.items()}
+        if (
+            self._enforced is None
+        ):  # keys may have expired or been revoked elsewhere while the daemon was down
+            lost = {name for name, record in self._store.records.items() if record.state(now) != "active"}
+        else:
+            before, then = self._enforced
+            suspects = (
+                old
+                for old in before.values()
+                if old.expires or old.previous_expires or old is not keys.get(old.name)
+            )
+            lost = {old.name for old in suspects if has_lost_access(old, then, keys.get(old.name), now)}
+        if lost:
+            await self._files.close_tunnels(lost)
+        self._enforced = keys, now
+
+
+def _new_secret() -> tuple[str, dict[str, Any]]:
+    """A secret of 190 random bits, and the fields of its record."""
+    secret = KEY_PREFIX + "".join(secrets.choice(_SECRET_CHARS) for _ in range(_SECRET_LENGTH))
+    return secret, {"hash": key_hash(secret.encode()), "ends_with": secret[-4:]}
+
+
+def _policy_row(name: str, key: ApiKey, totals: CallTotals) -> KeyRow:
+    limits = key.model_dump(include=set(KeySettings.model_fields), exclude_none=True)
+    return KeyRow.model_construct(
+        **limits, name=name, source="policy", state="revoked" if key.disabled else "active",
+        calls_today=totals.day, calls_this_month=totals.month,
+    )  # fmt: skip

@@ -1,0 +1,95 @@
+"""API keys in HAProxy's rules: moving a key to X-Api-Key, charging it, and keeping it away from nodes.
+
+The guard finds and checks the key (`guard/keys/`). These rules follow the fast path's exit, which no request with a key takes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model.api_keys import KEY_PREFIX
+from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
+from nodegate.haproxy.config.firewall.counters import TRACK_TUNNEL, TUNNELS
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    if_equals,
+    if_found,
+    if_lane,
+    if_outcome,
+    set_var,
+    set_var_fmt,
+    unless_found,
+)
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.guard.decision import Outcome
+
+HEADER = "X-Api-Key"
+
+
+def _for_pool(sample: str, converter: str) -> str:
+    return f"{sample},concat(|,{Var.POOL}),lua.nodegate_{converter}"
+
+
+def moving_lines() -> Iterator[Words]:
+    """Move a key from the Authorization header or the URL to X-Api-Key, the only place that the relay and the cache know."""
+    has_authorization = cond("req.hdr(authorization)", "-m", "found")
+    in_header, in_url = if_found(Var.AUTHORIZATION_KEY), if_found(Var.URL_KEY)
+    yield set_var(Var.AUTHORIZATION_KEY, _for_pool("req.hdrs", "authorization_key"), *has_authorization)
+    yield words("http-request", "del-header", "Authorization", "if", *in_header)
+    yield words("http-request", "set-header", HEADER, f"%[var({Var.AUTHORIZATION_KEY})]", "if", *in_header)
+    yield set_var(Var.URL_KEY, _for_pool("pathq", "url_key"))
+    yield words("http-request", "set-pathq", f"%[{_for_pool('pathq', 'url_without_key')}]", "if", *in_url)
+    yield words("http-request", "set-header", HEADER, f"%[var({Var.URL_KEY})]", "if", *in_url)
+
+
+def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Remove the key from requests for nodes; the relay needs it for the calls that it sends back. WebSockets that go to a
+    node are tracked by key and connection, so that the daemon can close them."""
+    served = any(policy.subscriptions for policy in gateway.policies)
+    to_node = ("!", *if_lane(SUBSCRIPTIONS_LANE)) if served else ()
+    yield words("http-request", "del-header", HEADER, "if", *if_outcome(Outcome.EXTRA_RULES), *to_node)
+    tunnelled = [policy.name for policy in gateway.policies if not policy.subscriptions]
+    if not tunnelled:
+        return
+    here = () if gateway.uniform else if_equals(Var.POLICY, *tunnelled)
+    upgrade = (*cond("req.hdr(upgrade)", "-m", "found"), *here)
+    keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
+    yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%[fc_src]:%[fc_src_port]", *upgrade, *keyed)
+    tracked = if_found(Var.TUNNEL)
+    yield words(
+        "http-request", f"track-sc{TRACK_TUNNEL}", f"var({Var.TUNNEL})", "table", TUNNELS, "if", *tracked
+    )
+    yield words("http-request", "del-header", HEADER, "if", *tracked)
+
+
+def charging_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
+    """Count the request's calls for its key, or refuse it if they exceed a quota. What the relay sends on behalf of a request
+    that was charged is free, and so is a gRPC call's retry."""
+    no_retry = unless_found(Var.GRPC) if gateway.grpc else ()
+    is_new = ("!", *if_equals(Var.CHARGED, "charged"), *no_retry) if returned else ()
+    yield set_var(Var.CHARGED, from_guard("charge"), *unless_found(Var.RULE), *is_new)
+    yield set_var(Var.RULE, f"var({Var.CHARGED})", *cond(f"var({Var.CHARGED})", "-m", "beg", "key-"))
+
+
+def unguarded_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Refuse a stored key in a pool without a policy: nothing would check it there, and the node would get it."""
+    if gateway.all_guarded:
+        return
+    for sample in ("url", "req.hdrs", "http_auth_user", "http_auth_pass"):
+        has_key = (
+            cond(sample, "-m", "sub", KEY_PREFIX),
+            cond(sample, "-m", "reg", f"{KEY_PREFIX}[0-9A-Za-z]{{20}}"),
+        )
+        yield words(
+            "http-request",
+            "deny",
+            "deny_status",
+            403,
+            "if",
+            *unless_found(Var.POLICY),
+            *has_key[0],
+            *has_key[1],
+        )

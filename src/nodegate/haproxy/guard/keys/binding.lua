@@ -1,0 +1,35 @@
+
+---------------------------------------------------------------------------------------------------------
+-- API keys, appended to guard.lua. config/firewall/api_keys.py has the HAProxy rules that use these converters.
+--
+--   lua.nodegate_url_key             from TARGET|POOL to the key in the path or query, if any
+--   lua.nodegate_url_without_key     from TARGET|POOL to the target for the node
+--   lua.nodegate_authorization_key   from HEADERS|POOL to the key in the Authorization header, if any
+--   lua.nodegate_logged_path         from a path to its start, with anything that may be a key masked
+--   lua.nodegate_charge              counts a decision's calls for its key: "charged", or the rule of an exhausted quota
+
+local DIRECTORY = string.match(LIBRARY, "^(.*)/")
+local KEYS_FILE = DIRECTORY .. "/api-keys" -- as in paths.py
+
+if not native then
+  for _, name in ipairs({ "url_key", "url_without_key", "authorization_key", "logged_path", "charge" }) do
+    core.register_converters("nodegate_" .. name, function(text) return guard.convert_key(text or "", name) end)
+  end
+end
+
+guard.count_keys_in(DIRECTORY)
+guard.refresh_keys(KEYS_FILE)
+
+core.register_cli({ "nodegate", "keys" }, "nodegate keys: load the stored API keys now", function() guard.refresh_keys(KEYS_FILE) end)
+
+core.register_task(function()
+  local uncounted, reported_at = 0, 0
+  while true do
+    core.msleep(POLL_MS)
+    uncounted = uncounted + guard.refresh_keys(KEYS_FILE)
+    if uncounted > 0 and core.now().sec >= reported_at + 60 then
+      core.Alert("nodegate guard: the usage of " .. uncounted .. " requests with an API key could not be written to " .. DIRECTORY)
+      uncounted, reported_at = 0, core.now().sec
+    end
+  end
+end)

@@ -1,0 +1,101 @@
+//! API keys for HAProxy (converters, and the Lua functions that `binding.lua` calls) and for Python.
+
+const std = @import("std");
+const api = @import("../lua.zig");
+const credentials = @import("credentials.zig");
+const guard = @import("../guard.zig");
+const haproxy = @import("../haproxy.zig");
+const pools = @import("../pools.zig");
+const table = @import("table.zig");
+const usage = @import("usage.zig");
+const Headers = @import("../headers.zig").Headers;
+const Lua = api.Lua;
+
+const max_logged_path_bytes = 256;
+threadlocal var logged_path: [max_logged_path_bytes]u8 = undefined;
+
+/// Each is a converter, `lua.nodegate_NAME`; `binding.lua` describes them.
+const Converter = enum(usize) { url_key = 1, url_without_key, authorization_key, logged_path, charge };
+
+const Conversion = struct {
+    converter: Converter,
+    input: []const u8,
+    output: []const u8 = "",
+
+    fn run(context: *anyopaque) callconv(.c) void {
+        const self: *Conversion = @ptrCast(@alignCast(context));
+        self.output = switch (self.converter) {
+            .logged_path => credentials.maskPath(self.input, &logged_path),
+            .charge => usage.charge(self.input),
+            else => self.withPolicy() orelse "",
+        };
+    }
+
+    fn withPolicy(self: *const Conversion) ?[]const u8 {
+        const bar = std.mem.lastIndexOfScalar(u8, self.input, '|') orelse return null;
+        const text, const policy = .{ self.input[0..bar], &(pools.policyOf(self.input[bar + 1 ..]) orelse return null).policy };
+        if (self.converter == .url_without_key) return credentials.splitTarget(policy, text).target;
+        if (self.converter == .url_key) return credentials.splitTarget(policy, text).secret;
+        var headers: Headers = .{};
+        headers.parse(text);
+        const secret = credentials.fromAuthorization(policy, &headers) orelse return null;
+        for (secret) |char| if (!std.ascii.isPrint(char)) return null; // no header may carry it, and no key has it
+        return secret;
+    }
+};
+
+fn convert(converter: Converter, input: []const u8) []const u8 {
+    if (converter == .logged_path and input.len == 1) return input;
+    var conversion: Conversion = .{ .converter = converter, .input = input };
+    if (!guard.protected(Conversion.run, &conversion)) usage.unlock();
+    return conversion.output;
+}
+
+pub fn register() !void {
+    inline for (comptime std.enums.values(Converter)) |each| try haproxy.addConverter("lua.nodegate_" ++ @tagName(each), native, @backingInt(each));
+}
+
+fn native(_: ?*const anyopaque, sample: *haproxy.Sample, private: ?*anyopaque) callconv(.c) c_int {
+    const output = convert(@fromBackingInt(@intCast(@intFromPtr(private))), sample.bytes());
+    haproxy.setString(sample, output);
+    sample.value.text.size = 0; // read-only
+    return @intFromBool(output.len > 0);
+}
+
+// ---- Lua
+
+/// convert_key(TEXT, CONVERTER): same as that converter.
+fn luaConvert(lua: *Lua) callconv(.c) c_int {
+    const output = convert(std.meta.stringToEnum(Converter, api.toString(lua, 2)) orelse return 0, api.toString(lua, 1));
+    return if (output.len > 0) api.pushString(lua, output) else 0;
+}
+
+/// count_keys_in(DIRECTORY): where to keep the usage counters. Only the first call has an effect.
+fn luaCountIn(lua: *Lua) callconv(.c) c_int {
+    if (usage.directory.len == 0) usage.directory = std.heap.c_allocator.dupe(u8, api.toString(lua, 1)) catch "";
+    return 0;
+}
+
+/// refresh_keys(FILE): load the stored keys if they have changed. Returns how many requests could not be counted since the
+/// last call.
+fn luaRefresh(lua: *Lua) callconv(.c) c_int {
+    table.refresh(@ptrCast(api.toString(lua, 1).ptr)); // Lua strings end in NUL
+    return api.pushInteger(lua, @intCast(usage.uncounted.swap(0, .monotonic)));
+}
+
+pub const functions = .{ .{ "convert_key", luaConvert }, .{ "count_keys_in", luaCountIn }, .{ "refresh_keys", luaRefresh } };
+
+// ---- C API
+
+/// Load the stored keys from `path` if they have changed.
+export fn guard_refresh_keys(path: [*:0]const u8) void {
+    table.refresh(path);
+}
+
+/// Write the rule that refuses a stored key now to `out`, which holds 32 bytes, and return its length; 0 if it is valid.
+export fn guard_key_refusal(secret: guard.String, pool: guard.String, origin: guard.String, out: [*]u8) usize {
+    const sent = if (origin.length > 0) origin.slice() else null;
+    const rule = if (table.find(secret.slice())) |match| match.refusal(table.clock(), pool.slice(), sent) orelse "" else "key-unknown";
+    @memcpy(out[0..rule.len], rule);
+    return rule.len;
+}

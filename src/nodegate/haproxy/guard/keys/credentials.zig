@@ -1,0 +1,167 @@
+//! Where clients put an API key, other than in X-Api-Key: the path, the query and the Authorization header.
+//!
+//! These places also hold things for nodes, such as HORNET's tokens. So a text counts as a key only if it is one of the
+//! policy's keys or has the shape of a key. The shape survives a typo, which keeps a mistyped key away from nodes and logs.
+
+const std = @import("std");
+const policies = @import("../policy.zig");
+const Headers = @import("../headers.zig").Headers;
+const find = @import("../headers.zig").find;
+const Policy = policies.Policy;
+const ascii = std.ascii;
+
+/// Stored keys are this prefix and 32 letters and digits (`nodegate.gateway.api_keys.service`).
+pub const prefix = "ngk_";
+pub const stored_length = prefix.len + 32;
+/// The length of a key from `nodegate policy keygen`.
+const generated_length = 43;
+const min_random_length = 20;
+const query_names = [_][]const u8{ "apikey", "api_key", "api-key" };
+
+pub fn digestOf(secret: []const u8) [32]u8 {
+    var digest: [32]u8 = undefined;
+    std.crypto.hash.sha2.Sha256.hash(secret, &digest, .{});
+    return digest;
+}
+
+pub fn policyKey(policy: *const Policy, secret: []const u8) ?*const policies.Key {
+    if (policy.keys.len == 0) return null;
+    const hex = std.fmt.bytesToHex(digestOf(secret), .lower);
+    for (policy.keys) |*key| if (std.mem.eql(u8, key.hash, &hex)) return key;
+    return null;
+}
+
+fn isNear(length: usize, expected: usize) bool {
+    return length + 2 >= expected and length <= expected + 2;
+}
+
+/// True for a stored key, even if it is truncated, has other text attached, or has a typo in its prefix.
+fn resemblesStored(text: []const u8) bool {
+    const min_rest = 12;
+    if (text.len < prefix.len + min_rest) return false;
+    var at: usize = prefix.len - 1;
+    while (find(text[0 .. text.len - min_rest], at, '_')) |found| : (at = found + 1) {
+        if (ascii.eqlIgnoreCase(text[found + 1 - prefix.len ..][0..prefix.len], prefix)) return true;
+    }
+    if (!isNear(text.len, stored_length)) return false;
+    var matches: usize = 0;
+    for (prefix) |char| matches += @intFromBool(ascii.findIgnoreCase(text[0 .. prefix.len + 1], &.{char}) != null);
+    return matches >= prefix.len - 1 and isRandom(text);
+}
+
+/// True for a long text that is neither a hash with `0x` nor made of words, as `pending_partial_withdrawals` is.
+fn isRandom(text: []const u8) bool {
+    if (text.len < min_random_length or std.mem.startsWith(u8, text, "0x")) return false;
+    var digits: usize = 0;
+    var capitals: usize = 0;
+    var run: usize = 0;
+    for (text) |char| {
+        digits += @intFromBool(ascii.isDigit(char));
+        capitals += @intFromBool(ascii.isUpper(char));
+        run = if (ascii.isAlphanumeric(char)) run + 1 else 0;
+        if (digits >= 4 or capitals >= 6 or run >= 30) return true;
+    }
+    return false;
+}
+
+fn resemblesGenerated(policy: *const Policy, text: []const u8) bool {
+    return policy.keys.len > 0 and isNear(text.len, generated_length) and find(text, 0, '.') == null and isRandom(text);
+}
+
+/// A path segment is a policy's key only if `maskPath` hides it.
+fn isKeySegment(policy: *const Policy, segment: []const u8, is_first: bool) bool {
+    if (resemblesStored(segment)) return true;
+    if (!is_first or policy.keys.len == 0 or !isRandom(segment)) return false;
+    return resemblesGenerated(policy, segment) or policyKey(policy, segment) != null;
+}
+
+/// The key in a query parameter, `NAME=VALUE`.
+fn keyOfParameter(parameter: []const u8) ?[]const u8 {
+    const equals = find(parameter, 0, '=') orelse return if (resemblesStored(parameter)) parameter else null;
+    const value = parameter[equals + 1 ..];
+    for (query_names) |name| if (ascii.eqlIgnoreCase(parameter[0..equals], name)) return value;
+    return if (resemblesStored(value)) value else null;
+}
+
+/// The first key in a request's target, and the target without any key.
+pub const Split = struct { secret: ?[]const u8 = null, target: []const u8 };
+
+threadlocal var rest: std.ArrayList(u8) = .empty;
+
+/// The returned target is valid until this thread's next call.
+pub fn splitTarget(policy: *const Policy, target: []const u8) Split {
+    if (target.len < "/?apikey=".len or target[0] != '/') return .{ .target = target };
+    rest.clearRetainingCapacity();
+    rest.ensureTotalCapacity(std.heap.c_allocator, target.len) catch @panic("no memory");
+    var secret: ?[]const u8 = null;
+    const path_end = find(target, 0, '?') orelse target.len;
+    var start: usize = 1;
+    while (start <= path_end) {
+        const end = find(target[0..path_end], start, '/') orelse path_end;
+        if (isKeySegment(policy, target[start..end], start == 1)) {
+            secret = secret orelse target[start..end];
+        } else rest.appendSliceAssumeCapacity(target[start - 1 .. end]);
+        start = end + 1;
+    }
+    if (rest.items.len == 0) rest.appendAssumeCapacity('/');
+    var separator: u8 = '?';
+    while (start <= target.len) {
+        const end = find(target, start, '&') orelse target.len;
+        if (keyOfParameter(target[start..end])) |found| {
+            secret = secret orelse found;
+        } else {
+            rest.appendAssumeCapacity(separator);
+            rest.appendSliceAssumeCapacity(target[start..end]);
+            separator = '&';
+        }
+        start = end + 1;
+    }
+    return .{ .secret = secret, .target = if (secret == null) target else rest.items };
+}
+
+threadlocal var login: [512]u8 = undefined;
+
+/// The key that is sent as a Bearer token, or as the password or user of Basic authentication. It is valid until this
+/// thread's next call.
+pub fn fromAuthorization(policy: *const Policy, headers: *const Headers) ?[]const u8 {
+    var values = headers.values("authorization");
+    while (values.next()) |value| {
+        const text = std.mem.trimStart(u8, value[find(value, 0, ' ') orelse 0 ..], " ");
+        const decoded = if (ascii.startsWithIgnoreCase(value, "basic ")) decodeLogin(text) orelse text else text;
+        var parts = std.mem.splitBackwardsScalar(u8, decoded, ':');
+        for (0..2) |_| {
+            const part = parts.next() orelse break;
+            if (isJwt(part)) continue;
+            if (resemblesStored(part) or policyKey(policy, part) != null) return part;
+            if (resemblesGenerated(policy, part) and !headers.has("x-api-key")) return part;
+        }
+    }
+    return null;
+}
+
+/// A JWT is long enough to contain the prefix by chance.
+fn isJwt(text: []const u8) bool {
+    return std.mem.startsWith(u8, text, "eyJ") and std.mem.count(u8, text, ".") == 2;
+}
+
+fn decodeLogin(text: []const u8) ?[]const u8 {
+    const decoder, const digits = .{ std.base64.standard_no_pad.Decoder, std.mem.trimEnd(u8, text, "=") };
+    const length = decoder.calcSizeForSlice(digits) catch return null;
+    if (length > login.len) return null;
+    decoder.decode(login[0..length], digits) catch return null;
+    return login[0..length];
+}
+
+/// Copy `path` to `out` for the access log, with `***` for each segment that may be a key. A longer path is truncated.
+pub fn maskPath(path: []const u8, out: []u8) []const u8 {
+    var writer: std.Io.Writer = .fixed(out);
+    var start: usize = 0;
+    while (start < path.len) {
+        const end = find(path, start, '/') orelse path.len;
+        const segment = path[start..end];
+        _ = writer.write(if (resemblesStored(segment) or isRandom(segment)) "***" else segment[0..@min(segment.len, writer.unusedCapacityLen())]) catch break;
+        if (end < path.len) writer.writeByte('/') catch break;
+        start = end + 1;
+    }
+    return writer.buffered();
+}

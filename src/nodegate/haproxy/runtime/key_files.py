@@ -1,0 +1,137 @@
+"""The files through which the daemon and the guard exchange stored API keys and their usage (`guard/keys/`).
+
+`api-keys` has tab-separated fields, and lists are separated by spaces. Its first line has a digest of the rest, the format
+(1), today and the first day of the next month (in days since the epoch), and the number of keys. Each further line has an
+`EnforcedKey`, and the `CallTotals` that today's counter file does not include.
+
+`key-usage-DAY.v1` has that day's counters: a random id, the number of records, and the records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import struct
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from datetime import date, timedelta
+from functools import lru_cache
+from hashlib import sha256
+from pathlib import Path
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model.api_keys import CallTotals, EnforcedKey, UsageCount, UsagePart
+from nodegate.common.systemfile.private import write_private
+from nodegate.haproxy.config.firewall.counters import TUNNELS
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.haproxy.runtime.store import make_private
+from nodegate.haproxy.runtime.tables import read_counter
+
+PART_RECORDS = 5000
+"""Records in one `UsagePart`. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
+
+_EPOCH = date(1970, 1, 1)
+_HEADER, _RECORD = struct.Struct("=QQ"), struct.Struct("=QQQ64s64s")
+_COUNTER_FILE = re.compile(r"key-usage-([0-9]{1,6})\.v1")
+_STREAM = re.compile(r"^(0x[0-9a-f]+): proto=\S+ src=(\S+) ", re.MULTILINE)
+
+
+class KeyFiles:
+    """The files in HAProxy's directory. All methods raise Unavailable."""
+
+    def __init__(self, paths: Paths) -> None:
+        self._paths = paths
+        self._runtime = RuntimeSocket(paths.runtime_socket, timeout=2.0)
+        self._digests: dict[str, bytes] = {}  # of the parts last read
+
+    async def publish(
+        self, keys: Collection[EnforcedKey], others: Mapping[str, CallTotals], today: date
+    ) -> None:
+        """Make these the guard's keys. HAProxy has them when this returns, if it responds, and otherwise as soon as it can."""
+        if await asyncio.to_thread(self._write, keys, others, today):
+            with suppress(Unavailable):
+                await self._runtime.send(["nodegate keys"])
+
+    def _write(self, keys: Collection[EnforcedKey], others: Mapping[str, CallTotals], today: date) -> bool:
+        next_month = (today.replace(day=28) + timedelta(4)).replace(day=1)
+        lines = [f"\t1\t{(today - _EPOCH).days}\t{(next_month - _EPOCH).days}\t{len(keys)}\n"]
+        for key in keys:
+            day, month = others.get(key.name, (0, 0))
+            lines.append(
+                f"{_line(key)}\t{day * bool(key.calls_per_day)}\t{month * bool(key.calls_per_month)}\n"
+            )
+        text = "".join(lines).encode()
+        digest, file = sha256(text).hexdigest()[:16].encode(), self._paths.api_keys
+        if (not keys and not file.exists()) or _start_of(file, len(digest)) == digest:
+            return False
+        make_private(file.parent)
+        write_private(file, digest + text)
+        return True
+
+    def counter_files(self) -> dict[date, Path]:
+        found = (
+            (_COUNTER_FILE.fullmatch(path.name), path) for path in self._paths.directory.glob("key-usage-*")
+        )
+        return {_EPOCH + timedelta(int(name[1])): path for name, path in found if name}
+
+    def read_counters(self, day: date, file: Path) -> tuple[str, list[UsagePart]]:
+        """The file's id, and its parts that have changed since they were last read. Blocks."""
+        try:
+            data = file.read_bytes()
+        except OSError as error:
+            raise Unavailable(f"{file} cannot be read: {error.strerror}") from error
+        number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
+        records = memoryview(data)[_HEADER.size :]
+        records = records[: min(count, len(records) // _RECORD.size) * _RECORD.size]
+        parts, size = [], PART_RECORDS * _RECORD.size
+        for start in range(0, len(records), size):
+            chunk, source = records[start : start + size], f"{number:016x}-{start // size}"
+            if self._digests.get(source) != (digest := sha256(chunk).digest()):
+                self._digests[source] = digest
+                parts.append(UsagePart(day=day, source=source, counts=_counts(_RECORD.iter_unpack(chunk))))
+        return f"{number:016x}", parts
+
+    def forget_reads(self) -> None:
+        """Have `read_counters` return all parts again."""
+        self._digests.clear()
+
+    async def close_tunnels(self, names: Collection[str]) -> None:
+        """Close the WebSockets of these keys that go directly to a node. The relay closes the others."""
+        (table,) = await self._runtime.send([wire.show_table(TUNNELS)])
+        tracked = {} if wire.is_refusal(table) else read_counter(table, "conn_cur")
+        entries = (entry.partition("|") for entry, count in tracked.items() if count)
+        if connections := {address for name, _, address in entries if name in names}:
+            (streams,) = await self._runtime.send(["show sess"])
+            ids = [stream for stream, address in _STREAM.findall(streams) if address in connections]
+            await self._runtime.send([f"shutdown session {stream}" for stream in ids])
+
+
+@lru_cache(maxsize=65_536)
+def _line(key: EnforcedKey) -> str:
+    return "\t".join(" ".join(field) if isinstance(field, tuple) else str(field) for field in key)
+
+
+def _start_of(file: Path, size: int) -> bytes:
+    with suppress(OSError), file.open("rb") as opened:
+        return opened.read(size)
+    return b""
+
+
+def _counts(records: Iterable[tuple[int, int, int, bytes, bytes]]) -> list[UsageCount]:
+    """Sum the records by key and method: two processes may each have added one."""
+    calls, units = Counter[tuple[bytes, bytes]](), Counter[tuple[bytes, bytes]]()
+    for called, cost, ready, key, method in records:
+        if ready and called:
+            calls[key, method] += called
+            units[key, method] += cost
+    return [
+        UsageCount(_name(key), _name(method), count, units[key, method])
+        for (key, method), count in calls.items()
+    ]
+
+
+def _name(padded: bytes) -> str:
+    return padded.rstrip(b"\0").decode("ascii", "replace")

@@ -1,0 +1,129 @@
+"""`/api/v1/keys` and `/api/v1/usage`: clients' API keys, and what they have used."""
+
+from __future__ import annotations
+
+from datetime import date
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Depends, Query
+from pydantic import ConfigDict, Field
+from starlette.responses import Response
+
+from nodegate.common.errors import Unavailable
+from nodegate.context import ApiKeys
+from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings
+from nodegate.core.views.api_keys import (
+    DIMENSIONS,
+    Dimension,
+    IssuedKey,
+    KeyRow,
+    KeysDocument,
+    UsageDocument,
+    usage_csv,
+)
+from nodegate.web.api.bodies import Body, StrictRoute
+from nodegate.web.api.context import Context
+from nodegate.web.api.errors import documented
+
+_responses = documented(
+    {
+        403: "the key belongs to a policy, or there are too many keys",
+        404: "there is no such key",
+        409: "the name is taken, or the key was changed at the same time",
+        422: "an invalid name, setting or period",
+        503: "the store cannot be reached",
+    }
+)
+
+
+class KeyChanges(KeySettings):
+    """The settings to change; those that are left out stay as they are. Null or an empty list lifts a restriction."""
+
+    model_config = ConfigDict(extra="forbid")
+
+
+class NewKey(KeyChanges):
+    """A key's name and settings."""
+
+    name: KeyName
+
+
+class Rotation(Body):
+    """How to replace a key's secret."""
+
+    grace_seconds: Annotated[float, Field(strict=False)] = Field(
+        0, ge=0, le=MAX_GRACE_SECONDS, description="for how long the old secret still works"
+    )
+
+
+router = APIRouter(prefix="/api/v1", tags=["API keys"], route_class=StrictRoute)
+
+
+async def keys_of(context: Context) -> ApiKeys:
+    if context.api_keys is None:
+        raise Unavailable("the store of API keys is not open")
+    return context.api_keys
+
+
+Keys = Annotated[ApiKeys, Depends(keys_of)]
+
+
+@router.get("/keys", summary="All API keys", responses=_responses(503))
+async def list_keys(keys: Keys) -> KeysDocument:
+    """The stored keys and those of policies, with their calls today and in this month."""
+    return KeysDocument(keys=tuple(await keys.rows()))
+
+
+@router.post("/keys", summary="Add an API key", status_code=201, responses=_responses(403, 409, 422, 503))
+async def add_key(keys: Keys, new: NewKey) -> IssuedKey:
+    """The response has the secret, which is not stored. It works at once."""
+    return await keys.add(new.name, KeySettings(**dict(new)))
+
+
+@router.get("/keys/{name}", summary="One API key", responses=_responses(404, 503))
+async def show_key(keys: Keys, name: str) -> KeyRow:
+    """Its settings, and its calls today and in this month."""
+    return await keys.row(name)
+
+
+@router.patch("/keys/{name}", summary="Change an API key", responses=_responses(403, 404, 409, 422, 503))
+async def change_key(keys: Keys, name: str, changes: KeyChanges) -> KeyRow:
+    """The secret stays the same."""
+    return await keys.update(name, changes.model_dump(exclude_unset=True))
+
+
+@router.post(
+    "/keys/{name}/rotate", summary="Replace a key's secret", responses=_responses(403, 404, 409, 422, 503)
+)
+async def rotate_key(keys: Keys, name: str, rotation: Rotation | None = None) -> IssuedKey:
+    """Settings and usage stay. A revoked key becomes active again, with only the new secret."""
+    return await keys.rotate(name, (rotation or Rotation()).grace_seconds)
+
+
+@router.delete("/keys/{name}", summary="Revoke an API key", responses=_responses(403, 404, 409, 503))
+async def revoke_key(keys: Keys, name: str) -> KeyRow:
+    """Its requests are refused and its WebSockets closed. It stays listed, with its usage."""
+    return await keys.revoke(name)
+
+
+@router.get(
+    "/usage", summary="Usage of API keys", response_model=UsageDocument, responses=_responses(404, 422, 503)
+)
+async def usage(
+    keys: Keys,
+    *,
+    key: Annotated[str | None, Query(max_length=64, description="only this key")] = None,
+    since: Annotated[date | None, Query(description="default: the first of the month of `until`")] = None,
+    until: Annotated[date | None, Query(description="the last day; default: today, in UTC")] = None,
+    by: Annotated[list[Dimension] | None, Query(description="what to group by; default: all three")] = None,
+    format: Literal["json", "csv"] = "json",
+) -> Response:
+    """Calls and units by day, key and method, summed over the cluster."""
+    document = await keys.usage(
+        since, until, key, [each for each in DIMENSIONS if each in (by or DIMENSIONS)]
+    )
+    if format == "json":
+        return Response(document.model_dump_json(), media_type="application/json")
+    name = f"usage-{document.since}-{document.until}.csv"
+    headers = {"content-disposition": f'attachment; filename="{name}"'}
+    return Response(usage_csv(document), media_type="text/csv", headers=headers)
