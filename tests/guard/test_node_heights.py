@@ -76,11 +76,14 @@ def test_a_call_for_a_new_block_goes_to_a_node_that_has_it_and_to_the_clients_ow
 def test_a_subscriber_is_sent_to_the_node_that_announced_a_block_unless_it_reads_its_own_writes() -> None:
     pool = Pool()
     pool.probed(5, a=5, b=5)
-    pool.announce(6)
-    pool.report("a", 6)
-    assert [pool.server(newest, own="b") for newest in (ANY_BLOCK, 0, PENDING_BLOCK)] == ["a", "a", ""]
+    pool.announce(6, node="1")
+    assert [pool.server(newest, own="b") for newest in (ANY_BLOCK, 0, PENDING_BLOCK)] == [
+        "node-1",
+        "node-1",
+        "",
+    ]
     pool.write()
-    assert [pool.server(newest, own="b") for newest in (ANY_BLOCK, 0)] == ["a", ""]
+    assert [pool.server(newest, own="b") for newest in (ANY_BLOCK, 0)] == ["node-1", ""]
     pool.probed(6, a=6, b=6)
     assert pool.server(ANY_BLOCK, own="b") == ""
 
