@@ -49,6 +49,9 @@ BENCHMARKS = {
     "hotadd": Benchmark(module="hotadd", title="add 10,000 nodes to a running HAProxy under traffic"),
     "failover": Benchmark(module="failover", title="kill 2 of 5 nodes under 50 connections, freeze 1"),
     "peers": Benchmark(module="peers", title="nodegate beside other proxies", entry_point="run"),
+    "mainnet": Benchmark(
+        module="mainnet.compare", title="node load and tail latency at mainnet sizes", entry_point="run"
+    ),
     "firewall": Benchmark(module="firewall", title="what each part of the gateway costs", entry_point="iri"),
     "jsonrpc": Benchmark(module="firewall", title="the same for EVM nodes", entry_point="evm"),
     "rebased": Benchmark(module="firewall", title="the same for IOTA Rebased", entry_point="rebased"),

@@ -113,7 +113,7 @@ def reconcile(world: World) -> tuple[FleetHealth, Plan]:
         observations=world.observations, running=world.running, main=world.running,
     )  # fmt: skip
     facts = evaluate_health(facts)
-    return facts.judgement, plan_changes(assign_roles(facts, {}), STATIC_CONFIG)
+    return facts.judgement, plan_changes(assign_roles(facts, {}, {}), STATIC_CONFIG)
 
 
 def _after(world: World, cycle: int, *, failing: int = 0) -> World:

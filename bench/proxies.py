@@ -16,7 +16,7 @@ import socket
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
@@ -51,6 +51,9 @@ PLAIN = _builtin("plain HAProxy", "haproxy -db -f {config:haproxy.cfg}")
 PLAIN_GRPC = _builtin("plain HAProxy", "haproxy -db -f {config:haproxy.cfg}", GRPC="1")
 PRODUCTION = _builtin("HAProxy with log and retries", "haproxy -db -f {config:haproxy.cfg}", DUTIES="1")
 NGINX = _builtin("nginx, tuned", "nginx -p {dir} -c {config:nginx.conf}", "apt install nginx-light")
+PLAIN_POOL = replace(PLAIN, command="haproxy -db -f {config:haproxy-pool.cfg}")
+NGINX_POOL = replace(NGINX, command="nginx -p {dir} -c {config:nginx-pool.conf}")
+"""These two balance three nodes by least connections."""
 OTHERS = (
     _builtin(
         "Envoy",

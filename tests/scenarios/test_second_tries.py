@@ -34,8 +34,8 @@ async def test_a_call_that_never_ends_keeps_one_node_busy_for_as_long_as_the_pol
         assert sum(len(node.requests) for node in nodes) == 1
 
 
-BALANCE = b'{"jsonrpc":"2.0","id":1,"method":"eth_getBalance","params":["0x%040d","latest"]}' % 1
-SHORT = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n[methods.eth_getBalance]\ntimeout = 2\n'
+NONCE = b'{"jsonrpc":"2.0","id":1,"method":"eth_getTransactionCount","params":["0x%040d","latest"]}' % 1
+SHORT = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n[methods.eth_getTransactionCount]\ntimeout = 3\n'
 
 
 async def clients_of(rig: PolicyRig, nodes: list[Node]) -> list[str]:
@@ -45,7 +45,7 @@ async def clients_of(rig: PolicyRig, nodes: list[Node]) -> list[str]:
         if len(found) == len(nodes):
             break
         before = [len(node.requests) for node in nodes]
-        assert (await rig.ask(BALANCE, by=f"192.0.2.{number}")).status == 200
+        assert (await rig.ask(NONCE, by=f"192.0.2.{number}")).status == 200
         (node,) = (node for node, had in zip(nodes, before, strict=True) if len(node.requests) > had)
         found.setdefault(node.name, f"192.0.2.{number}")
     for node in nodes:
@@ -57,15 +57,18 @@ async def test_a_read_that_waits_long_is_asked_at_a_second_node_and_at_no_third(
     async with PolicyRig(SHORT, kind="evm") as rig:
         nodes = [await rig.serve(name) for name in ("one", "two", "three")]
         client, *_ = await clients_of(rig, nodes)
+        for _ in range(10):  # only a known latency can be exceeded
+            await rig.ask(NONCE, by=client)
+        nodes[0].requests.clear()
         nodes[0].gate.clear()
-        assert (await rig.ask(BALANCE, by=client)).status == 200
+        assert (await rig.ask(NONCE, by=client)).status == 200
         nodes[0].gate.set()
-        assert (await rig.ask(BALANCE, by=client)).status == 200
+        assert (await rig.ask(NONCE, by=client)).status == 200
         assert len(nodes[0].requests) == 2  # one slow read takes no node out
         for node in nodes:
             node.gate.clear()
             node.requests.clear()
-        assert (await rig.ask(BALANCE, by=client)).status == 504
+        assert (await rig.ask(NONCE, by=client)).status == 504
         assert sorted(len(node.requests) for node in nodes) == [0, 1, 1]
 
 
@@ -73,9 +76,12 @@ async def test_a_read_waits_on_where_no_other_node_has_room() -> None:
     async with PolicyRig(SHORT + "[classes.read]\nconcurrency = 1\n", kind="evm") as rig:
         nodes = [await rig.serve(name) for name in ("one", "two")]
         clients = await clients_of(rig, nodes)
+        for _ in range(10):
+            await rig.ask(NONCE, by=clients[0])
         for node in nodes:
             node.gate.clear()
-        answers = await asyncio.gather(*(rig.ask(BALANCE, by=client) for client in clients))
+            node.requests.clear()
+        answers = await asyncio.gather(*(rig.ask(NONCE, by=client) for client in clients))
         assert [answer.status for answer in answers] == [504, 504]
         assert [len(node.requests) for node in nodes] == [1, 1]
 

@@ -11,6 +11,7 @@ import resource
 import signal
 import socket
 import sys
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from traceback import format_tb
 
@@ -26,6 +27,9 @@ M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 262_144
 
 TRIM_INTERVAL = 0.5
 """Seconds."""
+
+Service = Callable[[Path, socket.socket, asyncio.Event], Awaitable[None]]
+"""Serves the HAProxy in a directory on a listening socket, until the event is set."""
 
 
 class RepeatFilter(logging.Filter):
@@ -55,16 +59,17 @@ async def _return_freed_memory() -> None:
             libc.malloc_trim(0)
 
 
-async def _main(directory: Path) -> None:
+async def _main(service: Service, directory: Path) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     trimming = asyncio.create_task(_return_freed_memory())
-    await serve(directory, socket.socket(fileno=os.dup(0)), stop)
+    await service(directory, socket.socket(fileno=os.dup(0)), stop)
     trimming.cancel()
 
 
-if __name__ == "__main__":
+def run(service: Service) -> None:
+    """Set up this process, and run `service` in it until that returns."""
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     os.umask(0o077)
@@ -74,4 +79,8 @@ if __name__ == "__main__":
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(_main(Path(sys.argv[1])))
+        runner.run(_main(service, Path(sys.argv[1])))
+
+
+if __name__ == "__main__":
+    run(serve)

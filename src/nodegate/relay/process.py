@@ -139,6 +139,10 @@ class RelayProcess:
             listener.bind(str(new))
             listener.listen(BACKLOG)
             if not replaces:
+                # Until the relay has its second socket, both names lead to this one.
+                self._paths.new_requests_socket.unlink(missing_ok=True)
+                self._paths.new_requests_socket.symlink_to(self._socket_path.name)
+                self._paths.new_requests_socket.replace(self._paths.requests_socket)
                 new.replace(self._socket_path)
             if lazily and not replaces:
                 self._is_deferred = True

@@ -54,6 +54,7 @@ from nodegate.relay.subscriptions.admission import Admission
 from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_open
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
 from nodegate.relay.subscriptions.follower import Follower, keep_running
+from nodegate.relay.workers import WORKER_DRAIN_TIMEOUT, Workers, max_workers, report_load
 
 MAX_HEAD_BYTES = 1_048_576
 """Generous, because HAProxy enforces the limits for clients."""
@@ -277,7 +278,47 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     """Serve the HAProxy in `directory` until `stop` is set, or another relay takes over the socket."""
     paths = Paths(directory=directory)
     server = Server(paths)
-    http = web.Server(
+    http = _http_server(server)
+    shared = socket.socket(socket.AF_UNIX)
+    paths.new_requests_socket.unlink(missing_ok=True)
+    shared.bind(str(paths.new_requests_socket))
+    sharing = await asyncio.get_running_loop().create_unix_server(http, sock=shared.dup(), backlog=BACKLOG)
+    paths.new_requests_socket.replace(paths.requests_socket)
+    listening = await asyncio.get_running_loop().create_unix_server(http, sock=listener, backlog=BACKLOG)
+    with suppress(FileNotFoundError):  # the daemon has already moved it, if no other relay was running
+        paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
+    jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]
+    jobs.append(asyncio.create_task(Workers(directory, shared, max_workers()).run()))
+    await stop.wait()
+    listening.close()
+    sharing.close()
+    shared.close()
+    for job in jobs:
+        job.cancel()
+    await server.disconnect()
+    http.pre_shutdown()  # closes idle connections
+    await http.shutdown(DRAIN_TIMEOUT)
+    await server.close()
+
+
+async def serve_as_worker(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:
+    """Serve requests from the shared `listener` until `stop` is set, or the main process is gone."""
+    server = Server(Paths(directory=directory))
+    http = _http_server(server)
+    listening = await asyncio.get_running_loop().create_unix_server(http, sock=listener, backlog=BACKLOG)
+    reporting = asyncio.create_task(report_load())
+    reporting.add_done_callback(lambda _: stop.set())
+    await stop.wait()
+    listening.close()
+    reporting.cancel()
+    await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)  # for the requests of connections that it has just accepted
+    http.pre_shutdown()
+    await http.shutdown(WORKER_DRAIN_TIMEOUT)
+    await server.close()
+
+
+def _http_server(server: Server) -> web.Server:
+    return web.Server(
         server.handle,
         access_log=None,
         handler_cancellation=True,  # a client that has left needs no response
@@ -286,18 +327,6 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
         max_line_size=MAX_HEAD_BYTES,
         max_field_size=MAX_HEAD_BYTES,
     )
-    listening = await asyncio.get_running_loop().create_unix_server(http, sock=listener, backlog=BACKLOG)
-    with suppress(FileNotFoundError):  # the daemon has already moved it, if no other relay was running
-        paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
-    jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]
-    await stop.wait()
-    listening.close()
-    for job in jobs:
-        job.cancel()
-    await server.disconnect()
-    http.pre_shutdown()  # closes idle connections
-    await http.shutdown(DRAIN_TIMEOUT)
-    await server.close()
 
 
 async def _until_replaced(paths: Paths, stop: asyncio.Event) -> None:

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from nodegate.common.model.latency import ClientVotes
+
 
 class ServerState(StrEnum):
     """HAProxy's administrative state of a server."""
@@ -124,7 +126,7 @@ class ServerTraffic:
 class Running:
     """The running routing, with HAProxy's process id, uptime in seconds and per-server counters. `connections` counts
     open client connections, limited to `max_connections` (0: unknown). `alias_key` derives the aliases that clients
-    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids."""
+    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids. `votes` are by node id."""
 
     routing: Routing
     pid: int
@@ -132,4 +134,5 @@ class Running:
     traffic: Mapping[tuple[str, str], ServerTraffic] = field(default_factory=dict)
     connections: int = 0
     max_connections: int = 0
+    votes: Mapping[str, ClientVotes] = field(default_factory=dict)
     alias_key: str | None = field(default=None, repr=False)

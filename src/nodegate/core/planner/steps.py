@@ -10,6 +10,7 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import diff
 from nodegate.core.planner.features import eligible_nodes, with_issuers
 from nodegate.core.planner.lanes import with_lanes
+from nodegate.core.planner.latency import Slowness, with_slow_nodes
 from nodegate.core.planner.plan import desired_routing
 from nodegate.core.planner.providers import rewritten_nodes, with_key_errors, with_upstreams
 from nodegate.core.planner.quotas import with_cooldowns
@@ -18,9 +19,12 @@ from nodegate.core.planner.safety import withhold_unsafe
 from nodegate.core.planner.tiers import Overflow, with_standby, with_tiers
 
 
-def assign_roles(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> ReconcileFacts:
-    """Mark nodes as in cooldown, deprioritised or on standby. `crowded` is the overflow state by pool."""
-    return with_tiers(with_reserve(with_key_errors(with_cooldowns(facts))), crowded)
+def assign_roles(
+    facts: ReconcileFacts, crowded: Mapping[str, Overflow], slow: Mapping[str, Slowness]
+) -> ReconcileFacts:
+    """Mark nodes as in cooldown, deprioritised or on standby. `crowded` is the overflow state by pool, `slow` the
+    latency state by node."""
+    return with_tiers(with_slow_nodes(with_reserve(with_key_errors(with_cooldowns(facts))), slow), crowded)
 
 
 def plan_changes(facts: ReconcileFacts, topology: Topology) -> Plan:

@@ -33,6 +33,7 @@ from nodegate.core.health.outliers import Ejection, with_ejections
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.lanes import main_lane
+from nodegate.core.planner.latency import Slowness, update_slowness
 from nodegate.core.planner.node_heights import node_heights
 from nodegate.core.planner.sharing import assign_route_pools
 from nodegate.core.planner.steps import assign_roles, plan_changes
@@ -110,6 +111,7 @@ class Reconciler:
         self._pool_kinds: dict[str, str] = {}
         self._config_builder = DesiredConfigBuilder(self._settings, self.driver, self.policies)
         self._crowding: dict[str, Overflow] = {}
+        self._slowness: dict[str, Slowness] = {}
         self._started_at = self._probing_since = self._clock.now()
         self.prober = Prober(
             self._settings.probe, self._clock, self._on_observation, upstreams=upstreams_of(self._settings),
@@ -137,6 +139,7 @@ class Reconciler:
         )  # fmt: skip
         self.consensus.inherit(previous.consensus, same)
         self._crowding, self._started_at = previous._crowding, old.started_at
+        self._slowness = {name: each for name, each in previous._slowness.items() if name in same}
         self.snapshot = self._published = replace(
             old, inventory=self.snapshot.inventory, registry_error=self.snapshot.registry_error
         )
@@ -258,7 +261,8 @@ class Reconciler:
         self.prober.set_throttled(granted.rests.keys())
         facts = replace(facts, running=running.routing, main=main_lane(running.routing), granted=granted)
         self._crowding = update_overflow(self._crowding, facts)
-        facts = assign_roles(facts, self._crowding)
+        self._slowness = update_slowness(self._slowness, facts, running.votes)
+        facts = assign_roles(facts, self._crowding, self._slowness)
         shared = assign_route_pools(facts.inventory, facts.judgement)
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
         facts = replace(facts, inventory=shared.inventory)

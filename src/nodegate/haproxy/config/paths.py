@@ -17,7 +17,7 @@ NODES = "nodes"
 """The map from server names to node ids (`backend.server_names`). It changes with the servers."""
 
 HUNG_SERVERS = "silent"
-"""The map of servers whose nodes hang (`backend.backends`). It is empty when HAProxy starts."""
+"""The map of servers whose nodes hang (`backend.hedging`). It is empty when HAProxy starts."""
 
 CERTIFICATE = "certificate.pem"
 
@@ -66,6 +66,10 @@ class Paths:
     """HTTP on a UNIX socket: the relay's listener."""
     new_subscriptions_socket = _File("subscriptions.new")
     """Where a new relay listens until it takes over that path."""
+    requests_socket = _File("requests.sock")
+    """HTTP on a UNIX socket: the listener that the relay shares with its workers."""
+    new_requests_socket = _File("requests.new")
+    """Where that socket is created, to replace the previous one atomically."""
     reads_socket = _File("reads.sock")
     """HTTP on a UNIX socket: the relay's own requests to nodes."""
     grpc_socket = _File("grpc.sock")

@@ -11,6 +11,8 @@ const Value = json.Value;
 const Error = json.Error;
 
 const group_width = 5;
+/// Some nodes refuse a longer batch. So the relay sends it, and on a refusal splits it into groups of this size.
+const max_part_calls = 100;
 
 /// Consecutive calls of a batch that are sent to a node together.
 pub const Group = struct {
@@ -23,7 +25,7 @@ pub const Group = struct {
     fn add(self: *Group, validator: *const Validator, call: Call) void {
         const policy = validator.policy;
         const batchable = call.isBatchable() and !validator.client.hasMethodAllowlist();
-        const is_full = (policy.split > 0 and self.calls >= policy.split) or self.cost + call.cost > policy.cost;
+        const is_full = self.calls >= max_part_calls or (policy.split > 0 and self.calls >= policy.split) or self.cost + call.cost > policy.cost;
         if (!self.is_open or !batchable or is_full) self.end();
         self.calls += 1;
         self.cost += call.cost;
@@ -40,6 +42,7 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     if (policy.batch == 0) return self.refuse("batch-forbidden", "");
     if (items.count == 0) return self.refuse("batch-empty", "");
     if (items.count > policy.batch) return self.refuseWithLimit("batch-size", policy.batch);
+    if (items.count > max_part_calls and self.is_in_haproxy) return self.writeOutcome("lg");
     var totals: Totals = .{};
     var split = policy.split > 0 and (items.count > policy.split or policy.split == 1);
     var at = self.firstChild(items);

@@ -34,7 +34,7 @@ class Outcome(StrEnum):
     UPGRADE = "up"  # a WebSocket that the policy allows
     SPLIT = "sp"  # a batch whose calls cannot all go to a node together
     SINGLE = "s1"  # a batch whose calls go one by one, because the client's key is limited to some methods
-    LARGE = "lg"  # the body is incomplete: the relay has to read it first
+    LARGE = "lg"  # the body is incomplete, or a batch of over 100 calls: the relay has to read it first
 
 
 class Span(NamedTuple):

@@ -7,6 +7,7 @@ const std = @import("std");
 const block_routing = @import("block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
+const latency = @import("latency/binding.zig");
 const api = @import("lua.zig");
 const api_keys = @import("keys/binding.zig");
 const guard = @import("guard.zig");
@@ -63,6 +64,7 @@ export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
     inline for (functions ++ api_keys.functions ++ failover.functions ++ pools.functions ++ block_routing.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
+    latency.addFunctions(lua);
     return 1;
 }
 
@@ -186,6 +188,7 @@ fn register() void {
     cache_binding.register() catch return;
     failover.register() catch return;
     block_routing.register() catch return;
+    latency.register() catch return;
     native = true;
 }
 

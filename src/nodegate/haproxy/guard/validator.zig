@@ -105,6 +105,7 @@ pub const Validator = struct {
     peer: ?Address = null,
     /// The body is in HAProxy and has no Content-Length, so later rules check for trailers.
     may_have_trailers: bool = false,
+    is_in_haproxy: bool = false,
     headers: Headers = .{},
     group: batches.Group = .{},
     pool: []const u8 = "",
@@ -152,6 +153,7 @@ pub const Validator = struct {
         const size = @max(request.size orelse 0, request.body.len);
         if (size > policy.body_bytes) return self.refuseWithLimit("body-size", policy.body_bytes);
         const unsized = !self.headers.has("content-length") and (size > 0 or self.headers.has("transfer-encoding"));
+        self.is_in_haproxy = request.size != null;
         self.may_have_trailers = unsized and request.size != null;
         const is_inspected = if (posted) |method| policy.denied.len > 0 or method.without_pow != null else true;
         // Only the relay can bound a body without a length. gRPC calls never have one, and are streamed.

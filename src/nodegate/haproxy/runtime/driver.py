@@ -38,6 +38,7 @@ from nodegate.haproxy.config.relay import subscriptions
 from nodegate.haproxy.config.rendering import parse_config_hash, server_lines
 from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuilder, build_static_config
 from nodegate.haproxy.protocol import reports, wire
+from nodegate.haproxy.protocol.latency import SHOW_LATENCY, parse_votes
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.certificate import system_ca_bundle
@@ -137,8 +138,14 @@ class HaproxyDriver:
     async def running(self) -> Running:
         """Read the current state from HAProxy. Raises Unavailable if it does not respond."""
         names = tuple(dict.fromkeys((*MAPS, SECRETS, *self._static.maps)))
-        commands = (wire.SHOW_INFO, wire.SHOW_SERVERS, wire.SHOW_STAT, *map(wire.show_map, names))
-        info_reply, state, stat, *map_replies = await self._process.runtime.send(commands)
+        commands = (
+            wire.SHOW_INFO,
+            wire.SHOW_SERVERS,
+            wire.SHOW_STAT,
+            SHOW_LATENCY,
+            *map(wire.show_map, names),
+        )
+        info_reply, state, stat, latency, *map_replies = await self._process.runtime.send(commands)
         info = read_info(info_reply)
         await self._lifecycle.init_process(info)
         self.access_log.dropped(info.pid, info.dropped_logs)
@@ -160,6 +167,7 @@ class HaproxyDriver:
         return Running(
             routing=routing, pid=info.pid, uptime=info.uptime, traffic=traffic,
             connections=min(info.connections, limit), max_connections=limit, alias_key=self._store.alias_key(),
+            votes=parse_votes(latency),
         )  # fmt: skip
 
     async def apply(self, plan: Plan, wanted: Routing, static: StaticConfig) -> tuple[str, ...]:

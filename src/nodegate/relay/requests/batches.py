@@ -1,6 +1,6 @@
 """Split batches: each part goes to HAProxy as its own request.
 
-A batch is split when a call is refused, counted or rate limited separately, when it is too large for a node, or to
+A batch is split when a call is refused, counted or rate limited separately, when it is too large for a node (`large_batches`), or to
 spare a paid provider the cached calls. Responses keep the order of the calls, which some libraries rely on. A part
 that writes runs alone, so that a later read in the batch sees the write."""
 
@@ -18,11 +18,12 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.haproxy.config.backend.error_responses import Style, retry_after
+from nodegate.haproxy.config.relay.handover import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.guard.decision import NO_ID, BatchCall, Decision, Outcome
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.responses import MISSING_RESPONSE, BodyWriter, Responses, failure
-from nodegate.relay.requests.sender import MAX_BUFFERED_BODY_BYTES, RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 MAX_CONCURRENT_PARTS = 3
 """Per batch, and only for read-only parts."""
@@ -40,14 +41,22 @@ def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ..
     )
 
 
-async def handle_batch(sender: Sender, calls: Sequence[BatchCall], validate: Validate) -> web.StreamResponse:
+async def handle_batch(
+    sender: Sender,
+    calls: Sequence[BatchCall],
+    validate: Validate,
+    *,
+    writer: BatchWriter | None = None,
+    is_charged: bool = False,
+) -> web.StreamResponse:
     """Stream one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
-    if a node fails during a response that was too large to buffer; only then is the body cut off."""
+    if a node fails during a response that was too large to buffer; only then is the body cut off. `writer` continues a
+    response that has begun. `is_charged`: the client has already paid for these calls."""
     groups: dict[int, list[BatchCall]] = {}
     for call in calls:
         groups.setdefault(call.group, []).append(call)
     waiting, numbers = list(groups.values()), list(groups)
-    writer = _BatchWriter(sender.request)
+    writer = writer or BatchWriter(sender.request)
     parts: dict[int, asyncio.Task[_Part]] = {}  # by index in `waiting`, until they are forwarded
     started = 0
     try:
@@ -60,7 +69,7 @@ async def handle_batch(sender: Sender, calls: Sequence[BatchCall], validate: Val
                         or all(call.is_read_only for each in waiting[index : started + 1] for call in each)
                     ):
                         parts[started] = asyncio.create_task(
-                            _send_part(sender, waiting[started], validate, open_parts)
+                            _send_part(sender, waiting[started], validate, open_parts, is_charged)
                         )
                         started += 1
                     await (await parts[index]).forward(adjacent, writer)
@@ -77,13 +86,21 @@ async def handle_batch(sender: Sender, calls: Sequence[BatchCall], validate: Val
 
 
 async def _send_part(
-    sender: Sender, calls: Sequence[BatchCall], validate: Validate, open_parts: AsyncExitStack
+    sender: Sender,
+    calls: Sequence[BatchCall],
+    validate: Validate,
+    open_parts: AsyncExitStack,
+    is_charged: bool,
 ) -> _Part:
     text = b"[" + b",".join(call.text for call in calls) + b"]" if len(calls) > 1 else calls[0].text
     # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
-    decision = (await validate(text)).uncached() if len(text) > MAX_BUFFERED_BODY_BYTES else None
+    decision = (
+        (await validate(text)).uncached() if is_charged or len(text) > MAX_BUFFERED_BODY_BYTES else None
+    )
     if decision and (not decision.allowed or decision.outcome is Outcome.FAN_OUT):
         decision = None
+    if decision and is_charged:
+        decision = decision.without_cost()
     exchange = await open_parts.enter_async_context(AsyncExitStack())
     try:
         response = await exchange.enter_async_context(sender.send(text, decision))
@@ -112,7 +129,7 @@ class _Part:
     retry_after: str | None
     exchange: AsyncExitStack
 
-    async def forward(self, calls: Sequence[BatchCall], writer: _BatchWriter) -> None:
+    async def forward(self, calls: Sequence[BatchCall], writer: BatchWriter) -> None:
         """Forward the responses to these calls, which are next in order."""
         for call_id in _ids(calls):
             chunks = self.responses.for_call(call_id)
@@ -128,7 +145,7 @@ class _Part:
         await self.exchange.aclose()
 
 
-class _BatchWriter:
+class BatchWriter:
     """The array of responses to the client. Libraries retry after status 429, which is safe only if no call was
     executed. So the status is held back until a call is allowed, or the batch ends."""
 

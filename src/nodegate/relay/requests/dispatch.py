@@ -16,7 +16,7 @@ from nodegate.haproxy.config.backend.error_responses import LARGE_BODY_ERRORS
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, RATED, ROUTE
-from nodegate.haproxy.guard.decision import NO_ID, CachedFor, Decision, Outcome, Refusal
+from nodegate.haproxy.guard.decision import NO_ID, BatchCall, CachedFor, Decision, Outcome, Refusal
 from nodegate.haproxy.guard.library import Guard, refresh_keys
 from nodegate.relay.jsonrpc import parsed_size
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
@@ -27,6 +27,7 @@ from nodegate.relay.requests.broadcasts import Broadcasts
 from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.forwarding import NoResponse, client_headers, forward, target
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
+from nodegate.relay.requests.large_batches import LargeBatches, is_large_batch
 from nodegate.relay.requests.quorum import handle_quorum_read
 from nodegate.relay.requests.responses import REQUEST_BYTES
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
@@ -70,6 +71,7 @@ class Dispatcher:
         self._gateway = gateway
         self._ranges = BlockRanges()
         self._finalized = FinalizedRequests(paths, gateway, self._ranges)
+        self._batches = LargeBatches()
         self._broadcasts = Broadcasts(paths.reads_socket)
 
     async def close(self) -> None:
@@ -105,12 +107,13 @@ class Dispatcher:
         decision, cache_hits = await self._validate(request, body), request.headers.get(CACHED_CALLS, "")
         sender = Sender(self._gateway, request, reservation)
         if decision.outcome in {Outcome.SPLIT, Outcome.SINGLE} or (decision.allowed and cache_hits):
-            await reservation.grow(parsed_size(body))
-            guard, arguments = self._guard_for(request)
-            calls = await asyncio.to_thread(guard.validate_calls, body=body, **arguments)
+            calls = await self._parse_calls(sender, body)
             if decision.allowed:
                 calls = group_by_cache(calls, cache_hits)
             return await handle_batch(sender, calls, partial(self._validate, request))
+        if is_large_batch(decision):
+            parse = partial(self._parse_calls, sender, body)
+            return await self._batches.handle(sender, decision, body, parse, partial(self._validate, request))
         if decision.allowed and decision.allowed.nodes == 0:
             return await self._finalized.handle(sender, decision, body, partial(self._validate, request))
         if decision.outcome is Outcome.FAN_OUT:
@@ -134,6 +137,11 @@ class Dispatcher:
             async with sender.send(body, decision):
                 return web.Response(headers=RESPONSE_HEADERS)
         return await self._ranges.handle(sender, decision, body)
+
+    async def _parse_calls(self, sender: Sender, body: bytes) -> tuple[BatchCall, ...]:
+        await sender.reservation.grow(parsed_size(body))
+        guard, arguments = self._guard_for(sender.request)
+        return await asyncio.to_thread(guard.validate_calls, body=body, **arguments)
 
     async def _validate(self, request: web.BaseRequest, body: bytes) -> Decision:
         guard, arguments = self._guard_for(request)

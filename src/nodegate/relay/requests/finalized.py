@@ -19,6 +19,7 @@ from aiohttp import web
 from nodegate.haproxy.config.firewall.cache import HITS_PER_UNIT
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.finalized import HITS, SOURCE, UNFINALIZED, UNITS
+from nodegate.haproxy.config.relay.handover import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.config.relay.headers import RATED
 from nodegate.haproxy.guard.decision import Decision, Outcome
 from nodegate.relay.cache import logs
@@ -33,7 +34,6 @@ from nodegate.relay.requests.block_ranges import BlockRanges
 from nodegate.relay.requests.cached_logs import LogSender, read_ahead, read_logs, with_headers, with_results
 from nodegate.relay.requests.responses import BodyWriter, HttpResponse, Responses, receive
 from nodegate.relay.requests.sender import (
-    MAX_BUFFERED_BODY_BYTES,
     RESPONSE_HEADERS,
     Sender,
     call_headers,

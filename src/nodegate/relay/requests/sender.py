@@ -14,6 +14,7 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model import Heights, Retention
+from nodegate.haproxy.config.relay.handover import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.config.relay.headers import (
     CHARGED,
     CLIENT,
@@ -35,9 +36,6 @@ RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-sto
 
 MAX_ATTEMPTS = 3
 """For idempotent requests."""
-
-MAX_BUFFERED_BODY_BYTES = 8192
-"""A body up to this size always fits into HAProxy's buffer."""
 
 _HOP_HEADERS = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length"})
 _DROPPED_REQUEST_HEADERS = re.compile(
@@ -149,6 +147,8 @@ class Sender:
         body = response.body
         if call_id and response.rest is None and "content-encoding" not in response.headers:
             body, outgoing.content_type = await self.response_to(call_id, response), "application/json"
+        if response.rest is None:
+            outgoing.content_length = len(body)
         await outgoing.prepare(self.request)
         try:
             async for chunk in chunks_of(body):

@@ -9,7 +9,6 @@ from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import (
     HISTORY_FEATURES,
     HISTORY_LANE,
-    MAIN_LANE,
     UPGRADE_LANE,
     LaneConfig,
     backend_name,
@@ -23,16 +22,17 @@ from nodegate.haproxy.config.backend.affinity import (
     new_block_lines,
     short_range_lines,
 )
+from nodegate.haproxy.config.backend.hedging import hedging_of
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
 from nodegate.haproxy.config.firewall import failover, history, rules, tokens
 from nodegate.haproxy.config.firewall.cache import cache_store_lines
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
+from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Words, literal, words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import HUNG_SERVERS, METHODS, Paths, map_reference
+from nodegate.haproxy.config.paths import METHODS, Paths, map_reference
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.headers import SERVER
 
@@ -40,15 +40,7 @@ SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 RETRY_ON = ("conn-failure", "empty-response", "junk-response", "502", "503")
 """Only failures which show that no node finished the request: it was not accepted, or the connection was lost. Never a
 timeout, including a node's own 504: a call that is too heavy must not hit one node after another. Never 500, which nodes
-return for bad parameters. A slow plain read fails over once, see `_failover_lines`."""
-
-HANG_CHECK_DELAY = "2s"
-"""When a waiting request is checked for a hung node, which happens only once. Such a node is suspected within a second,
-or two with 1,000 nodes (`nodegate.gateway.daemon.hanging`), and is then listed in the map."""
-
-SLOW_READ_DELAY = "1500ms"
-"""When a plain read counts as slow. No hang is detected sooner (`nodegate.gateway.daemon.hanging`), so a call that
-freezes nodes fails over by this rule alone and reaches at most two of them."""
+return for bad parameters. A slow plain read fails over once, see `hedging`."""
 
 _JSON_FIELD = re.compile(r"[A-Za-z0-9_]+")
 
@@ -75,10 +67,12 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         repeatable = ()
     queue_timeout = (lane_config and lane_config.queue_timeout) or pool.queue_timeout
     sheds = policy is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
-    slow = _failover_lines(pool, traffic, repeatable, reads=policy is not None and lane == MAIN_LANE)
+    hedging = hedging_of(gateway, name, lane, repeatable)
     lines = (
-        *failover.lane_lines(gateway, name, lane, slow, status_retries.rules(lane_config)),
+        *hedging.timer,
+        *failover.lane_lines(gateway, name, lane, hedging.check, status_retries.rules(lane_config)),
         *short_range_lines(gateway, name),
+        *hedging.latency,
         *cache_store_lines(gateway, name, lane, sticky=sticky),
         *_balance(gateway, name, lane, affinity=sticky),
         words("option", "allbackups"),  # by default HAProxy uses only the first node of a backup tier
@@ -183,36 +177,6 @@ def _retry_lines(repeatable: tuple[Words, ...]) -> tuple[Words, ...]:
         return ()
     either = [word for condition in repeatable for word in ("or", *condition)][1:]
     return (words("http-request", "disable-l7-retry", "unless", *either),)
-
-
-def _failover_lines(
-    pool: PoolSettings, traffic: Traffic, repeatable: tuple[Words, ...], *, reads: bool
-) -> tuple[Words, ...]:
-    """Fail slow requests over to another node if they match one of `repeatable`. HAProxy checks each request once and
-    closes its connection to the node, which triggers a retry.
-
-    Plain `reads` leave any slow node while others have capacity. Other requests may be heavy, so they leave only hung
-    nodes. On HAProxy 2 they move as soon as the hang is detected, by ending their stream (`protocol.streams`); later
-    versions would close the client's connection instead.
-
-    These lines must come first: HAProxy warns about TCP rules that follow HTTP rules.
-    """
-    # Closing an HTTP/2 connection would also end its other requests.
-    if not repeatable or pool.retries == 0 or traffic.http2:
-        return ()
-    capacity = (*cond("nbsrv", "gt", 1), *cond("be_conn_free", "gt", 0), *unless_found(Var.AHEAD))
-    hangs = cond(f"srv_name,map_str({map_reference(HUNG_SERVERS)})", "-m", "found")
-    moved = if_found(Var.MOVED)
-    move = words(
-        "tcp-response", "content", f"set-var({Var.MOVED})", "int(1)", "if", *(capacity if reads else hangs)
-    )
-    lines = (
-        words("tcp-response", "inspect-delay", SLOW_READ_DELAY if reads else HANG_CHECK_DELAY),
-        words("tcp-response", "content", "accept", "if", *cond("status", "-m", "found"), "or", *moved),
-        *((*move, *each) for each in repeatable),
-        words("tcp-response", "content", "close", "if", *moved),
-    )
-    return lines if reads else (words(".if", "version_atleast(3.0)"), *lines, words(".endif"))
 
 
 def _no_websocket(traffic: Traffic) -> Words:

@@ -101,7 +101,13 @@ class Var(StrEnum):
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
     NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
-    # `backends`.
+    # `hedging`.
+    HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set
+    HEDGE_AT = "txn.hedge_at"  # when the timer expires, in ms
+    OVERDUE = "txn.overdue"  # ms since then
+    UNBUFFERED = (
+        "txn.unbuffered"  # the request may exceed HAProxy's buffer, so that only the relay can retry it
+    )
     MOVED = "txn.moved"  # the request was slow, and failed over to a second node
 
     # `service_routes.rules`.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import set_var
+from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.headers import CHARGED, CLIENT, CONNECTION, ID, ROUTE
@@ -21,9 +21,16 @@ COMPRESSION = (words("compression", "algo", "gzip"), words("compression", "type"
 """Compresses JSON for clients that accept gzip, unless it is compressed already. Lanes leave that to the nodes, because
 this filter would slow down every request."""
 
+MAX_BUFFERED_BODY_BYTES = 8192
+"""A body up to this size always fits into HAProxy's buffer."""
 
-def relay_backend(name: str, gateway: GatewaySpec, headers: Mapping[str, str], *lines: Words) -> Backend:
-    """A backend for the relay. It sends the headers that identify the request, and `headers`."""
+
+def relay_backend(
+    name: str, gateway: GatewaySpec, headers: Mapping[str, str], *lines: Words, shared: bool = False
+) -> Backend:
+    """A backend for the relay. It sends the headers that identify the request, and `headers`. `shared`: the
+    requests need no state, so the relay's workers may take them."""
+    socket = gateway.paths.requests_socket if shared else gateway.paths.subscriptions_socket
     return Backend(
         name=name,
         lines=(
@@ -38,7 +45,7 @@ def relay_backend(name: str, gateway: GatewaySpec, headers: Mapping[str, str], *
             *COMPRESSION,
             words("http-response", "del-header", "Server"),
             # `server-template`, because `server` lines are reserved for nodes.
-            words("server-template", "service", 1, f"unix@{gateway.paths.subscriptions_socket}"),
+            words("server-template", "service", 1, f"unix@{socket}"),
         ),
     )
 
@@ -66,5 +73,8 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
         set_var(Var.CHARGED, f"req.hdr({CHARGED})"),
+        set_var(
+            Var.UNBUFFERED, "int(1)", *cond("req.hdr_val(content-length)", "gt", MAX_BUFFERED_BODY_BYTES)
+        ),
         words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
     )

@@ -51,6 +51,9 @@ RATED = "x-nodegate-rated"
 HEIGHTS = "x-nodegate-heights"
 """The heights of the pool's nodes, as known to the guard."""
 
+METERED = "x-nodegate-metered"
+"""The pools with nodes whose providers count or limit calls, separated by commas."""
+
 CACHED_CALLS = "x-nodegate-divided"
 """Which calls of a batch are cached (0 or 1 for each), if it is split for that reason."""
 

@@ -17,7 +17,7 @@ from nodegate.haproxy.config.language.syntax import Backend, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.config.relay.handover import relay_backend
-from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT_KEY, HEIGHTS, LOGGED, RATED
+from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT_KEY, HEIGHTS, LOGGED, METERED, RATED
 from nodegate.haproxy.guard.decision import Outcome
 
 BACKEND = "bodies:"
@@ -42,6 +42,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         RATED: f"%[var({Var.RATED})]",
         CACHED_CALLS: f"%[var({Var.SPLIT})]",
     }
+    if metered := sorted(name for name in gateway.pools if gateway.traffic_of(name).metered):
+        headers[METERED] = ",".join(metered)
     logged = cond(f"res.hdr({LOGGED})", "-m", "found")
     lines = (
         words("timeout", "server", _SERVER_TIMEOUT),
@@ -55,4 +57,4 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         *finalized.hit_lines(),
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
-    return relay_backend(BACKEND + policy.name, gateway, headers, *lines)
+    return relay_backend(BACKEND + policy.name, gateway, headers, *lines, shared=True)

@@ -1,0 +1,90 @@
+"""Three nodes of `chain` in a child process. They count the calls that reach them, and can be slow or stall."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Self
+
+import uvloop
+from aiohttp import web
+
+from bench.child import Child
+from bench.environment import free_port
+from bench.mainnet import chain
+from bench.node import address
+
+ADDRESSES = tuple(map(address, range(3)))
+"""As in the peers' configuration files."""
+
+LATENCY = 0.005
+"""Seconds that a healthy node takes."""
+
+STALL = 1.0
+"""Seconds."""
+
+
+class Nodes:
+    """The parent's side. Use it as an async context manager."""
+
+    def __init__(self) -> None:
+        self.port = free_port()
+        self._child = Child("bench.mainnet.nodes", str(self.port))
+
+    async def __aenter__(self) -> Self:
+        await self._child.start()
+        await self._child.read_line()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._child.kill()
+
+    async def behave(self, *, last_latency: float = LATENCY, stall_share: float = 0.0) -> None:
+        """Set the seconds that the last node takes, and the share of all requests that stall."""
+        await self._child.request(json.dumps([[LATENCY, LATENCY, last_latency], stall_share]))
+
+    async def take_calls(self) -> int:
+        """The calls since the last time, except for probes."""
+        return int(await self._child.request())
+
+
+@dataclass(slots=True)
+class _State:
+    latencies: Sequence[float] = (LATENCY,) * len(ADDRESSES)
+    stall_share: float = 0.0
+    calls: int = 0
+
+    async def handle(self, request: web.BaseRequest) -> web.Response:
+        if request.method != "POST":
+            return web.Response(status=405)
+        assert request.transport is not None
+        node = ADDRESSES.index(request.transport.get_extra_info("sockname")[0])
+        document = json.loads(await request.content.read())
+        if not request.headers.get("user-agent", "").startswith("nodegate/"):
+            self.calls += len(document) if isinstance(document, list) else 1
+        await asyncio.sleep(self.latencies[node] + STALL * (random.random() < self.stall_share))
+        return web.Response(
+            body=chain.respond(document, chain.head()).encode(), content_type="application/json"
+        )
+
+
+async def _serve(port: int) -> None:
+    """The child's side: a line sets the behaviour, an empty one takes the count."""
+    loop, reader, state = asyncio.get_running_loop(), asyncio.StreamReader(), _State()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin.buffer)
+    await loop.create_server(web.Server(state.handle, access_log=None), ADDRESSES, port, backlog=1024)
+    print(flush=True)
+    while line := await reader.readline():
+        print(state.calls, flush=True)
+        if line.strip():
+            state.latencies, state.stall_share = json.loads(line)
+        else:
+            state.calls = 0
+
+
+if __name__ == "__main__":
+    uvloop.run(_serve(int(sys.argv[1])))

@@ -1,0 +1,148 @@
+"""What the clients do. Each has an address of its own, and every response is compared with the nodes'."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import time
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import aiohttp
+
+from bench.mainnet import chain
+
+TOKEN = "0x" + "ab" * 20
+
+WALLETS, READERS = 100, 60
+READ_INTERVAL = 0.3
+"""Seconds between the calls of a reader, which makes 200 a second."""
+
+BATCHES, BATCH_CALLS = 200, 300
+BACKFILL_BLOCKS, BACKFILL_LOG_RANGES, BACKFILL_CONNECTIONS = 150, 20, 8
+
+
+class _Exchange(NamedTuple):
+    """`heads` are the blocks at which the response would be right."""
+
+    request: bytes
+    response: bytes
+    heads: range
+
+
+@dataclass(slots=True)
+class Traffic:
+    """The requests of one run against the proxy at `url`. `latencies` are in seconds."""
+
+    url: str
+    latencies: list[float] = field(default_factory=list)
+    _exchanges: list[_Exchange] = field(default_factory=list)
+
+    def client(self, number: int) -> aiohttp.ClientSession:
+        """Without compression, which only one of the proxies would do."""
+        connector = aiohttp.TCPConnector(local_addr=(f"127.9.0.{number + 1}", 0))
+        headers = {"content-type": "application/json"}
+        return aiohttp.ClientSession(
+            connector=connector, headers=headers, skip_auto_headers=("accept-encoding",)
+        )
+
+    async def send(self, client: aiohttp.ClientSession, document: object) -> None:
+        body = json.dumps(document).encode()
+        first, start = chain.head(), time.perf_counter()
+        async with client.post(self.url, data=body) as response:
+            content = await response.read()
+        self.latencies.append(time.perf_counter() - start)
+        # A cache may serve the previous head for a moment.
+        self._exchanges.append(_Exchange(body, content, range(first - 1, chain.head() + 1)))
+
+    def percentile(self, percent: int) -> float:
+        """In ms."""
+        return 1000 * sorted(self.latencies)[len(self.latencies) * percent // 100]
+
+    def count_wrong(self) -> int:
+        """The responses that no node has given. Checked afterwards, so that it delays no request."""
+        return sum(not _is_right(each) for each in self._exchanges)
+
+
+def _is_right(exchange: _Exchange) -> bool:
+    request = json.loads(exchange.request)
+    try:
+        response = json.loads(exchange.response)
+    except ValueError:
+        return False
+    return any(json.loads(chain.respond(request, at)) == response for at in reversed(exchange.heads))
+
+
+def _call(method: str, *params: object, call_id: int = 1) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": call_id, "method": method, "params": params}
+
+
+def _any_address() -> str:
+    return f"{random.getrandbits(160):040x}"
+
+
+async def backfill(traffic: Traffic, first: int) -> None:
+    """An indexer reads blocks from `first` with their receipts and a contract's state, and earlier logs."""
+    calls = [
+        call
+        for block in map(hex, range(first, first + BACKFILL_BLOCKS))
+        for call in (
+            _call("eth_getBlockByNumber", block, True),
+            _call("eth_getBlockReceipts", block),
+            _call("eth_call", {"to": TOKEN, "data": "0x18160ddd"}, block),
+        )
+    ]
+    calls += [
+        _call("eth_getLogs", {"address": TOKEN, "fromBlock": hex(start), "toBlock": hex(start + 999)})
+        for start in range(first - 1000 * BACKFILL_LOG_RANGES, first, 1000)
+    ]
+    waiting = iter(calls)
+
+    async def connection(client: aiohttp.ClientSession) -> None:
+        for call in waiting:
+            await traffic.send(client, call)
+
+    async with traffic.client(0) as indexer:
+        await asyncio.gather(*(connection(indexer) for _ in range(BACKFILL_CONNECTIONS)))
+
+
+async def wallets(traffic: Traffic, seconds: float) -> None:
+    """Wallets read the latest block and one price from a contract, twice a second."""
+
+    async def wallet(number: int) -> None:
+        async with traffic.client(number) as client:
+            await asyncio.sleep(number / WALLETS / 2)
+            for _ in range(round(2 * seconds)):
+                await traffic.send(client, _call("eth_getBlockByNumber", "latest", False))
+                await traffic.send(client, _call("eth_call", {"to": TOKEN, "data": "0x50d25bcd"}, "latest"))
+                await asyncio.sleep(0.5)
+
+    await asyncio.gather(*map(wallet, range(WALLETS)))
+
+
+async def reads(traffic: Traffic, seconds: float) -> None:
+    """Clients read balances that no cache has. They keep their schedule, so a slow response hides no later request."""
+
+    async def read(client: aiohttp.ClientSession, after: float) -> None:
+        await asyncio.sleep(after)
+        await traffic.send(client, _call("eth_getBalance", "0x" + _any_address(), "latest"))
+
+    async def reader(number: int) -> None:
+        turns = range(round(seconds / READ_INTERVAL))
+        async with traffic.client(number) as client:
+            await asyncio.gather(*(read(client, (turn + random.random()) * READ_INTERVAL) for turn in turns))
+
+    await asyncio.gather(*map(reader, range(READERS)))
+
+
+async def batches(traffic: Traffic, count: int) -> None:
+    """One client sends batches of different contract calls, one after another."""
+    async with traffic.client(0) as client:
+        for _ in range(count):
+            data = ("0x70a08231" + _any_address().zfill(64) for _ in range(BATCH_CALLS))
+            calls = [
+                _call("eth_call", {"to": TOKEN, "data": each}, "latest", call_id=number)
+                for number, each in enumerate(data)
+            ]
+            await traffic.send(client, calls)

@@ -1,0 +1,209 @@
+"""Latency-aware routing: a node that is much slower than its peers is deprioritised while they can take its clients.
+
+Probes show a node that is slow for everyone. Real traffic shows one that passes its cheap probes but is slow with clients'
+calls. Only pools with sticky sessions need this: least-connections balancing avoids a slow node by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from statistics import median_low
+
+from nodegate.common.model import Instant, Intent, Node, NodeHealth, Seconds, Server
+from nodegate.common.model.lanes import UPGRADE_LANE, backend_name
+from nodegate.common.model.latency import ClientVotes
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.plan import RESERVE_WEIGHT
+
+PROBES = 3
+"""Consecutive probes that must be slow, and that must be fast again."""
+
+SLOW_FACTOR, SLOW_MARGIN = 3.0, Seconds(0.05)
+"""A probe is slow above this multiple of the pool's usual latency, plus the margin."""
+
+RECOVERED_SHARE = 0.67
+"""Hysteresis: a node has recovered below this share of that limit."""
+
+MIN_CLIENTS, SLOW_SHARE, PEER_SHARE = 4, 0.7, 0.25
+"""Traffic shows a slow node if it has this many clients, at least `SLOW_SHARE` of them find it slow, and at most
+`PEER_SHARE` of its peers' clients say so of theirs."""
+
+CONFIRM_AFTER = Seconds(3.0)
+"""Seconds that a slow node, or a lack of capacity, must last before clients move."""
+
+MIN_HOLD, MAX_HOLD = Seconds(30.0), Seconds(960.0)
+"""Seconds before clients may move again. The time doubles whenever a node relapses within `MAX_HOLD`."""
+
+MAX_LOAD_TO_TAKE, MAX_LOAD_TO_KEEP = 0.5, 0.9
+"""The share of their concurrency limit in any lane up to which the peers take a slow node's clients, and keep them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Slowness:
+    """A node's state between reconciliations. `probes` are its last (time, latency). `reason` is empty unless it is
+    deprioritised; that last changed at `changed_at` and holds for `hold` seconds. `pending_since` is when the opposite
+    began to be called for."""
+
+    probes: tuple[tuple[Instant, Seconds], ...] = ()
+    reason: str = ""
+    changed_at: Instant | None = None
+    hold: Seconds = MIN_HOLD
+    pending_since: Instant | None = None
+
+    @property
+    def latencies(self) -> list[Seconds]:
+        return [latency for _, latency in self.probes]
+
+
+def update_slowness(
+    before: Mapping[str, Slowness], facts: ReconcileFacts, votes: Mapping[str, ClientVotes]
+) -> dict[str, Slowness]:
+    """The new states, by node id, of the serving nodes in sticky pools. Nodes are compared within their tier."""
+    tiers: dict[tuple[str, int], list[Node]] = {}
+    states: dict[str, Slowness] = {}
+    for node in facts.inventory.nodes if facts.affine else ():
+        health = facts.judgement.verdicts.get(node.id)
+        if node.pool in facts.affine and node.intent is Intent.SERVE and health and health.status.is_healthy:
+            tiers.setdefault((node.pool, node.tier), []).append(node)
+            states[node.id] = _with_probe(before.get(node.id) or Slowness(), health)
+    for nodes in tiers.values():
+        states |= _update_tier(nodes, states, facts, votes)
+    return states
+
+
+def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> ReconcileFacts:
+    """Deprioritise the slow nodes, unless no other node of their tier has full weight."""
+    slow = {name: state.reason for name, state in states.items() if state.reason}
+    if not slow:
+        return facts
+    nodes, verdicts = [node for node in facts.inventory.nodes if node.id in states], facts.judgement.verdicts
+    covered = {(node.pool, node.tier) for node in nodes if node.id not in slow and _serves(node, facts)}
+    return facts.with_health(
+        {
+            node.id: replace(health, reserve=True, reasons=(*health.reasons, slow[node.id]))
+            for node in nodes
+            if node.id in slow and (node.pool, node.tier) in covered and (health := verdicts[node.id])
+        }
+    )
+
+
+def _with_probe(state: Slowness, health: NodeHealth) -> Slowness:
+    at, latency = health.observed_at, health.latency
+    if at is None or latency is None or (state.probes and state.probes[-1][0] == at):
+        return state
+    return replace(state, probes=(*state.probes[1 - PROBES :], (at, latency)))
+
+
+def _update_tier(
+    nodes: Sequence[Node],
+    states: Mapping[str, Slowness],
+    facts: ReconcileFacts,
+    votes: Mapping[str, ClientVotes],
+) -> dict[str, Slowness]:
+    best = {node.id: min(states[node.id].latencies) for node in nodes if states[node.id].probes}
+    if not best:
+        return {}
+    # The median, so that at most half of the nodes are slow by probes.
+    usual = median_low(best.values())
+    limit = SLOW_FACTOR * usual + SLOW_MARGIN
+    total = ClientVotes.sum_of(votes[node.id] for node in nodes if node.id in votes)
+    reasons = {
+        node.id: _slow_probes(states[node.id], usual, limit) or _slow_traffic(votes.get(node.id), total)
+        for node in nodes
+    }
+    suspects = [node for node in nodes if reasons[node.id] or states[node.id].reason]
+    if not suspects:
+        return {
+            name: replace(states[name], pending_since=None) for name in reasons if states[name].pending_since
+        }
+    peers = [
+        node for node in nodes if not (reasons[node.id] or states[node.id].reason) and _serves(node, facts)
+    ]
+    load = _load(peers, facts.running.servers.values())
+    updated = {name: replace(states[name], pending_since=None) for name in reasons}
+    for node in suspects:
+        state = states[node.id]
+        if state.reason:
+            has_recovered = max(state.latencies, default=0) < RECOVERED_SHARE * limit
+            updated[node.id] = _keep_or_release(state, facts.now, has_recovered, load)
+        elif (
+            2 * len(suspects) <= len(nodes) and load <= MAX_LOAD_TO_TAKE and not any(map(_is_metered, peers))
+        ):
+            is_safe = len(state.probes) > 1 and not any(_is_behind(peer, node, facts) for peer in peers)
+            updated[node.id] = _deprioritise(state, facts.now, reasons[node.id], is_safe)
+    return updated
+
+
+def _slow_probes(state: Slowness, usual: float, limit: float) -> str:
+    if (latency := min(state.latencies, default=0)) <= limit:
+        return ""
+    return f"deprioritised: slow, {latency * 1000:,.0f} ms for a probe where the pool takes {usual * 1000:,.0f} ms"
+
+
+def _slow_traffic(own: ClientVotes | None, total: ClientVotes) -> str:
+    if own is None or own.clients < MIN_CLIENTS or own.slow < SLOW_SHARE * own.clients:
+        return ""
+    others = total.clients - own.clients
+    if not others or total.slow - own.slow > PEER_SHARE * others:
+        return ""
+    return f"deprioritised: slow for {own.slow} of its {own.clients} recent clients"
+
+
+def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> Slowness:
+    """Deprioritise a slow node once that is confirmed. `is_safe`: it has been probed more than once, and its clients
+    would not see the chain go back."""
+    since = state.pending_since or now
+    age = None if state.changed_at is None else now - state.changed_at
+    if not is_safe or now - since < CONFIRM_AFTER or (age is not None and age < MIN_HOLD):
+        return replace(state, pending_since=since)
+    hold = MIN_HOLD if age is None or age > MAX_HOLD else min(MAX_HOLD, Seconds(2 * state.hold))
+    return Slowness(probes=state.probes, reason=reason, changed_at=now, hold=hold)
+
+
+def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: float) -> Slowness:
+    """A deprioritised node has too little traffic to judge, so it gets its clients back on probation."""
+    assert state.changed_at is not None
+    busy_since = (state.pending_since or now) if load > MAX_LOAD_TO_KEEP else None
+    is_needed = busy_since is not None and now - busy_since >= CONFIRM_AFTER
+    if is_needed or (has_recovered and now - state.changed_at >= state.hold):
+        return replace(state, reason="", changed_at=now, pending_since=None)
+    return replace(state, pending_since=busy_since)
+
+
+def _serves(node: Node, facts: ReconcileFacts) -> bool:
+    health, server = (
+        facts.judgement.verdicts[node.id],
+        facts.main.servers.get((backend_name(node.pool), node.id)),
+    )
+    has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
+    return has_weight and not health.reserve and health.rests_until is None
+
+
+def _is_metered(node: Node) -> bool:
+    """Speed is no reason to spend more of a quota, or more money."""
+    return node.provider is not None and node.provider.counts_calls
+
+
+def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
+    """True if a probe found `peer` without a block that `node` already had."""
+    theirs, own = facts.judgement.verdicts[peer.id], facts.judgement.verdicts[node.id]
+    if theirs.height is None or own.height is None or theirs.height >= own.height:
+        return False
+    return own.height_at is None or theirs.observed_at is None or theirs.observed_at >= own.height_at
+
+
+def _load(nodes: Iterable[Node], servers: Iterable[Server]) -> float:
+    """The share of their concurrency limit that these nodes use in their busiest lane; 1 without nodes."""
+    names = {node.id for node in nodes}
+    lanes: dict[str, tuple[int, int]] = {}
+    for server in servers:
+        if (
+            server.name in names
+            and server.maxconn
+            and server.is_up
+            and not server.backend.endswith(UPGRADE_LANE)
+        ):
+            used, limit = lanes.get(server.backend, (0, 0))
+            lanes[server.backend] = (used + server.sessions, limit + server.maxconn)
+    return max((used / limit for used, limit in lanes.values()), default=0.0 if names else 1.0)

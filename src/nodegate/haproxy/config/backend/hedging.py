@@ -1,0 +1,101 @@
+"""Hedging: a request that waits too long at its node is sent to another one, once.
+
+HAProxy cannot have a request at two nodes, so it closes the connection to the first, which triggers a retry. A plain read
+is hedged when it exceeds its method's hedge delay, which the guard derives from recent response times (`guard/latency`).
+Other requests may be heavy, so they leave only hung nodes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from nodegate.common.model.lanes import HISTORY_LANE, MAIN_LANE, UPGRADE_LANE
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.config.paths import HUNG_SERVERS, map_reference
+
+CHECK_DELAY = "2s"
+"""When a waiting request is checked for the last time. A hung node is suspected within a second, or two with 1,000 nodes
+(`nodegate.gateway.daemon.hanging`), and is then listed in the map."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hedging:
+    """A lane's rules. HAProxy warns about TCP rules that follow HTTP rules, so `timer` and `check` must come first.
+
+    `timer` precedes all rules that wait for the response, `check` follows them. `latency` measures response times."""
+
+    timer: tuple[Words, ...] = ()
+    check: tuple[Words, ...] = ()
+    latency: tuple[Words, ...] = ()
+
+
+def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Words, ...]) -> Hedging:
+    """The rules for requests that match one of `repeatable`."""
+    is_guarded = gateway.guarded.of(pool) is not None
+    latency = (_record_line(gateway),) if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE} else ()
+    # Closing an HTTP/2 connection would also end its other requests.
+    if not repeatable or gateway.pool(pool).retries == 0 or gateway.traffic_of(pool).http2:
+        return Hedging(latency=latency)
+    moved = if_found(Var.MOVED)
+    wait = (
+        words("tcp-response", "inspect-delay", CHECK_DELAY),
+        _on_response("accept", *cond("status", "-m", "found"), "or", *moved),
+    )
+    hangs = cond(f"srv_name,map_str({map_reference(HUNG_SERVERS)})", "-m", "found")
+    leave_hung = [_on_response(f"set-var({Var.MOVED}) int(1)", *hangs, *each) for each in repeatable]
+    leave_hung.append(_on_response("close", *moved))
+    if not is_guarded or lane != MAIN_LANE:
+        # On HAProxy 2 the daemon moves these as soon as it detects the hang, by ending their streams (`protocol.streams`).
+        check = (words(".if", "version_atleast(3.0)"), *wait, *leave_hung, words(".endif"))
+        return Hedging(check=check, latency=latency)
+
+    hedge = _if_hedged(gateway)
+    # Through a variable, because a condition on `date` itself would hold the response back until it is true.
+    overdue = cond(f"date(0,ms),sub({Var.HEDGE_AT}),set-var({Var.OVERDUE})", "-m", "found")
+    due = (*if_found(Var.HEDGE_AT), *overdue, *cond(f"var({Var.OVERDUE})", "ge", 0))
+    start = cond(f"date(0,ms),add({Var.HEDGE_DELAY}),set-var({Var.HEDGE_AT})", "-m", "found")
+    delay = f"str(),{_request_fields()},lua.nodegate_hedge_delay"
+    return Hedging(
+        timer=(
+            _on_response("lua.nodegate_hedge_timer", *if_found(Var.HEDGE_DELAY), *start),
+            _on_response("close", *due, *hedge),
+        ),
+        # The check also hedges requests that had no timer.
+        check=(*wait, _on_response("close", *hedge), *leave_hung),
+        latency=(*latency, set_var(Var.HEDGE_DELAY, delay, *if_guard("has_timers"), *if_guard("repeatable"))),
+    )
+
+
+def _if_hedged(gateway: GatewaySpec) -> Words:
+    """The condition that a waiting request is hedged now. If it holds, the budget is charged and `Var.MOVED` is set."""
+    start = f"{gateway.node},{_request_fields()},lua.nodegate_start_hedge,set-var({Var.MOVED})"
+    return (
+        *if_guard("repeatable"),
+        *cond("lua.nodegate_may_hedge", "-m", "found"),
+        *cond(start, "-m", "found"),
+    )
+
+
+def _record_line(gateway: GatewaySpec) -> Words:
+    """Time a sample of the responses. A hedged request has already counted for its first node."""
+    record = f"{gateway.node},{_request_fields()},lua.nodegate_record_latency"
+    return words(
+        "http-response",
+        f"set-var({Var.STORED})",
+        record,
+        "if",
+        *if_guard("sampled"),
+        *unless_found(Var.MOVED),
+    )
+
+
+def _request_fields() -> str:
+    """Converters that complete a node's id to a `Request` of `guard/latency/binding.zig`."""
+    return ",".join(f"concat(|,{name})" for name in (Var.POOL, Var.ARRIVAL, Var.DECISION))
+
+
+def _on_response(action: str, *when: str) -> Words:
+    return words("tcp-response", "content", *action.split(), "if", *when)

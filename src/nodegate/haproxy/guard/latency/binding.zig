@@ -1,0 +1,176 @@
+//! The latency tracker's HAProxy binding: converters for the rules of `config/backend/hedging.py`. `binding.lua`
+//! registers the same functions if native converters are not possible.
+
+const std = @import("std");
+const api = @import("../lua.zig");
+const cache = @import("../cache/lookup.zig");
+const decisions = @import("../decision.zig");
+const guard = @import("../guard.zig");
+const haproxy = @import("../haproxy.zig");
+const pools = @import("../pools.zig");
+const Store = @import("../cache/store.zig").Store;
+const Kind = @import("tracker.zig").Kind;
+const Tracker = @import("tracker.zig").Tracker;
+const Lua = api.Lua;
+
+/// At most one response in this many ms is timed, after a burst: timing all would cost each 2,000 instructions.
+const sample_interval_ms = 10;
+const sample_burst_ms = 1000;
+
+/// A timer for one request needs Lua, which costs a third of the request. So timers are set only while nodes stall:
+/// each stall allows this many.
+const timers_per_stall = 2000;
+
+/// Guarded by the cache's lock, since hedging also depends on the cache's state.
+var tracker: Tracker = .{ .allocator = std.heap.c_allocator };
+var next_sample_at: std.atomic.Value(i64) = .init(0);
+var timers_left: std.atomic.Value(i64) = .init(0);
+threadlocal var digits: [20]u8 = undefined;
+
+fn clock(id: std.c.clockid_t) i64 {
+    var time: std.c.timespec = undefined;
+    _ = std.c.clock_gettime(id, &time);
+    return time.sec * 1000 + @divFloor(time.nsec, 1_000_000);
+}
+
+/// A request as the converters get it: `NODE|POOL|ARRIVAL|DECISION`, with the arrival in ms since the epoch.
+const Request = struct {
+    node: []const u8,
+    kind: Kind,
+    elapsed: i64,
+    decision: []const u8,
+
+    fn parse(input: []const u8) ?Request {
+        var fields = std.mem.splitScalar(u8, input, '|');
+        const node, const pool = .{ fields.first(), fields.next() orelse return null };
+        const arrival = std.fmt.parseInt(i64, fields.next() orelse return null, 10) catch return null;
+        const decision = fields.rest();
+        const calls = std.math.cast(u16, decisions.numberPart(decision, .count) orelse return null) orelse return null;
+        const kind: Kind = .{ .pool = pool, .method = decisions.extract(decision, .method), .calls = calls };
+        return .{ .node = node, .kind = kind, .elapsed = clock(.REALTIME) -| arrival, .decision = decision };
+    }
+
+    fn record(self: Request) !bool {
+        return tracker.record(self.kind, self.node, decisions.extract(self.decision, .client), self.elapsed, clock(.MONOTONIC));
+    }
+
+    /// Only its own node is sure to know a client's recent transaction.
+    fn isFromWriter(self: Request, store: *const Store) bool {
+        return store.isWriter(self.kind.pool, decisions.extract(self.decision, .client), clock(.MONOTONIC));
+    }
+
+    /// True if the response may show that one node is a block behind or ahead of another.
+    fn showsHead(self: Request) bool {
+        if (self.kind.calls > 1 or decisions.newestOf(self.decision) > 0) return true;
+        const loaded = pools.policyOf(self.kind.pool) orelse return true;
+        return (loaded.policy.by_name.get(self.kind.method) orelse return true).height != null;
+    }
+};
+
+/// Each operation runs under the lock and returns a number, or null for no sample.
+const Operation = fn (Request, *const Store) error{OutOfMemory}!?i64;
+
+fn recordResponse(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
+    if (try request.record()) timers_left.store(timers_per_stall, .monotonic);
+    return null;
+}
+
+/// The ms after which to hedge the request, if that is safe and free.
+fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
+    _ = timers_left.fetchSub(1, .monotonic);
+    try tracker.earn(request.kind);
+    if (store.pools.getPtr(request.kind.pool)) |pool| {
+        const is_level = pool.state.in_sync and pool.head <= pool.state.height;
+        if (pool.state.paid or (!is_level and request.showsHead())) return null;
+    }
+    return tracker.hedgeDelay(request.kind);
+}
+
+/// 1 if the request is to be hedged now, which is charged to the budget and counts as a slow response of its node.
+fn startHedge(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
+    const delay = tracker.hedgeDelay(request.kind) orelse return null;
+    if (request.elapsed < delay or request.isFromWriter(store)) return null;
+    timers_left.store(timers_per_stall, .monotonic);
+    if (!try tracker.spend(request.kind)) return null;
+    _ = try request.record();
+    return 1;
+}
+
+/// A function from a converter's input to its output; empty for no sample.
+const Function = fn ([]const u8) []const u8;
+
+fn locked(comptime operation: Operation) Function {
+    return struct {
+        input: []const u8,
+        result: ?i64 = null,
+
+        fn run(context: *anyopaque) callconv(.c) void {
+            const self: *@This() = @ptrCast(@alignCast(context));
+            const request = Request.parse(self.input) orelse return;
+            const store = cache.lock();
+            defer cache.unlock();
+            self.result = operation(request, store) catch null;
+        }
+
+        fn call(input: []const u8) []const u8 {
+            var task: @This() = .{ .input = input };
+            _ = guard.protected(run, &task);
+            return std.fmt.bufPrint(&digits, "{d}", .{task.result orelse return ""}) catch "";
+        }
+    }.call;
+}
+
+/// Whether to time this response. Threads may race, which costs a sample more.
+fn isSampled(_: []const u8) []const u8 {
+    const now, const next = .{ clock(.MONOTONIC), next_sample_at.load(.monotonic) };
+    if (now < next) return "";
+    next_sample_at.store(@max(next, now - sample_burst_ms) + sample_interval_ms, .monotonic);
+    return "1";
+}
+
+fn hasTimers(_: []const u8) []const u8 {
+    return if (timers_left.load(.monotonic) > 0) "1" else "";
+}
+
+const converters = .{
+    .{ "sampled", isSampled },
+    .{ "record_latency", locked(recordResponse) },
+    .{ "has_timers", hasTimers },
+    .{ "hedge_delay", locked(timerFor) },
+    .{ "start_hedge", locked(startHedge) },
+};
+
+fn Bound(comptime function: Function) type {
+    return struct {
+        fn converter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+            const found = function(sample.bytes());
+            haproxy.setString(sample, found);
+            sample.value.text.size = 0; // read-only
+            return @intFromBool(found.len > 0);
+        }
+
+        fn lua(state: *Lua) callconv(.c) c_int {
+            const found = function(api.toString(state, 1));
+            return if (found.len > 0) api.pushString(state, found) else 0;
+        }
+    };
+}
+
+pub fn register() !void {
+    inline for (converters) |each| try haproxy.addConverter("lua.nodegate_" ++ each[0], Bound(each[1]).converter, 0);
+}
+
+/// slow_clients(): see `Tracker.report`.
+fn luaSlowClients(lua: *Lua) callconv(.c) c_int {
+    var lines: std.Io.Writer.Allocating = .init(std.heap.c_allocator);
+    defer lines.deinit();
+    _ = cache.lock();
+    tracker.report(&lines.writer, clock(.MONOTONIC)) catch lines.clearRetainingCapacity();
+    cache.unlock();
+    return api.pushString(lua, lines.written());
+}
+
+pub fn addFunctions(lua: *Lua) void {
+    inline for (converters) |each| api.addFunction(lua, each[0], Bound(each[1]).lua);
+    api.addFunction(lua, "slow_clients", luaSlowClients);
+}

@@ -1,0 +1,157 @@
+//! Recent response times: by method, for hedge delays, and by node, for latency-aware routing. Also the hedge budget.
+//!
+//! Times are in ms. The caller serialises access.
+
+const std = @import("std");
+
+/// Responses of a method before its latency is known.
+const min_samples = 8;
+/// A histogram's counts are halved at this total, so that it follows the last few hundred responses.
+const max_samples = 256;
+/// The hedge delay is this multiple of the 90th percentile, but at least `min_delay_ms`.
+const delay_factor = 2;
+const min_delay_ms = 25;
+/// A response beyond its hedge delay is a stall if it also took this long.
+const min_stall_ms = 100;
+/// A response is slow if it took `slow_factor` times the first quartile, plus `slow_margin_ms`. The quartile describes
+/// the fast nodes even when a slow one has most of the traffic.
+const slow_factor = 3;
+const slow_margin_ms = 30;
+/// How long a client counts for its node after a response.
+const client_ttl_ms = 30_000;
+/// Limit on each table. A full table starts again.
+const max_entries = 10_000;
+
+/// The budget in hundredths of a call: each call earns `hedge_percent`, each hedged call costs 100.
+const hedge_percent = 8;
+const max_budget = 10 * 100;
+
+/// The upper bounds of the buckets: 1 ms to 50 s, each a quarter more than the last.
+const bounds = bounds: {
+    var all: [45]i64 = undefined;
+    var bound: i64 = 1;
+    for (&all) |*each| {
+        each.* = bound;
+        bound += @max(1, @divFloor(bound, 4));
+    }
+    break :bounds all;
+};
+
+const Histogram = struct {
+    counts: [bounds.len]u16 = @splat(0),
+    total: u16 = 0,
+
+    fn add(self: *Histogram, ms: i64) void {
+        var bucket: usize = 0;
+        while (bucket < bounds.len - 1 and bounds[bucket] < ms) bucket += 1;
+        self.counts[bucket] += 1;
+        self.total += 1;
+        if (self.total < max_samples) return;
+        self.total = 0;
+        for (&self.counts) |*count| {
+            count.* /= 2;
+            self.total += count.*;
+        }
+    }
+
+    fn percentile(self: *const Histogram, percent: u32) ?i64 {
+        if (self.total < min_samples) return null;
+        var seen: u32 = 0;
+        for (self.counts, bounds) |count, bound| {
+            seen += count;
+            if (seen * 100 >= percent * self.total) return bound;
+        }
+        return null;
+    }
+
+    fn hedgeDelay(self: *const Histogram) ?i64 {
+        return @max(min_delay_ms, delay_factor * (self.percentile(90) orelse return null));
+    }
+};
+
+/// Requests that should take about the same time: those with one method, and batch sizes within a factor of two.
+pub const Kind = struct {
+    pool: []const u8,
+    method: []const u8,
+    calls: u16,
+
+    fn hash(self: Kind) u64 {
+        return std.hash.Wyhash.hash(std.hash.Wyhash.hash(@clz(self.calls), self.pool), self.method);
+    }
+};
+
+/// What a node's clients experience. Each has one vote, so that one client's heavy calls cannot make a node look slow.
+/// Clients share the slots by hash. A positive `balance` means that most of the last few responses were slow.
+const Votes = [64]struct { balance: i8 = 0, at: i64 = 0 };
+const max_balance = 3;
+
+pub const Tracker = struct {
+    allocator: std.mem.Allocator,
+    histograms: std.AutoHashMapUnmanaged(u64, Histogram) = .empty,
+    nodes: std.StringHashMapUnmanaged(Votes) = .empty,
+    budgets: std.AutoHashMapUnmanaged(u64, i64) = .empty,
+
+    /// Record that `node` took `ms` for a request of `client`. Returns true if that was a stall.
+    pub fn record(self: *Tracker, kind: Kind, node: []const u8, client: []const u8, ms: i64, now: i64) !bool {
+        if (self.histograms.count() >= max_entries) self.histograms.clearRetainingCapacity();
+        const histogram = (try self.histograms.getOrPutValue(self.allocator, kind.hash(), .{})).value_ptr;
+        defer histogram.add(ms);
+        const usual = histogram.percentile(25) orelse return false;
+        const votes = try self.votesOf(node);
+        const vote = &votes[std.hash.Wyhash.hash(0, client) % votes.len];
+        const before = if (now - vote.at > client_ttl_ms) 0 else vote.balance;
+        const change: i8 = if (ms > slow_factor * usual + slow_margin_ms) 1 else -1;
+        vote.* = .{ .balance = std.math.clamp(before + change, -max_balance, max_balance), .at = now };
+        return ms >= @max(min_stall_ms, histogram.hedgeDelay().?);
+    }
+
+    /// After how long such a request is unusually slow; null while its latency is unknown.
+    pub fn hedgeDelay(self: *const Tracker, kind: Kind) ?i64 {
+        return (self.histograms.getPtr(kind.hash()) orelse return null).hedgeDelay();
+    }
+
+    /// Add a request's share to its pool's budget.
+    pub fn earn(self: *Tracker, kind: Kind) !void {
+        const budget = try self.budgetOf(kind.pool);
+        budget.* = @min(max_budget, budget.* + hedge_percent * @as(i64, kind.calls));
+    }
+
+    /// Pay for hedging a request; false if the budget is spent. A batch may leave a debt.
+    pub fn spend(self: *Tracker, kind: Kind) !bool {
+        const budget = try self.budgetOf(kind.pool);
+        if (budget.* < 100) return false;
+        budget.* -= 100 * @as(i64, kind.calls);
+        return true;
+    }
+
+    /// Write `NODE SLOW ALL` for each node with recent clients: how many of them find it slow, and how many there are.
+    pub fn report(self: *const Tracker, out: *std.Io.Writer, now: i64) !void {
+        var each = self.nodes.iterator();
+        while (each.next()) |node| {
+            var slow: usize = 0;
+            var all: usize = 0;
+            for (node.value_ptr) |vote| if (now - vote.at <= client_ttl_ms) {
+                all += 1;
+                slow += @intFromBool(vote.balance > 1);
+            };
+            if (all > 0) try out.print("{s} {d} {d}\n", .{ node.key_ptr.*, slow, all });
+        }
+    }
+
+    fn budgetOf(self: *Tracker, pool: []const u8) !*i64 {
+        return (try self.budgets.getOrPutValue(self.allocator, std.hash.Wyhash.hash(0, pool), max_budget)).value_ptr;
+    }
+
+    fn votesOf(self: *Tracker, node: []const u8) !*Votes {
+        if (self.nodes.getPtr(node)) |votes| return votes;
+        if (self.nodes.count() >= max_entries) {
+            var names = self.nodes.keyIterator();
+            while (names.next()) |name| self.allocator.free(name.*);
+            self.nodes.clearRetainingCapacity();
+        }
+        try self.nodes.ensureUnusedCapacity(self.allocator, 1);
+        const entry = self.nodes.getOrPutAssumeCapacity(try self.allocator.dupe(u8, node));
+        entry.value_ptr.* = @splat(.{});
+        return entry.value_ptr;
+    }
+};

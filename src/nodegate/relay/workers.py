@@ -1,0 +1,123 @@
+"""Worker processes, with which the relay uses more than one core.
+
+Large bodies, batches and block ranges need no state, so any process can serve them: all accept from one socket. The main
+process also holds the WebSockets. It starts a worker while all processes are busy, and stops one when the load has passed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+log = logging.getLogger("nodegate.relay")
+
+MODULE = "nodegate.relay.worker"
+
+MAX_WORKERS = 7
+
+MEMORY_PER_PROCESS = 2**30
+"""Each process has a memory budget of its own, so there is at most one for this many bytes of the machine or container."""
+
+CHECK_INTERVAL = 1.0
+"""Seconds between load measurements."""
+
+BUSY_SHARE = 0.7
+"""A worker is added above this mean load of the processes."""
+
+IDLE_SHARE, IDLE_CHECKS = 0.4, 60
+"""A worker is stopped after this many checks in a row at which the others could have done its work at this load."""
+
+HANG_TIMEOUT = 20.0
+"""Seconds without a report after which a worker is killed."""
+
+WORKER_DRAIN_TIMEOUT = 120.0
+"""Seconds for a stopped worker to finish its requests."""
+
+
+def max_workers() -> int:
+    """How many workers this machine has cores and memory for."""
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    with suppress(OSError, ValueError):  # not in a container, or without a limit
+        memory = min(memory, int(Path("/sys/fs/cgroup/memory.max").read_bytes()))
+    return min(MAX_WORKERS, len(os.sched_getaffinity(0)) - 1, memory // MEMORY_PER_PROCESS - 1)
+
+
+def is_overloaded(loads: Sequence[float]) -> bool:
+    """`loads` are the shares of a core that the main process and each worker use."""
+    return sum(loads) > BUSY_SHARE * len(loads)
+
+
+def has_spare_worker(loads: Sequence[float]) -> bool:
+    return sum(loads) < IDLE_SHARE * (len(loads) - 1)
+
+
+async def measure_load() -> float:
+    """The share of a core that this process uses during the next `CHECK_INTERVAL`."""
+    cpu, start = time.process_time(), time.monotonic()
+    await asyncio.sleep(CHECK_INTERVAL)
+    return (time.process_time() - cpu) / (time.monotonic() - start)
+
+
+async def report_load() -> None:
+    """In a worker: report its load on standard output. Returns when the main process is gone."""
+    with suppress(BrokenPipeError):
+        while True:
+            os.write(sys.stdout.fileno(), b"%f\n" % await measure_load())
+
+
+class Workers:
+    """The workers of the relay for `directory`, which accept from `listener`; at most `limit` of them."""
+
+    def __init__(self, directory: Path, listener: socket.socket, limit: int) -> None:
+        self._command = (sys.executable, "-m", MODULE, str(directory))
+        self._listener = listener
+        self._limit = limit
+        self._loads: dict[asyncio.Task[None], float] = {}
+
+    async def run(self) -> None:
+        """Follow the load until cancelled, which stops all workers."""
+        idle_checks = 0
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                loads = [await measure_load(), *self._loads.values()]
+                idle_checks = idle_checks + 1 if has_spare_worker(loads) else 0
+                if is_overloaded(loads) and len(self._loads) < self._limit:
+                    task = tasks.create_task(self._supervise())
+                    self._loads[task] = 0.0
+                    task.add_done_callback(lambda done: self._loads.pop(done, None))
+                elif idle_checks >= IDLE_CHECKS:
+                    self._loads.popitem()[0].cancel()
+                    idle_checks = 0
+
+    async def _supervise(self) -> None:
+        """Run one worker until it ends, hangs, or this task is cancelled."""
+        task = asyncio.current_task()
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *self._command, stdin=self._listener.fileno(), stdout=asyncio.subprocess.PIPE
+            )
+        except OSError as error:
+            log.warning("cannot start a worker: %s", error)
+            return
+        assert process.stdout is not None
+        stop = process.terminate
+        try:
+            # The first report includes the start, which would call for the next worker.
+            await asyncio.wait_for(process.stdout.readline(), HANG_TIMEOUT)
+            while line := await asyncio.wait_for(process.stdout.readline(), HANG_TIMEOUT):
+                if task in self._loads:
+                    self._loads[task] = float(line)
+            log.warning("a worker has ended unexpectedly")
+        except TimeoutError:
+            log.warning("a worker hangs; killing it")
+            stop = process.kill
+        finally:
+            with suppress(ProcessLookupError):
+                stop()

@@ -1,0 +1,154 @@
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from nodegate.common.model import (
+    FleetHealth,
+    Instant,
+    Inventory,
+    Node,
+    NodeHealth,
+    Provider,
+    Routing,
+    Seconds,
+    Status,
+)
+from nodegate.common.model.latency import ClientVotes
+from nodegate.core.planner.latency import MAX_HOLD, MIN_HOLD, Slowness, update_slowness, with_slow_nodes
+from support.planning import NOW, facts_of
+
+Build = Callable[..., Any]
+
+
+class Pool:
+    """Three nodes that are probed and reconciled every second. Each attribute is by node id."""
+
+    def __init__(self, server: Build) -> None:
+        self.latency = dict.fromkeys("abc", 0.005)
+        self.height = dict.fromkeys("abc", 100)
+        self.sessions = dict.fromkeys("abc", 0)
+        self.providers: dict[str, Provider] = {}
+        self.votes: Mapping[str, ClientVotes] = {}
+        self.slow: dict[str, str] = {}
+        self._server, self._now = server, NOW
+        self._states: Mapping[str, Slowness] = {}
+
+    def run(self, seconds: float) -> set[str]:
+        """The deprioritised nodes after that time."""
+        for _ in range(int(seconds)):
+            self._reconcile()
+        return set(self.slow)
+
+    def _reconcile(self) -> None:
+        self._now = now = Instant(self._now + 1)
+        nodes = tuple(
+            Node(id=name, url=f"http://{name}:1", kind="evm", provider=self.providers.get(name))
+            for name in self.latency
+        )
+        verdicts = {
+            name: NodeHealth(
+                node_id=name, status=Status.UP, since=NOW, height=self.height[name], height_at=NOW,
+                observed_at=now, latency=Seconds(latency),
+            )
+            for name, latency in self.latency.items()
+        }  # fmt: skip
+        servers = {
+            ("pool_main", name): replace(
+                self._server(name),
+                weight=1 if name in self.slow else 100,
+                maxconn=10,
+                sessions=self.sessions[name],
+            )
+            for name in self.latency
+        }
+        facts = facts_of(
+            running=Routing(config_hash="s", servers=servers), inventory=Inventory(nodes=nodes, index=1, read_at=now),
+            affine={"main"}, judgement=FleetHealth(verdicts=verdicts),
+        )  # fmt: skip
+        facts = replace(facts, now=now)
+        self._states = update_slowness(self._states, facts, self.votes)
+        healths = with_slow_nodes(facts, self._states).judgement.verdicts
+        self.slow = {name: health.reasons[-1] for name, health in healths.items() if health.reserve}
+
+
+@pytest.fixture
+def pool(server: Build) -> Pool:
+    made = Pool(server)
+    assert not made.run(5)
+    return made
+
+
+def test_a_node_with_slow_probes_is_deprioritised_until_it_has_clearly_recovered(pool: Pool) -> None:
+    pool.latency["c"] = 0.15
+    assert pool.run(7) == {"c"}
+    assert pool.slow["c"] == "deprioritised: slow, 150 ms for a probe where the pool takes 5 ms"
+    pool.latency["c"] = 0.06
+    assert pool.run(100) == {"c"}
+    pool.latency["c"] = 0.01
+    assert not pool.run(4)
+
+
+def test_a_short_pause_a_small_difference_or_a_slow_majority_moves_nobody(pool: Pool) -> None:
+    for latencies, seconds in (({"c": 1.0}, 4), ({"c": 0.05}, 60), ({"b": 0.2, "c": 0.2}, 60)):
+        pool.latency |= latencies
+        assert not any(pool.run(1) for _ in range(seconds))
+
+
+@pytest.mark.parametrize(
+    ("own", "peers", "is_slow"),
+    [
+        ((9, 10), (1, 10), True),
+        ((1, 1), (0, 10), False),
+        ((5, 10), (0, 10), False),
+        ((9, 10), (5, 10), False),
+    ],
+)
+def test_traffic_counts_if_most_of_several_clients_find_only_this_node_slow(
+    pool: Pool, own: tuple[int, int], peers: tuple[int, int], is_slow: bool
+) -> None:
+    pool.votes = {"a": ClientVotes(*peers), "b": ClientVotes(*peers), "c": ClientVotes(*own)}
+    assert pool.run(10) == ({"c"} if is_slow else set())
+
+
+def test_a_node_that_relapses_gets_its_clients_back_ever_more_rarely(pool: Pool) -> None:
+    pool.votes = {"a": ClientVotes(0, 10), "c": ClientVotes(10, 10)}
+    states = [bool(pool.run(1)) for _ in range(3500)]
+    changes = [second for second, (before, after) in enumerate(pairwise(states)) if before != after]
+    holds = [end - start for start, end in zip(changes[::2], changes[1::2], strict=False)]
+    assert holds[:7] == [30, 60, 120, 240, 480, MAX_HOLD, MAX_HOLD]
+    assert min(later - earlier for earlier, later in pairwise(changes)) >= MIN_HOLD
+
+
+def test_clients_move_only_while_the_peers_have_capacity(pool: Pool) -> None:
+    pool.latency["c"] = 0.15
+    pool.sessions |= {"a": 6, "b": 6}
+    assert not pool.run(20)
+    pool.sessions |= {"a": 2, "b": 2}
+    assert pool.run(5) == {"c"}
+    pool.sessions |= {"a": 10, "b": 10}
+    assert pool.run(2) == {"c"}
+    assert not pool.run(3)
+
+
+def test_clients_do_not_move_to_a_peer_that_lacks_their_nodes_block(pool: Pool) -> None:
+    pool.latency["c"], pool.height["b"] = 0.15, 99
+    assert not pool.run(20)
+    pool.height["b"] = 100
+    assert pool.run(1) == {"c"}
+
+
+def test_clients_do_not_move_to_a_provider_that_counts_calls(pool: Pool) -> None:
+    pool.latency["c"], pool.providers["a"] = 0.15, Provider(requests_per_day=1000)
+    assert not pool.run(20)
+
+
+def test_a_slow_node_serves_at_once_when_its_peers_are_gone(pool: Pool) -> None:
+    pool.latency["c"] = 0.15
+    assert pool.run(10) == {"c"}
+    pool.latency = {"c": 0.15}
+    assert not pool.run(1)
