@@ -50,6 +50,7 @@ PATHS = {
     "policy": "/ui/policy",
     "plan": "/ui/plan",
     "events": "/ui/events",
+    "cache": "/ui/cache",
     "cluster": "/ui/cluster",
     "registrations": "/ui/registrations",
     "search": "/ui/search",

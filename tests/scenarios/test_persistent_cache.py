@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 from hashlib import sha256
 from typing import Any
 
@@ -12,8 +13,7 @@ import aiohttp
 import pytest
 
 from nodegate.haproxy.runtime import changes
-from nodegate.relay.cache import service, store
-from nodegate.relay.cache.sqlite import FILE_NAME
+from nodegate.relay.cache import service, sqlite, store
 from support import free_port, until
 from support.cache_rig import FINALIZED, HEAD, TOKEN, CacheRig, ChainNode, get_logs, hash_of, rpc
 from support.dataplane_support import Request, http
@@ -123,6 +123,18 @@ async def test_a_key_gets_no_cached_result_of_a_method_that_it_may_not_call() ->
         assert len(node.calls) == 2
         assert await reaching(rig, node, rpc("eth_getBalance", TOKEN, "0x2"), X_Api_Key="narrow")
         assert not any("x-api-key" in request.headers for request in rig.nodes[0].requests)
+
+
+async def test_a_quorum_read_bypasses_the_cache() -> None:
+    key = f'[keys.bridge]\nhash = "{sha256(b"bridge").hexdigest()}"\nquorum = 2\n'
+    async with CacheRig(BEHIND + key) as rig:
+        nodes = [await rig.chain_node(name) for name in ("one", "two")]
+        assert [await is_cached(rig, block(1)) for _ in range(2)] == [False, True]
+        for request in (block(1), [block(1), block(2, id=2)]):
+            for node in nodes:
+                node.calls.clear()
+            assert (await rig.post(request, X_Api_Key="bridge")).json == nodes[0].respond(request)
+            assert all(block(1) in node.calls for node in nodes)
 
 
 async def test_only_the_misses_of_a_batch_reach_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -283,7 +295,7 @@ async def test_a_dead_relay_a_damaged_file_and_an_unreachable_server_cost_only_s
         assert (await rig.last_line())["node"] == "one"
         assert len(rig.lines()) == 4
         rig.cache.close()
-        (rig.state / "cache" / FILE_NAME).write_bytes(os.urandom(50_000))
+        (rig.state / "cache" / sqlite.FILE_NAME).write_bytes(os.urandom(50_000))
         await rig.start_relay()
         assert await reaching(rig, node, block(1))
         await until(lambda: is_cached(rig, block(1)), what="the cache starts afresh")
@@ -295,6 +307,30 @@ async def test_a_dead_relay_a_damaged_file_and_an_unreachable_server_cost_only_s
         assert "cache server" in rig.cache.fault
         assert await reaching(rig, node, block(1))
         assert "websocket" not in await rig.last_line()
+
+
+async def test_a_full_disk_costs_only_speed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sqlite, "MIN_RESERVE_BYTES", 2**20)
+    async with CacheRig() as rig:
+        disk = rig.state / "cache"
+        disk.mkdir()
+        mount = await asyncio.create_subprocess_exec("mount", "-t", "tmpfs", "-o", "size=8m", "none", disk)
+        if await mount.wait():
+            pytest.skip("a small disk cannot be mounted")
+        try:
+            node = await rig.chain_node(transactions=300)
+            await reaching(rig, node, block(1))
+            (disk / "stuffing").write_bytes(bytes(shutil.disk_usage(disk).free))
+            for number in (1, 2, 2, 3):
+                await reaching(rig, node, block(number))
+                await rig.cache.maintain()
+                await rig.agree(finalized=FINALIZED + number)
+            (disk / "stuffing").unlink()
+            await rig.cache.maintain()
+            await rig.agree()
+            await until(lambda: is_cached(rig, block(4)), what="the cache works again")
+        finally:
+            await (await asyncio.create_subprocess_exec("umount", "--lazy", disk)).wait()
 
 
 async def test_calls_over_a_websocket_use_the_cache() -> None:

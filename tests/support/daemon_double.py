@@ -45,7 +45,7 @@ from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.events import AlertsDocument
 from nodegate.core.views.models import OpenCounts, SubscriptionsView
 from nodegate.enforcement.compiler import compile_policy
-from nodegate.haproxy.runtime.cache import CacheEntry
+from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
 from nodegate.haproxy.runtime.tables import Ban, Tables, client_key
 from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.outboxes import Outboxes
@@ -228,10 +228,14 @@ class MemoryAnswers:
 
     def __init__(self) -> None:
         self.all: list[CacheEntry] = []
+        self.by_pool: dict[str, CacheStats] = {}
         self.purged: list[tuple[str | None, str | None]] = []
 
     async def stored(self) -> Sequence[CacheEntry]:
         return self.all
+
+    async def stats(self) -> Mapping[str, CacheStats]:
+        return self.by_pool
 
     async def purge(self, method: str | None = None, text: str | None = None) -> int:
         self.purged.append((method, text))

@@ -51,7 +51,7 @@ COMMANDS = {
     "policy": "Show, check, apply and try out policies for client requests.",
     "clients": "Show the busiest clients; ban and unban.",
     "keys": "Manage clients' API keys, and show their usage.",
-    "cache": "Show or purge the response cache.",
+    "cache": "Show or purge the caches.",
     "registrations": "Manage nodes that owners register: approve, reject, ban.",
     "why": "Explain how one request was handled.",
     "events": "Show events, past and live.",

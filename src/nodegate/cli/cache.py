@@ -1,4 +1,4 @@
-"""`nodegate cache`: shows and purges the response cache."""
+"""`nodegate cache`: shows and purges the head cache and the persistent cache."""
 
 from __future__ import annotations
 
@@ -9,20 +9,28 @@ from typer import Option
 
 from nodegate.cli.common import output
 from nodegate.cli.common.options import JsonOptions
-from nodegate.core.views.policy import CacheDocument, CachePurged
+from nodegate.core.views.cache import CacheDocument, CachePurged, format_size
 
 cache = typer.Typer(invoke_without_command=True)
 
 
 @cache.callback()
 def show(*, context: typer.Context, options: JsonOptions) -> None:
-    """Show cache hits and current cache entries, by method."""
+    """Show the hit rate, the size, and the calls and money saved: by pool, and by method."""
     if context.invoked_subcommand is not None:
         return
 
     document = options.call(CacheDocument, "GET", "cache")
     if options.printed(document):
         return
+    if document.pools:
+        figures = ("HIT RATE", "CALLS SAVED", "MONEY SAVED", "ENTRIES", "SIZE")
+        pools = (
+            (row.pool, row.cache, row.hit_rate or None, f"{row.hits:,}", row.money or None, f"{row.entries:,}", format_size(row.bytes))
+            for row in document.pools
+        )  # fmt: skip
+        output.show(output.Listing(("POOL", "CACHE", *figures), pools, right=figures, spare=("ENTRIES",)))
+        output.console().print()
     if document.methods:
         numbers = ("CALLS", "FROM THE CACHE", "STORED", "BYTES")
         rows = (
@@ -33,6 +41,7 @@ def show(*, context: typer.Context, options: JsonOptions) -> None:
             output.Listing(("KIND", "METHOD", *numbers), rows, right=numbers, spare=("KIND", "BYTES"))
         )
     output.note("" if document.methods else "no cache hits")
+    output.note(f"persistent cache: {document.persistent_text}")
 
 
 @cache.command("purge")
@@ -45,7 +54,7 @@ def purge(
     everything: Annotated[bool, Option("--all", help="All entries.")] = False,
     options: JsonOptions,
 ) -> None:
-    """Delete cache entries, so that the next calls go to a node."""
+    """Delete entries from both caches, so that the next calls go to a node."""
     if everything == (method is not None or address is not None):
         raise typer.BadParameter("name a method, an address, or both; or --all")
     done = options.call(CachePurged, "DELETE", "cache", method=method, address=address)

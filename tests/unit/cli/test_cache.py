@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from nodegate.haproxy.runtime.cache import CacheEntry
+from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
 from nodegate.haproxy.runtime.tables import MethodCount, Tables
 from support.daemon_double import Command, DaemonDouble
 
@@ -38,3 +38,11 @@ def test_hits_and_answers_by_method_and_what_is_deleted(
     assert daemon.answers.purged == [("getTrytes", "A9"), (None, None)]
     assert command("cache", "purge").code == 3
     assert command("cache", "purge", "--all", "--method", "getTrytes").code == 3
+
+
+def test_both_caches_report_their_hit_rate_size_and_savings(
+    command: Command, daemon: DaemonDouble, state: Path
+) -> None:
+    daemon.answers.by_pool = {"main": CacheStats(hits=30, misses=10, coalesced=0, entries=2, bytes=2048)}
+    assert "main head 75.0% 30 - 2 2.0 KiB" in " ".join(command("cache").out.split())
+    assert "persistent cache: disabled" in command("cache").err

@@ -201,7 +201,7 @@ class Method(Section):
     """Argument that names the (first) block that is read: old ones are routed to nodes that have them (JSON-RPC)."""
     receipts: ArgPath | None = None
     """The same for the transaction or (first) block whose receipts or logs are read (JSON-RPC)."""
-    persist: ArgPath | None = None
+    persist: ArgPath | Literal[False] = False
     """Argument, or path segment counted from 0 (REST), that names the block, the last block of a range, or the
     transaction. Once that is final, the result goes into the persistent cache."""
     batch: bool | None = None  # allowed in a batch; None: yes, unless it has a rate limit
@@ -430,7 +430,8 @@ class Policy(Section):
 
     def persisted(self, method: Method) -> str | None:
         """A method's `persist`, if that has an effect: it is an idempotent read from one node."""
-        return method.persist if self.is_read(method) and method.idempotent and method.nodes == 1 else None
+        is_plain = self.is_read(method) and method.idempotent and method.nodes == 1
+        return method.persist if method.persist and is_plain else None
 
     @property
     def has_restricted_methods(self) -> bool:

@@ -42,8 +42,8 @@ class PoolCacheRow(View):
     )
 
     @property
-    def hit_rate(self) -> float | None:
-        return self.hits / (self.hits + self.misses) if self.hits + self.misses else None
+    def hit_rate(self) -> str:
+        return f"{self.hits / (self.hits + self.misses):.1%}" if self.hits + self.misses else ""
 
     @property
     def money(self) -> str:
@@ -63,16 +63,23 @@ class PersistentCacheView(View):
         description="the highest cacheable block by pool; null while the nodes do not agree on one"
     )
 
+
+class CacheSummary(View):
+    """The head cache and the persistent cache."""
+
+    pools: tuple[PoolCacheRow, ...] = ()
+    persistent: PersistentCacheView | None = Field(None, description="null: it is disabled")
+
     @property
-    def text(self) -> str:
-        if self.fault:
-            return f"bypassed: {self.fault}"
-        place = "in the shared server" if self.shared else "on disk"
+    def persistent_text(self) -> str:
+        if (view := self.persistent) is None or view.fault:
+            return "disabled" if view is None else f"bypassed: {view.fault}"
+        place = "in the shared server" if view.shared else "on disk"
         pools = (
-            f"{pool} has no agreed finalized block" if height is None else f"{pool} up to {height:,}"
-            for pool, height in self.finalized.items()
+            f"{pool} has no agreed finalized block" if height is None else f"{pool} is final up to {height:,}"
+            for pool, height in view.finalized.items()
         )
-        return "; ".join((f"{self.bytes / 2**20:,.1f} of {self.max_bytes / 2**20:,.0f} MiB {place}", *pools))
+        return "; ".join((f"{format_size(view.bytes)} of {format_size(view.max_bytes)} {place}", *pools))
 
 
 class CacheRow(View):
@@ -86,14 +93,12 @@ class CacheRow(View):
     bytes: int = Field(description="their size, including keys")
 
 
-class CacheDocument(View):
-    """The head cache and the persistent cache."""
+class CacheDocument(CacheSummary):
+    """Both caches, also by method."""
 
     answers: int = Field(description="entries of both")
     bytes: int
     methods: tuple[CacheRow, ...] = Field(description="methods with hits or entries, most hits first")
-    pools: tuple[PoolCacheRow, ...] = ()
-    persistent: PersistentCacheView | None = Field(None, description="null: it is disabled")
 
 
 class CachePurged(View):
@@ -102,9 +107,13 @@ class CachePurged(View):
     purged: int
 
 
-def pool_rows(
+def format_size(size: int) -> str:
+    return f"{size / 2**20:,.1f} MiB" if size >= 2**20 else f"{size / 2**10:,.1f} KiB"
+
+
+def summary(
     head: Mapping[str, tuple[int, int, int, int]], persistent: PersistentFigures | None, snapshot: Snapshot
-) -> tuple[PoolCacheRow, ...]:
+) -> CacheSummary:
     """`head` has the head cache's hits, misses, entries and bytes by pool."""
     figures: dict[tuple[str, Literal["head", "persistent"]], tuple[int, ...]]
     figures = {(pool, "head"): numbers for pool, numbers in head.items()}
@@ -114,16 +123,17 @@ def pool_rows(
             totals = sum(entries for entries, _ in sizes), sum(size for _, size in sizes)
             figures[pool, "persistent"] = (*persistent.counts.get(pool, (0, 0)), *totals)
     prices = _mean_prices(snapshot)
-    return tuple(
+    rows = tuple(
         PoolCacheRow(
             pool=pool, cache=cache, hits=hits, misses=misses, entries=entries, bytes=size,
             saved={currency: str(cost(hits, price)) for currency, price in prices.get(pool, {}).items()},
         )
         for (pool, cache), (hits, misses, entries, size) in sorted(figures.items())
     )  # fmt: skip
+    return CacheSummary(pools=rows, persistent=_persistent_view(persistent))
 
 
-def persistent_view(figures: PersistentFigures | None) -> PersistentCacheView | None:
+def _persistent_view(figures: PersistentFigures | None) -> PersistentCacheView | None:
     if figures is None:
         return None
     return PersistentCacheView(

@@ -117,31 +117,6 @@ class BanRow(View):
         return "policy" if self.automatic else "operator"
 
 
-class CacheRow(View):
-    """Response cache statistics for one method."""
-
-    kind: str
-    method: str
-    requests: int = Field(description="calls since HAProxy began counting, including cache misses")
-    hits: int = Field(description="cache hits among them")
-    answers: int = Field(description="current cache entries")
-    bytes: int = Field(description="their size, including keys")
-
-
-class CacheDocument(View):
-    """The response cache."""
-
-    answers: int
-    bytes: int
-    methods: tuple[CacheRow, ...] = Field(description="methods with hits or entries, most hits first")
-
-
-class CachePurged(View):
-    """The number of purged cache entries."""
-
-    purged: int
-
-
 class ClientsDocument(View):
     """The clients that cost most, and all bans."""
 

@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 from nodegate.common.model import Instant, Snapshot, Standing, Status
 from nodegate.common.ports import Clock
 from nodegate.common.settings.labels import FIELD_PREFIX
+from nodegate.core.views.cache import CacheSummary
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.costs import costs_document
 from nodegate.core.views.models import SubscriptionsView
@@ -61,6 +62,7 @@ class Figures:
     certificate_ends: Instant | None = None
     names: LabelValues = LabelValues()
     counts: Tables | None = None
+    caches: CacheSummary = field(default_factory=CacheSummary)
 
 
 class StateCollector(Collector):
@@ -86,6 +88,7 @@ class StateCollector(Collector):
         yield from _policies(figures.names)
         if figures.counts is not None:
             yield from _firewall(figures.counts, figures.names)
+        yield from _caches(figures.caches)
         yield from _cluster(figures.gateways)
         if figures.subscriptions is not None and figures.subscriptions.ok:
             yield from _subscriptions(figures.subscriptions)
@@ -219,6 +222,27 @@ def _firewall(counts: Tables, names: LabelValues) -> Iterator[Metric]:
     bans = {"policy": automatic, "node": by_nodes, "operator": len(counts.bans) - automatic - by_nodes}
     yield _gauges("nodegate_bans", "Active bans, by origin.", ("by",), bans)
     yield _gauge("nodegate_clients", "Clients that HAProxy remembers.", len(counts.clients))
+
+
+def _caches(caches: CacheSummary) -> Iterator[Metric]:
+    for family, attribute, text in (
+        (_counters, "hits", "Calls served from a cache, and so saved."),
+        (_counters, "misses", "Cacheable calls that went to a node."),
+        (_gauges, "entries", "Cache entries."),
+        (_gauges, "bytes", "Size of the cache entries."),
+    ):
+        samples = {(row.pool, row.cache): getattr(row, attribute) for row in caches.pools}
+        yield family(f"nodegate_cache_{attribute}", text, ("pool", "cache"), samples)
+    saved = {
+        (row.pool, row.cache, name): float(each) for row in caches.pools for name, each in row.saved.items()
+    }
+    text = "Money saved by cache hits, at the mean price of the serving nodes."
+    yield _gauges("nodegate_cache_saved", text, ("pool", "cache", "currency"), saved)
+    if (persistent := caches.persistent) is not None:
+        yield _gauge("nodegate_persistent_cache_up", "1 while its storage works.", persistent.fault is None)
+        yield _gauge(
+            "nodegate_persistent_cache_limit_bytes", "The size it may grow to.", persistent.max_bytes
+        )
 
 
 def _cluster(document: GatewaysDocument) -> Iterator[Metric]:

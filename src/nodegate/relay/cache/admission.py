@@ -46,6 +46,7 @@ class Admission:
     def __init__(self, reads: Path) -> None:
         self._reads = reads
         self._clients: dict[str, NodeClient] = {}
+        self._routes: dict[str, dict[int, str]] = {}  # by pool: the node that each number has led to
         self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()  # of final hashes
         self._confirmations: set[asyncio.Task[None]] = set()
         self._slots = asyncio.Semaphore(CONCURRENT_CONFIRMATIONS)
@@ -116,12 +117,9 @@ class Admission:
         if not isinstance(call.block, int) or (_is_range(call) and query is None):
             return
         async with self._slots:
-            is_one_block = query is None or query.span.first == query.span.last
-            confirmed = is_one_block and await self._is_empty_block(
-                cache, call.block, of_logs=query is not None
-            )
-            if query is not None and not confirmed:
-                confirmed = await self._has_no_logs_elsewhere(cache, node, call)
+            confirmed = query is not None and await self._has_no_logs_elsewhere(cache, node, call, call.block)
+            if not confirmed and (query is None or query.span.first == query.span.last):
+                confirmed = await self._is_empty_block(cache, call.block, of_logs=query is not None)
             if confirmed and cache.accepts(node, call.block):
                 await cache.put(node, _entries(call, Raw(b"[]")))
 
@@ -134,25 +132,21 @@ class Admission:
             return False
         return block.logs_bloom == "0x" + "0" * 512 if of_logs else not block.transactions
 
-    async def _has_no_logs_elsewhere(self, cache: PoolCache, node: str, call: Call) -> bool:
+    async def _has_no_logs_elsewhere(self, cache: PoolCache, node: str, call: Call, height: int) -> bool:
         """Not attempted where it would cost money."""
         if cache.state.paid or not cache.state.sources.keys() - {node}:
             return False
-        client = self._client(cache.name)
+        client, routes = self._client(cache.name), self._routes.setdefault(cache.name, {})
         for number in range(MAX_NODE_NUMBERS):
-            # A cheap call shows where the number leads.
-            if (await client.send(_request("eth_chainId", []), number))[0] in cache.state.sources.keys() - {
-                node
-            }:
+            if number not in routes:  # a cheap call shows where it leads
+                routes[number], _ = await client.send(_request("eth_chainId", []), number)
+            if routes.get(number) in cache.state.sources.keys() - {node}:
                 other, response = await client.send(_request(call.method, call.params), number)
-                result = result_of(response, b"1")
-                assert isinstance(call.block, int)
+                routes[number], result = other, result_of(response, b"1")
                 return (
-                    other != node
-                    and cache.accepts(other, call.block)
-                    and result is not None
-                    and is_empty(result)
+                    other != node and cache.accepts(other, height) and result is not None and is_empty(result)
                 )
+        routes.clear()
         return False
 
     async def _fetch(self, cache: PoolCache, method: str, params: list[Any]) -> Raw | None:

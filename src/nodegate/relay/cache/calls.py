@@ -50,8 +50,8 @@ class Item(msgspec.Struct, rename="camel", gc=False):
     block_hash: str | None = None
     transaction_hash: str | None = None
     removed: bool | None = None
-    error: Raw = Raw()
-    action: Raw = Raw()
+    error: Raw = NULL
+    action: Raw = NULL
 
     @property
     def height(self) -> int | None:
@@ -176,7 +176,9 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
         return Finding.UNUSABLE
     items = [each for each in (parsed if isinstance(parsed, list) else [parsed]) if isinstance(each, Item)]
     # A block's trace has an error for each transaction whose tracer timed out. With an action, it is the transaction's own.
-    if isinstance(parsed, list) and any(item.removed or (item.error and not item.action) for item in items):
+    if isinstance(parsed, list) and any(
+        item.removed or (item.error != NULL and item.action == NULL) for item in items
+    ):
         return Finding.UNUSABLE
     located = [item for item in items if item.height is not None]
     heights = {item.height for item in located}

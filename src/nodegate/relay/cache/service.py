@@ -15,7 +15,7 @@ from pathlib import Path
 from msgspec.structs import replace as replace_fields
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Heights, Node, Reading, Source
+from nodegate.common.model import WRONG_DATA_RULES, Heights, Node, Reading, Source
 from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.active import ActivePolicy
@@ -26,7 +26,7 @@ from nodegate.relay.cache.store import open_backend
 
 log = logging.getLogger("nodegate.cache")
 
-WRONG_DATA_RULES = frozenset({"chain", "fork", "finality", "logs", "receipt", "state"})
+DISQUALIFYING_RULES = WRONG_DATA_RULES | {"chain"}
 """A node that fails one of these health rules has returned wrong data. All its entries are deleted."""
 
 SUSPECT_SECONDS = 30.0
@@ -75,7 +75,9 @@ class CacheService:
         for node in facts.inventory.nodes:
             members.get(node.pool, []).append(node)
         health = facts.judgement.verdicts
-        wrong = {node_id for node_id, each in health.items() if not WRONG_DATA_RULES.isdisjoint(each.rules)}
+        wrong = {
+            node_id for node_id, each in health.items() if not DISQUALIFYING_RULES.isdisjoint(each.rules)
+        }
         states = {
             pool: self._pool_state(pool, nodes, methods[pool], facts, wrong)
             for pool, nodes in members.items()

@@ -60,18 +60,18 @@ class StateFile:
     def __init__(self, directory: Path) -> None:
         self._path = directory / "state-1.json"
         self._state: CacheState | None = None
-        self._read_at = 0
+        self._version = (0, 0)
 
     def read(self, max_age: float = MAX_AGE) -> CacheState | None:
         """None if the file is missing, damaged or older than `max_age` seconds."""
         try:
-            modified = self._path.stat().st_mtime_ns
-            if modified != self._read_at:
+            status = self._path.stat()
+            if (version := (status.st_ino, status.st_mtime_ns)) != self._version:
                 self._state = msgspec.json.decode(self._path.read_bytes(), type=CacheState)
-                self._read_at = modified
+                self._version = version
         except (OSError, ValueError):
             return None
-        return self._state if time.time() - modified / 1e9 < max_age else None
+        return self._state if time.time() - status.st_mtime < max_age else None
 
     def write(self, state: CacheState) -> None:
         """Publish `state`. Needs no disk space if it is unchanged. Raises OSError, after withdrawing the old state."""
@@ -84,7 +84,6 @@ class StateFile:
             draft.touch(mode=0o600)  # the URL may contain a password
             draft.write_bytes(msgspec.json.encode(state))
             draft.replace(self._path)
-            self._read_at = 0
         except OSError:
             self.withdraw()
             raise

@@ -37,7 +37,7 @@ local function account(record, sign)
 end
 local function remove(key)
   local record = redis.call('HGET', origins, key)
-  if record then pcall(account, record, -1) end
+  if record and redis.call('EXISTS', sizes) == 1 then pcall(account, record, -1) end
   redis.call('ZREM', used, key)
   redis.call('ZREM', keys, key)
   redis.call('UNLINK', prefix .. 'value:' .. key)
@@ -45,7 +45,9 @@ local function remove(key)
 end
 local function evict(limit)
   for _ = 1, 1000 do
-    if (tonumber(redis.call('HGET', sizes, 'total')) or 0) <= limit then return true end
+    -- If the server has evicted the totals, they are right again only once all entries are gone.
+    local total = tonumber(redis.call('HGET', sizes, 'total')) or (redis.call('EXISTS', origins) == 1 and math.huge or 0)
+    if total <= limit then return true end
     local oldest = redis.call('ZRANGE', used, 0, 0)[1] or redis.call('HRANDFIELD', origins)
     if oldest then remove(oldest) else redis.call('DEL', sizes) end
   end

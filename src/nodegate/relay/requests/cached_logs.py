@@ -19,7 +19,7 @@ from nodegate.relay.cache.calls import Call, parse_calls, result_of
 from nodegate.relay.cache.store import MAX_VALUE_BYTES, Compressed, PoolCache
 from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import OverBudget, Reservation
-from nodegate.relay.requests.responses import CHUNK_BYTES, HttpResponse
+from nodegate.relay.requests.responses import HttpResponse, read_ahead
 from nodegate.relay.requests.sender import Sender
 
 MAX_SEGMENTS = 12_000
@@ -41,20 +41,6 @@ def with_headers(response: HttpResponse, defaults: Mapping[str, str]) -> HttpRes
     return replace(
         response, headers={**defaults, **{name.lower(): text for name, text in response.headers.items()}}
     )
-
-
-async def read_ahead(response: HttpResponse, reservation: Reservation, limit: int) -> HttpResponse:
-    """Read the rest of a response, as far as `limit` bytes and the memory budget allow. Raises aiohttp's errors."""
-    if response.rest is None:
-        return response
-    body = bytearray(response.body)
-    while len(body) <= limit and reservation.try_grow(CHUNK_BYTES):
-        chunk = await response.rest.read(CHUNK_BYTES)
-        reservation.release(CHUNK_BYTES - len(chunk))
-        body += chunk
-        if not chunk:
-            return replace(response, body=body, rest=None)
-    return replace(response, body=body)
 
 
 async def read_logs(cache: PoolCache, query: logs.LogQuery, reservation: Reservation) -> list[Buffer] | None:

@@ -31,8 +31,8 @@ from nodegate.relay.jsonrpc import Buffer, parsed_size
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.batches import Validate
 from nodegate.relay.requests.block_ranges import BlockRanges
-from nodegate.relay.requests.cached_logs import LogSender, read_ahead, read_logs, with_headers, with_results
-from nodegate.relay.requests.responses import BodyWriter, HttpResponse, Responses, receive
+from nodegate.relay.requests.cached_logs import LogSender, read_logs, with_headers, with_results
+from nodegate.relay.requests.responses import BodyWriter, HttpResponse, Responses, read_ahead, receive
 from nodegate.relay.requests.sender import (
     RESPONSE_HEADERS,
     Sender,

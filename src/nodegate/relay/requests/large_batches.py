@@ -22,12 +22,12 @@ from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.batches import BatchWriter, Validate, handle_batch
 from nodegate.relay.requests.responses import (
-    CHUNK_BYTES,
     MISSING_RESPONSE,
     SMALL_RESPONSE_BYTES,
     HttpResponse,
     Responses,
     failure,
+    read_ahead,
 )
 from nodegate.relay.requests.sender import Sender
 
@@ -84,7 +84,7 @@ class LargeBatches:
         async with AsyncExitStack() as stack:
             try:
                 response = await stack.enter_async_context(sender.send(body, whole))
-                response = await _read_ahead(response, sender.reservation)
+                response = await read_ahead(response, sender.reservation, MAX_COMPARED_BYTES)
             except (aiohttp.ClientError, OSError):
                 response = failure(MISSING_RESPONSE)
             except OverBudget:
@@ -105,17 +105,6 @@ class LargeBatches:
         if len(self._refused_until) >= MAX_REFUSALS:
             self._refused_until.clear()
         self._refused_until[client] = time.monotonic() + REFUSAL_TTL
-
-
-async def _read_ahead(response: HttpResponse, reservation: Reservation) -> HttpResponse:
-    """The response with up to `MAX_COMPARED_BYTES` of its body, as far as memory allows. Raises aiohttp's errors."""
-    body, rest = bytearray(response.body), response.rest
-    while rest is not None and len(body) < MAX_COMPARED_BYTES and reservation.try_grow(CHUNK_BYTES):
-        chunk = await rest.read(CHUNK_BYTES)
-        reservation.release(CHUNK_BYTES - len(chunk))
-        body += chunk
-        rest = rest if chunk else None
-    return replace(response, body=body, rest=rest)
 
 
 def _is_complete(response: HttpResponse, request: bytes) -> bool:

@@ -8,7 +8,7 @@ import json
 from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from http import HTTPStatus
 
@@ -89,6 +89,20 @@ async def receive(
         )
     finally:
         reservation.release(reserved)
+
+
+async def read_ahead(response: HttpResponse, reservation: Reservation, limit: int) -> HttpResponse:
+    """Read the rest of a response, as far as `limit` bytes and the memory budget allow. Raises aiohttp's errors."""
+    if response.rest is None:
+        return response
+    body = bytearray(response.body)
+    while len(body) <= limit and reservation.try_grow(CHUNK_BYTES):
+        chunk = await response.rest.read(CHUNK_BYTES)
+        reservation.release(CHUNK_BYTES - len(chunk))
+        body += chunk
+        if not chunk:
+            return replace(response, body=body, rest=None)
+    return replace(response, body=body)
 
 
 @lru_cache(maxsize=1)

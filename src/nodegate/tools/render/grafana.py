@@ -59,6 +59,8 @@ GATEWAY: tuple[Panel, ...] = (
                               "[$__rate_interval])))", "{{node}} {{outcome}}")], "reqps"),
     Panel("Faults by node", [(f"topk(10, {_rate('nodegate_node_faults_total', 'node, method')})", "{{node}} {{method}}")], "reqps",
           about="Requests that failed at a node and succeeded at another."),
+    Panel("Calls saved by the caches", [(_rate("nodegate_cache_hits_total", "pool, cache"), "{{pool}} {{cache}}")], "reqps"),
+    Panel("Cache size", [(f"max by (pool, cache) (nodegate_cache_bytes{{{_NODEGATE_LABELS}}})", "{{pool}} {{cache}}")], "bytes"),
     Panel("Nodes by status", [(f"sum by (pool, status) (nodegate_nodes{{{_NODEGATE_LABELS}}})", "{{pool}} {{status}}")], stacked=True),
     Panel("Height", [(f"max by (pool) (nodegate_pool_height{{{_NODEGATE_LABELS}}})", "{{pool}}")], "none",
           about="The height that a quorum of the pool supports."),

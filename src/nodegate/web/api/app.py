@@ -14,6 +14,7 @@ from starlette.types import ASGIApp
 from nodegate import __version__
 from nodegate.context import GatewayContext
 from nodegate.web.api import (
+    cache,
     clients,
     errors,
     events,
@@ -52,7 +53,7 @@ def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None 
     unauthorized: dict[int | str, dict[str, Any]] = {
         401: {"model": errors.ErrorDocument, "description": "no token, or a wrong one"},
     }
-    for module in (nodes, policy, clients, keys, requests, registrations, events, system, reload):
+    for module in (nodes, policy, clients, keys, cache, requests, registrations, events, system, reload):
         app.include_router(module.router, dependencies=bearer, responses=unauthorized)
     app.include_router(system.open_router)
     app.add_route("/api/docs", lambda request: HTMLResponse(page(app.openapi())), include_in_schema=False)

@@ -1,10 +1,9 @@
-"""Routes for the plan, status, health, metrics, history, service routes and the response cache."""
+"""Routes for the plan, status, health, metrics, history and service routes."""
 
 from __future__ import annotations
 
 import json
-from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Annotated, Any
@@ -23,27 +22,21 @@ from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.formats import iso
 from nodegate.core.views.models import PlanDocument, StatusDocument
 from nodegate.core.views.nodes import plan_document, status_of
-from nodegate.core.views.policy import CacheDocument, CachePurged, CacheRow
 from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import HistoryDocument, PointRow, SeriesRow
-from nodegate.haproxy.runtime.cache import CacheEntry
-from nodegate.haproxy.runtime.tables import MethodCount
 from nodegate.monitoring.history import Point
 from nodegate.monitoring.telemetry.state import Figures, LabelValues
 from nodegate.nodes.fabio.commands import RouteRow, commands, rows
+from nodegate.web.api.cache import read_summary
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import ErrorDocument, documented
-from nodegate.web.api.intents import log_intent, require_node
+from nodegate.web.api.intents import require_node
 
 LIVENESS_TIMEOUT = 60.0
 """Seconds without a reconciliation after which the daemon reports itself unhealthy. One is due each second, and a reload
 of HAProxy takes a few. A service manager may safely restart nodegate: HAProxy keeps serving."""
 
 EXPOSITION = "text/plain; version=0.0.4; charset=utf-8"
-
-_CACHE = documented({403: "no policy is active, so nothing is cached", 503: "HAProxy cannot be reached"})(
-    403, 503
-)
 
 
 class Health(BaseModel):
@@ -163,51 +156,8 @@ async def figures_of(context: GatewayContext) -> Figures:
     return Figures(
         faults=context.condition().faults, lost_lines=context.lost_lines(), gateways=context.gateways(),
         subscriptions=context.subscriptions.view(), firing=alerting.firing(), waiting=alerting.waiting(),
-        certificate_ends=alerting.facts.certificate_ends, names=names, counts=counts,
+        certificate_ends=alerting.facts.certificate_ends, names=names, counts=counts, caches=await read_summary(context),
     )  # fmt: skip
-
-
-@router.get("/api/v1/cache", tags=["firewall"], summary="Cached responses by method", responses=_CACHE)
-async def show_cache(context: Context) -> CacheDocument:
-    """Current cache entries and hits."""
-    kinds = {pool: policy.kind for policy in context.policies.in_use() for pool in policy.pools}
-    return cache_document(await context.answers.stored(), (await context.firewall.tables()).methods, kinds)
-
-
-@router.delete("/api/v1/cache", tags=["firewall"], summary="Purge cached responses", responses=_CACHE)
-async def purge_cache(
-    context: Context,
-    method: Annotated[str | None, Query(max_length=64, description="only responses to this method")] = None,
-    address: Annotated[
-        str | None,
-        Query(min_length=1, max_length=200, description="only responses to calls with this string"),
-    ] = None,
-) -> CachePurged:
-    """Without a filter, the whole cache is purged."""
-    count = await context.answers.purge(method, address)
-    scope = " ".join(part for part in (method, address) if part) or "everything"
-    log_intent(f"{count} cached responses were purged: {scope}")
-    return CachePurged(purged=count)
-
-
-def cache_document(
-    stored: Iterable[CacheEntry], counts: Iterable[MethodCount], kinds: Mapping[str, str]
-) -> CacheDocument:
-    """Cache statistics by method. `kinds` maps pools to kinds."""
-    sizes: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
-    for each in stored:
-        sizes[kinds.get(each.pool, ""), each.method].append(each.size)
-    counted = {(count.kind, count.method): count for count in counts if count.cached}
-    rows = []
-    for key in {*sizes, *counted}:
-        requests, hits = (counted[key].requests, counted[key].cached) if key in counted else (0, 0)
-        entries, size = len(sizes[key]), sum(sizes[key])
-        rows.append(
-            CacheRow(kind=key[0], method=key[1], requests=requests, hits=hits, answers=entries, bytes=size)
-        )
-    rows.sort(key=lambda row: (-row.hits, row.kind, row.method))
-    entries, size = sum(row.answers for row in rows), sum(row.bytes for row in rows)
-    return CacheDocument(answers=entries, bytes=size, methods=tuple(rows))
 
 
 @router.get(

@@ -74,6 +74,7 @@ PAGES = (  # each is built by the module of `pages` that its path names
     ("/nodes", "Nodes"),
     ("/clients", "Clients"),
     ("/policy", "Policy"),
+    ("/cache", "Cache"),
     ("/plan", "Plan"),
     ("/events", "Events"),
     ("/cluster", "Cluster"),

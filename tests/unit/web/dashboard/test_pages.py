@@ -25,7 +25,7 @@ SEARCHES = (
 )
 PATHS = (
     "/", "/alerts", "/nodes", "/nodes?nodes=n00", "/nodes?status=drain", "/nodes?nodes-sort=-id", "/clients", "/policy", "/plan", "/events",
-    "/cluster", "/registrations", "/add", "/nodes/good", "/nodes/bad", "/nodes/drained", "/nodes/none",
+    "/cache", "/cluster", "/registrations", "/add", "/nodes/good", "/nodes/bad", "/nodes/drained", "/nodes/none",
     *(f"/search?q={text}" for text in SEARCHES),
 )  # fmt: skip
 Pages = dict[str, Any]

@@ -1,0 +1,186 @@
+"""Cache keys, the checks of results, and log segments."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import Raw
+
+from nodegate.relay.cache import logs
+from nodegate.relay.cache.calls import (
+    Call,
+    Finding,
+    height_of,
+    is_empty,
+    is_final_document,
+    parse_calls,
+    result_of,
+)
+from nodegate.relay.cache.logs import Span
+
+METHODS = {"eth_call": "1", "eth_getLogs": "0.toBlock"}
+HASH = "0x" + "ab" * 32
+
+
+def parsed(method: str, *params: object) -> Call:
+    calls = parse_calls(json.dumps({"id": 1, "method": method, "params": params}).encode(), METHODS, 10_000)
+    assert calls is not None
+    return calls[0]
+
+
+def query(first: int = 1, last: int = 2, **criteria: object) -> logs.LogQuery | None:
+    return logs.parse_query(
+        parsed("eth_getLogs", {"fromBlock": hex(first), "toBlock": hex(last), **criteria})
+    )
+
+
+@pytest.mark.parametrize(
+    ("argument", "block"),
+    [
+        ("0x2710", 10_000), ("0x2711", None), ("latest", None), ("finalized", None), (None, None), (5, None), (HASH, HASH),
+        ({"blockNumber": "0x1"}, 1), ({"blockHash": HASH, "requireCanonical": True}, HASH),
+        ({"blockNumber": "0x1", "BLOCKNUMBER": "latest"}, None),
+    ],
+)  # fmt: skip
+def test_only_a_fixed_final_block_or_a_hash_is_cacheable(argument: object, block: object) -> None:
+    assert parsed("eth_call", {}, argument).block == block
+    assert parsed("eth_other", {}, argument).block is None
+
+
+def test_keys_ignore_only_the_order_of_fields_and_the_case_of_hexadecimal_digits() -> None:
+    def key(call: object) -> str:
+        return parsed("eth_call", call, "0x1").key
+
+    assert key({"to": "0xAb", "data": "0x1"}) == key({"data": "0x1", "to": "0xab"})
+    others = [
+        {"to": "0xab"},
+        {"To": "0xab"},
+        {"to": "Ab"},
+        {"to": "ab"},
+        {"to": '"0xAB'},
+        {"to": '"0xab'},
+        {"to": ["0xab"]},
+    ]
+    assert len({key(each) for each in others}) == len(others)
+
+
+@given(
+    st.binary(max_size=60)
+    | st.recursive(st.none() | st.integers() | st.text(), st.lists).map(json.dumps).map(str.encode)
+)
+def test_arbitrary_input_raises_nothing(text: bytes) -> None:
+    for call in parse_calls(b'{"id":1,"method":"eth_getLogs","params":%b}' % text, METHODS, 10) or ():
+        assert logs.parse_query(call) is None
+    if (result := result_of(b'{"id":1,"result":%b}' % text, b"1")) is not None:
+        assert height_of(result, HASH) in set(Finding)
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        b'{"id":1,"result":null}', b'{"id":2,"result":"0x1"}', b'{"id":1,"result":"0x1","error":{"code":1}}', b'{"id":1}',
+        b'{"id":1,"result":[{"a":1}', b'{"id":1,"result":[{"a":]}', b"<html>", b"",
+    ],
+)  # fmt: skip
+def test_a_failed_foreign_or_broken_response_has_no_result(response: bytes) -> None:
+    assert result_of(response, b"1") is None
+
+
+def test_empty_results() -> None:
+    assert all(is_empty(Raw(text)) for text in (b"[]", b"[ \n]", b"{}", b'"0x"', b'""'))
+    assert not any(is_empty(Raw(text)) for text in (b'"0x0"', b"[{}]", b"0"))
+
+
+@pytest.mark.parametrize(
+    ("result", "block", "height"),
+    [
+        ({"number": "0x5", "hash": HASH}, 5, 5),
+        ({"number": "0x5", "hash": HASH}, 6, Finding.UNUSABLE),
+        ({"number": "0x5", "hash": HASH}, HASH.upper().replace("X", "x"), 5),
+        ({"number": "0x5", "hash": "0x1"}, HASH, Finding.UNUSABLE),
+        ({"blockNumber": None, "hash": HASH}, HASH, Finding.NO_HEIGHT),  # a pending transaction
+        ([{"blockNumber": "0x5"}, {"blockNumber": "0x6"}], 5, Finding.UNUSABLE),
+        ([{"blockNumber": "0x5", "removed": True}], 5, Finding.UNUSABLE),
+        ([{"result": {}}, {"error": "execution timeout"}], 5, Finding.UNUSABLE),
+        ([{"result": {}, "error": None}], 5, 5),
+        ([{"blockNumber": 5, "transactionHash": HASH, "action": {}, "error": "Reverted"}], HASH, 5),
+        ({"type": "CALL", "error": "execution reverted"}, HASH, Finding.NO_HEIGHT),
+        ("0x1", 5, 5),
+    ],
+)
+def test_a_result_must_be_about_the_requested_block(result: Any, block: int | str, height: object) -> None:
+    assert height_of(Raw(json.dumps(result).encode()), block) == height
+
+
+@pytest.mark.parametrize(
+    ("document", "by_slot", "by_root"),
+    [
+        ({"data": {"a": 1}, "finalized": True}, True, True),
+        ({"data": {"a": 1}}, True, False),
+        ({"data": {"a": 1}, "finalized": False}, False, False),
+        ({"data": {"a": 1}, "finalized": True, "execution_optimistic": True}, False, False),
+        ({"data": [], "finalized": True}, False, False),
+    ],
+)
+def test_a_beacon_document_must_be_finalized_and_verified(
+    document: Any, by_slot: bool, by_root: bool
+) -> None:
+    body = json.dumps(document).encode()
+    assert [is_final_document(body, "application/json", block) for block in (5, HASH)] == [by_slot, by_root]
+
+
+def test_equivalent_filters_share_their_segments_and_others_do_not() -> None:
+    def series(**criteria: object) -> str:
+        found = query(**criteria)
+        assert found is not None
+        return found.series
+
+    assert series(address="0xA", topics=[["0x2", "0x1"]]) == series(address=["0xa"], topics=[["0x1", "0x2"]])
+    assert series() == series(address=None, topics=[])
+    filters = [{}, {"topics": [None]}, {"topics": ["0xa"]}, {"address": "0xa"}, {"topics": [None, "0xa"]}, {"topics": ["0xa", None]}]  # fmt: skip
+    assert len({series(**each) for each in filters}) == len(filters)
+    assert [query(TOBLOCK="latest"), query(3, 2), query(fromBlock="earliest"), query(blockHash=HASH)] == [
+        None
+    ] * 4
+
+
+@pytest.mark.parametrize("heights", [["0x3", "0x2"], ["0x9"], ["0x0"], [None]])
+def test_logs_out_of_range_or_order_are_not_stored(heights: list[str | None]) -> None:
+    assert (
+        logs.segments_of(json.dumps([{"blockNumber": each} for each in heights]).encode(), Span(1, 5)) is None
+    )
+
+
+SPANS = st.tuples(st.integers(0, 1600), st.integers(0, 1600)).map(lambda ends: Span(*sorted(ends)))
+
+
+@given(st.lists(st.integers(0, 1600), max_size=40).map(sorted), st.lists(SPANS, max_size=6), SPANS)
+def test_segments_and_gaps_add_up_to_the_nodes_logs(
+    heights: list[int], earlier: list[Span], wanted: Span
+) -> None:
+    def from_node(span: Span) -> list[dict[str, Any]]:
+        found = [(index, height) for index, height in enumerate(heights) if span.first <= height <= span.last]
+        return [{"blockNumber": hex(height), "data": f"\n],{index}"} for index, height in found]
+
+    asked = query(*wanted)
+    assert asked is not None
+    stored = {
+        asked.key(span): value
+        for each in earlier
+        for span, value in logs.segments_of(json.dumps(from_node(each), indent=1).encode(), each) or ()
+    }
+    low, high = asked.key_range
+    combined, fetched = [], set()
+    for span, segment in logs.plan(asked, (key for key in stored if low <= key < high)):
+        if segment is None:
+            combined += from_node(span)
+            fetched |= {*range(span.first, span.last + 1)}
+        else:
+            combined += json.loads(b"[%b]" % logs.logs_in(memoryview(stored[asked.key(segment)]), span))
+    assert combined == from_node(wanted)
+    known = {height for span in earlier for height in range(span.first, span.last + 1)}
+    assert fetched == {*range(wanted.first, wanted.last + 1)} - known
