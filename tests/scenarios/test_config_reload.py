@@ -127,3 +127,45 @@ async def test_sighup_reloads_and_names_what_needs_a_restart() -> None:
 
             await gateway.restart()
             assert (await gateway.status())["notes"] == []
+
+
+async def test_subscriptions_dashboard_sessions_and_cluster_state_survive_a_reload() -> None:
+    exchange = f"127.0.0.1:{free_port()}"
+    toml = f'[registry]\nurl = "gateways://{exchange}"\n[cluster]\nexchange = "{exchange}"\nsecret_file = "secret"\n{QUICK}'
+    async with (
+        quick_lab() as lab,
+        aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True)) as session,
+    ):
+        first, second = await lab.start(2, "evm")
+        async with Gateway([first], toml=toml, start=False) as gateway:
+            (gateway.home / "secret").write_text("a secret of the cluster")
+            await gateway.start()
+            await gateway.api("POST", "/api/v1/nodes", {"id": "added", "url": second.url, "kind": "evm"})
+            await gateway.api("POST", "/api/v1/bans", {"client": "192.0.2.9", "seconds": 600})
+            await gateway.until_serving(first.id, "added")
+            admin, token = f"http://{gateway.admin}", (gateway.state / "token").read_text().strip()
+            async with session.post(
+                f"{admin}/ui/login", data={"password": token}, headers={"Origin": admin}
+            ) as page:
+                assert page.status == 200
+
+            async with session.ws_connect(gateway.url) as websocket:
+                await websocket.send_json(
+                    {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": ["newHeads"]}
+                )
+                assert "result" in await websocket.receive_json()
+                gateway.config.write_text(f"[gateway]\nmaxconn = 500\n{toml}{declared([first])}")
+                await gateway.api("POST", "/api/v1/reload")
+                head = (await gateway.status())["pools"][0]["height"]
+                while int((await websocket.receive_json())["params"]["result"]["number"], 16) < head + 3:
+                    pass
+
+            async with session.get(f"{admin}/ui/nodes", allow_redirects=False) as page:
+                assert page.status == 200
+            await gateway.intend("added", "drain")
+            assert [ban["client"] for ban in (await gateway.api("GET", "/api/v1/bans"))["bans"]] == [
+                "192.0.2.9"
+            ]
+            await gateway.until_status(lambda status: status["cluster"]["alive"] == 1, "is in its cluster")
+            assert "Traceback" not in gateway.log
+            assert "trying again" not in gateway.log

@@ -34,7 +34,13 @@ class DominantClient:
     def __init__(self, context: GatewayContext, driver: HaproxyDriver) -> None:
         self._context, self._driver = context, driver
         self._clients: deque[str] = deque(maxlen=WINDOW)
-        stored = _stored_entries(driver)
+        gateway = context.settings.gateway
+        named = (*gateway.trusted_proxies, *gateway.proxy_protocol)  # perhaps just now, as the remedy
+        stored = {
+            address: mark
+            for address, mark in _stored_entries(driver).items()
+            if not is_within(address, named)
+        }
         self._address = next(iter(stored), None)
         self._entries: Mapping[str, str] = {}
         self._set_entries(stored or self._wanted_entries())

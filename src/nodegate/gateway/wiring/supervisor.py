@@ -12,6 +12,7 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import fields, replace
+from functools import partial
 
 from starlette.types import ASGIApp, Receive, Scope, Send
 
@@ -25,6 +26,7 @@ from nodegate.gateway.daemon.config_source import ConfigSource, LoadedConfig, ha
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.wiring.daemon import Announce, Daemon
 from nodegate.gateway.wiring.jobs import Run, banner, run_all
+from nodegate.haproxy.runtime.alive import until
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.nodes.kinds import faults as kind_faults
 from nodegate.web.api.app import create_app
@@ -39,6 +41,8 @@ SWITCH_WAIT = 10.0
 """Seconds for which the admin API holds a request back while the daemon is replaced."""
 ROLLBACK_RETRY_DELAY = 2.0
 """Seconds between attempts to return to the previous settings."""
+POLICY_WAIT = 2.0
+"""Seconds that a reload waits for each policy to become active, which normally takes a tenth of a second."""
 MAX_LISTED_CHANGES = 100
 """Changes that an event lists; a file may declare thousands of nodes."""
 
@@ -224,6 +228,7 @@ class Supervisor(Reloader):
             log.exception("the reload failed because of an internal error")
             raise NodegateError("internal error; see nodegate's log") from error
         self._loaded = loaded
+        await self._until_policies_are_active()
         assert self._source is not None
         changes = [
             *map(str, setting_changes(old.settings, settings)),
@@ -243,6 +248,11 @@ class Supervisor(Reloader):
         except Exception:
             await daemon.alerting.end()
             raise
+
+    async def _until_policies_are_active(self) -> None:
+        """HAProxy's threads poll for new policies, so one is not active as soon as it is sent."""
+        for policy in self._daemon.reconciler.static_config().guarded.used:
+            await until(partial(self._daemon.driver.obeys, policy.name, policy.version), POLICY_WAIT)
 
     async def _roll_back(self, old: Daemon) -> None:
         """Start a daemon with the old settings, however long that takes. HAProxy serves meanwhile."""

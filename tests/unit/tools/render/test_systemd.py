@@ -49,7 +49,7 @@ def test_systemd_takes_both_units(host: Host, tmp_path: Path) -> None:
 def test_a_unit_that_is_none_would_be_noticed(tmp_path: Path) -> None:
     unit = units(HOST, tmp_path)["nodegate.service"]
     unit.write_text(unit.read_text().replace("ProtectProc=invisible", "ProtectProc=maybe"))
-    assert "nodegate.service:27: Failed to parse" in analyze("verify", "--man=no", unit).stderr
+    assert "nodegate.service:28: Failed to parse" in analyze("verify", "--man=no", unit).stderr
 
 
 @needs_analyze
