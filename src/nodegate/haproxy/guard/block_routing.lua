@@ -14,7 +14,7 @@ local has_block -- (txn, server): false if the request requires a block that the
 
 do
   local RETRY_DELAYS_MS = { 0, 0, 20, 50, 100, 200, 300, 400, 400, 500 } -- between looks for the block: 2 s in all
-  local PROBE_TIMEOUT_MS = 500
+  local PROBE_TIMEOUT_MS = 1000
   local PROBE_INTERVAL_MS = 100 -- per thread, node and block, however many requests wait
   local DEADLINE_MS = 2500
   local NO_BLOCK = '{"code":-32603,"message":"block %d is not available yet, try again soon"}'
