@@ -2,15 +2,15 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: failover on what a response contains. failover.py has the rules, and explains the mechanism.
 --
---   ${NODEGATE_FAULT}        a sample: present if the current JSON-RPC response may be the node's fault
---   lua.nodegate_failover    an action on such a response: retries the request on another node
+--   ${NODEGATE_INSPECTED}    a sample: present if the native binding has found no fault in the current JSON-RPC response
+--   lua.nodegate_failover    an action on any other response: after a fault, retries the request on another node
 --   lua.nodegate_elsewhere   the same for any response, without blaming its node
 --   lua.nodegate_settle      an action on the last response after either: confirms the faults, or restores its status
 --   lua.nodegate_pick        an action on a request from the relay: chooses its node
 --   lua.nodegate_report      an action on a response from the relay: records a quorum read's disagreement
 --   nodegate outcomes        a command on the runtime socket: the counts since it was last used
 
-guard.setenv("NODEGATE_FAULT", native and "var(txn.line),nodegate_fault" or "status")
+guard.setenv("NODEGATE_INSPECTED", native and "var(txn.line),nodegate_inspect" or "var(txn.never_set)")
 
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`
@@ -18,12 +18,13 @@ do
   local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6 }
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local SERVER_LIST_SECONDS = 1
+  local MASK = 0xffffffff
 
   -- txn.tried has a word `SERVER=FAULT` for each node that has failed.
   local function tried_by(txn)
     local faults, count = {}, 0
     for server, fault in string.gmatch(txn:get_var("txn.tried") or "", "([^ =]+)=(%a+)") do
-      faults[server], count = fault, count + 1
+      faults[server], count = fault, count + (faults[server] and 0 or 1)
     end
     return faults, count
   end
@@ -57,17 +58,31 @@ do
     return all
   end
 
+  -- The SDBM hash of the keys that fall on a server's first point of HAProxy's ring. Early releases of 3.0 to 3.2, such as
+  -- Debian 13's, derive it from the id by Bob Jenkins' integer hash.
+  local FIRST_PLAIN_PATCH = { ["3.0"] = 13, ["3.1"] = 10, ["3.2"] = 7 }
+  local function ring_position(id)
+    local branch, patch = string.match(core.get_info().Version, "^(%d+%.%d+)%.?(%d*)")
+    if (tonumber(patch) or 0) >= (FIRST_PLAIN_PATCH[branch] or 0) then return id * 4096 end
+    id = id + 0x7ed55d16 + (id << 12) & MASK
+    id = id ~ 0xc761c23c ~ id >> 19
+    id = id + 0x165667b1 + (id << 5) & MASK
+    id = (id + 0xd3a2646c ~ id << 9) & MASK
+    id = id + 0xfd7046c5 + (id << 3) & MASK
+    return (id ~ 0xb55a4f09 ~ id >> 16) * 3221225473 & MASK
+  end
+
   -- A value for txn.home that HAProxy hashes to the server with this id. A retry ignores `use-server`, but hashes again.
-  -- A server's first point on the ring is that of the key whose SDBM hash is 4096 times its id.
   local hash_keys = {}
   local function hash_key_for(id)
-    local FACTOR, MASK, number = 65599, 0xffffffff, 0
+    if hash_keys[id] then return hash_keys[id] end
+    local FACTOR, position, number = 65599, ring_position(id), 0
     local square = FACTOR * FACTOR & MASK
     while not hash_keys[id] do -- a few hundred rounds, until three more bytes can make up the difference
       number = number + 1
       local prefix, hash = tostring(number), 0
       for index = 1, #prefix do hash = hash * FACTOR + string.byte(prefix, index) & MASK end
-      local rest = id * 4096 - hash * square * FACTOR & MASK
+      local rest = position - hash * square * FACTOR & MASK
       local high, middle, low = rest // square, rest % square // FACTOR, rest % square % FACTOR
       if math.min(high, middle, low) > 0 and math.max(high, low) < 256 then hash_keys[id] = prefix .. string.char(high, middle, low) end
     end
@@ -81,7 +96,7 @@ do
     local backend, current = f:be_name(), f:srv_name()
     local tried, count = tried_by(txn)
     if not guard.cut(txn:get_var("txn.line") or "", "repeatable") then return end
-    if count + 1 >= math.min(MAX_NODES[fault], f:nbsrv(backend)) then return end
+    if count + (tried[current] and 0 or 1) >= math.min(MAX_NODES[fault], f:nbsrv(backend)) then return end
     if count > 0 or accepts then -- otherwise HAProxy's own choice will do: it avoids the previous node
       local others = ranked(servers_of(backend), f:rand(1000), function(server)
         return server.name ~= current and not tried[server.name] and (not accepts or accepts(server.name))

@@ -18,8 +18,8 @@ from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.headers import PICK, QUORUM, RESPONDER, TRIED
 
-FAULT = Expanded("${NODEGATE_FAULT-status}")
-"""The sample that is present if the response may be the node's fault. `syntax.GUARD` explains the form."""
+INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
+"""The sample that is present if the response is known not to be the node's fault. `syntax.GUARD` explains the form."""
 
 INSPECT_DELAY = "1h"
 """How long a response is awaited for inspection. The lane's own timeouts expire much earlier."""
@@ -41,10 +41,13 @@ def lane_lines(
     is_json_rpc = policy is not None and policy.style is Style.JSON_RPC
     if not (is_json_rpc or more) or lane in {HISTORY_LANE, UPGRADE_LANE}:
         return tuple(slow)
-    inspect = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond(FAULT, "-m", "found"))
+    inspect = (
+        words("tcp-response", "content", "accept", "if", *cond(INSPECTED, "-m", "found")),
+        words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found")),
+    )
     return (
-        *([inspect] if is_json_rpc else []),
         *more,
+        *(inspect if is_json_rpc else ()),
         *_with_delay(slow),
         *([_readable_encodings()] if is_json_rpc else []),
         words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),

@@ -4,6 +4,7 @@ const std = @import("std");
 const api = @import("../lua.zig");
 const classify = @import("classify.zig");
 const decisions = @import("../decision.zig");
+const find = @import("../headers.zig").find;
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const pools = @import("../pools.zig");
@@ -42,7 +43,7 @@ const Response = struct {
 /// The name under which a request is counted; empty for the gateway's own calls, which are not inspected.
 fn methodOf(decision: []const u8) []const u8 {
     const policy_and_method = decisions.extract(decision, .key);
-    const slash = std.mem.findScalar(u8, policy_and_method, '/') orelse return "";
+    const slash = find(policy_and_method, 0, '/') orelse return "";
     if (slash == 0) return "";
     return if (std.mem.eql(u8, decisions.extract(decision, .count), "0001")) policy_and_method[slash + 1 ..] else "batch";
 }
@@ -56,7 +57,7 @@ export fn guard_classify(method: guard.String, status: i64, body: guard.String) 
 // ---- Counters
 
 const max_counters = 50_000;
-const max_key_bytes = 1024;
+threadlocal var key_buffer: [1024]u8 = undefined;
 const allocator = std.heap.c_allocator;
 
 var mutex: std.c.pthread_mutex_t = .{};
@@ -65,13 +66,12 @@ var counters: std.StringHashMapUnmanaged(u64) = .empty;
 
 /// Beyond `max_counters`, which takes a daemon that has been down for long, new keys are dropped.
 fn count(parts: [4][]const u8) void {
-    var buffer: [max_key_bytes]u8 = undefined;
-    var out: decisions.Output = .{ .buffer = &buffer };
+    var out: decisions.Output = .{ .buffer = &key_buffer };
     inline for (parts, 0..) |part, index| {
         if (index > 0) out.put(" ");
         out.put(part);
     }
-    const key = buffer[0..out.used];
+    const key = key_buffer[0..out.used];
     _ = std.c.pthread_mutex_lock(&mutex);
     defer _ = std.c.pthread_mutex_unlock(&mutex);
     if (counters.getPtr(key)) |number| {
@@ -98,16 +98,17 @@ pub fn register() !void {
         .backend = try haproxy.findFetch("be_name"),
         .server = try haproxy.findFetch("srv_name"),
     };
-    try haproxy.addConverter("nodegate_fault", inspect, 0);
+    try haproxy.addConverter("nodegate_inspect", inspect, 0);
 }
 
-/// Converter: a decision to the fault in the current response; no sample if there is none. Waits for enough of the body.
+/// Converter: a decision to a sample unless the current response may be its node's fault. Waits for enough of the body.
 /// The input stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
 fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const decision = sample.bytes();
     if (!fetches.status.of(sample)) return 0;
     const status, const method = .{ sample.value.number, methodOf(decision) };
-    if (method.len == 0 or !fetches.backend.of(sample)) return 0;
+    if (method.len == 0) return 1;
+    if (!fetches.backend.of(sample)) return 0;
     const backend = sample.bytes();
     if (!fetches.server.of(sample)) return 0;
     const server = sample.bytes();
@@ -117,7 +118,7 @@ fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c
     if (reading.needs_more and sample.flags & may_change != 0 and response.body.len < enough_bytes) return 0;
     count(.{ backend, server, @tagName(reading.outcome), method });
     haproxy.setString(sample, @tagName(reading.outcome));
-    return @intFromBool(reading.outcome.isFault());
+    return @intFromBool(!reading.outcome.isFault());
 }
 
 // ---- Lua

@@ -34,7 +34,7 @@ threadlocal var inflated: [max_batch_bytes]u8 = undefined;
 
 pub fn read(status: i64, raw: []const u8) Reading {
     if (status >= 401 and status <= 403) return .{ .outcome = .refused };
-    const body = std.mem.trimStart(u8, inflate(raw), " \t\r\n");
+    const body = skipSpace(if (startsWith(u8, raw, "{")) raw else inflate(raw));
     const found = if (startsWith(u8, body, "[")) readBatch(body) else readSingle(body);
     if (found.outcome != .ok or status == 200) return found;
     // Not a JSON-RPC error. HAProxy has already retried 502 and 503, and a timeout (504) is never retried.
@@ -42,7 +42,7 @@ pub fn read(status: i64, raw: []const u8) Reading {
 }
 
 /// The beginning of a gzip or zlib body, or else `raw` itself. No JSON text starts like either.
-fn inflate(raw: []const u8) []const u8 {
+noinline fn inflate(raw: []const u8) []const u8 {
     const is_gzip = startsWith(u8, raw, "\x1f\x8b");
     if (!is_gzip and !startsWith(u8, raw, "\x78")) return raw;
     var input: std.Io.Reader = .fixed(raw);
@@ -59,7 +59,8 @@ fn inflate(raw: []const u8) []const u8 {
 
 /// Stops at the field `result` or `error`. Only `jsonrpc` and `id` precede them, and their values are never containers.
 fn readSingle(body: []const u8) Reading {
-    var at: usize = 0;
+    const usual = "{\"jsonrpc\":\"2.0\",\"id\":";
+    var at: usize = if (startsWith(u8, body, usual)) usual.len else 0;
     while (find(body, at, '"')) |start| {
         at = endOfString(body, start) orelse break;
         const name, const value = .{ body[start..at], valueAt(body, at) orelse continue };
@@ -115,7 +116,7 @@ fn skipSpace(text: []const u8) []const u8 {
     return text[at..];
 }
 
-fn readError(details: []const u8) Reading {
+noinline fn readError(details: []const u8) Reading {
     const head = details[0..@min(details.len, max_error_bytes)];
     const end = endOfObject(head);
     var buffer: [max_error_bytes]u8 = undefined;
