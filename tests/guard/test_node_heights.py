@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+from dataclasses import replace
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -134,6 +135,12 @@ def test_a_node_that_has_gone_back_loses_the_blocks_that_it_reported() -> None:
     pool.report("a", 6)
     pool.probed(5, a=2, b=5)
     assert pool.server(6) == ""
+
+
+def test_a_node_with_its_own_host_header_keeps_the_server_id_of_its_name() -> None:
+    pool = pool_heights(5, {"a": 5})
+    named = replace(pool.nodes[0], server=replace(pool.nodes[0].server, host="a.example"))
+    assert encode(replace(pool, nodes=(named,))).endswith(f"|{server_ids(['a'])['a']},5,1,a.example")
 
 
 def test_the_report_on_a_large_pool_fits_into_a_command() -> None:

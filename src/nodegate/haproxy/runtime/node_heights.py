@@ -17,12 +17,12 @@ def encode(pool: PoolHeights) -> str:
     """`HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then `|ID,HEIGHT,PREFERRED,SERVER` for each of the best nodes."""
     nodes = sorted(pool.nodes, key=lambda node: (not node.preferred, -node.height))[:MAX_LISTED_NODES]
     names = [server_name(node.server) for node in nodes]
-    ids = server_ids(names)
+    ids = server_ids(node.server.name for node in nodes)
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
     records = (
         (pool.height, block_ms, pool.level, pool.common, int(len(nodes) == len(pool.nodes))),
         *(
-            (ids[name], node.height, int(node.preferred), name)
+            (ids[node.server.name], node.height, int(node.preferred), name)
             for name, node in zip(names, nodes, strict=True)
         ),
     )
