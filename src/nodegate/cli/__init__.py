@@ -40,6 +40,8 @@ COMMANDS = {
     "haproxy": "Run the gateway's HAProxy as a service of its own.",
     "render": "Write files for keepalived, Consul, systemd and others.",
     "reload": "Apply a changed nodegate.toml to a running gateway.",
+    "backup": "Write a gateway's state and configuration to one file.",
+    "restore": "Restore a backup into a state directory.",
     "down": "Stop a gateway and its HAProxy.",
     "status": "Show the state of the gateway and its pools.",
     "top": "Watch nodes, methods, clients and events, live.",
@@ -75,8 +77,10 @@ COMMANDS = {
 }
 """All commands and their summaries, in the order of the help."""
 
-COMMAND_MODULES = dict.fromkeys(("down", "haproxy", "install"), "up") | dict.fromkeys(
-    ("gateways", "plan", "routes", "token"), "status"
+COMMAND_MODULES = (
+    dict.fromkeys(("down", "haproxy", "install"), "up")
+    | dict.fromkeys(("gateways", "plan", "routes", "token"), "status")
+    | {"restore": "backup"}
 )
 """The module of each command that is not in a module of its own name."""
 

@@ -6,12 +6,14 @@ import asyncio
 import gc
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 import uvloop
 
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.settings import Settings
+from nodegate.common.systemfile.private import write_private
 from nodegate.gateway.daemon.config_source import ConfigSource
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.wiring.daemon import Announce
@@ -36,6 +38,8 @@ def run(settings: Settings, state: Path, *, announce: Announce, source: ConfigSo
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     with directory.locked(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with suppress(Unavailable):  # a full disk must not prevent a start
+            write_private(directory.config, "" if source is None else f"{source.path.absolute()}\n")
         runner.run(_serve(settings, directory, announce, source))
 
 

@@ -1,0 +1,143 @@
+"""`nodegate backup` and `restore`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated
+
+from typer import Argument, Option
+
+from nodegate.cli.common.options import AsJson, JsonOptions, State
+from nodegate.cli.common.output import note
+from nodegate.common.documents import load
+from nodegate.common.errors import BadDocument, Conflict, Unavailable
+from nodegate.common.model import Instant
+from nodegate.common.settings import RegistrySettings, load_settings
+from nodegate.common.settings.load import relative_files
+from nodegate.common.systemfile.private import read_private
+from nodegate.core.views.formats import iso, plural
+from nodegate.gateway import backup as archive
+from nodegate.gateway.daemon.state import StateDir, default_state_dir
+from nodegate.nodes.consul.kv import KeyValues
+from nodegate.nodes.registry.make import make_client
+
+CONSUL_PREFIX = "nodegate/"
+CONFIG_NAME = "nodegate.toml"
+
+Config = Annotated[
+    Path | None,
+    Option("--config", "-c", envvar="NODEGATE_CONFIG", metavar="FILE", help="The gateway's nodegate.toml."),
+]
+
+
+def backup(
+    *,
+    file: Annotated[Path, Argument(metavar="FILE", help="File to write, such as nodegate.tar.gz.")],
+    config: Config = None,
+    state: State = None,
+    as_json: AsJson = False,
+) -> None:
+    """Write all state and the configuration to one file, without caches and logs. The gateway may be running.
+
+    The file contains secrets, and only its owner can read it.
+    """
+    directory = StateDir(state or default_state_dir(os.environ))
+    directory.owner()  # raises for another user's directory
+    if file.absolute().is_relative_to(directory.path):
+        raise BadDocument.at("FILE", f"choose a place outside the state directory {directory.path}")
+    if config is None and (recorded := (read_private(directory.config) or "").strip()):
+        config = Path(recorded)
+    extra = {} if config is None else _config_files(config)
+    registry = load_settings(config, os.environ, try_files=False).registry
+    if registry.consul_urls:
+        extra[archive.CONSUL] = json.dumps(asyncio.run(_read_consul(registry))).encode()
+    manifest = archive.create(directory, file, extra, created=iso(Instant(time.time())))
+    JsonOptions(as_json=as_json).report(
+        {"file": str(file), "at": manifest.created, "files": sorted(manifest.files)},
+        f"{file}: {plural(len(manifest.files), 'file')} of {directory.path}"
+        + ("" if config is None else f", with {config}")
+        + (" and the cluster's keys in Consul" if registry.consul_urls else ""),
+    )
+
+
+def _config_files(config: Path) -> dict[str, bytes]:
+    """nodegate.toml and the files that it names by a relative path, by their names in the archive."""
+    paths = {name: config.parent / name for name in relative_files(load(config))} | {CONFIG_NAME: config}
+    try:
+        return {
+            f"{archive.CONFIG}/{name}": path.read_bytes() for name, path in paths.items() if path.is_file()
+        }
+    except OSError as error:
+        raise Unavailable(f"{error.filename} cannot be read: {error.strerror}") from error
+
+
+def restore(
+    *,
+    file: Annotated[Path, Argument(metavar="FILE", help="File that `nodegate backup` wrote.")],
+    replace: Annotated[
+        bool, Option("--replace", help="Move existing state aside, instead of refusing to restore.")
+    ] = False,
+    consul: Annotated[
+        bool,
+        Option("--consul", help="Also write the cluster's keys that Consul lacks; it keeps those it has."),
+    ] = False,
+    config: Config = None,
+    state: State = None,
+    as_json: AsJson = False,
+) -> None:
+    """Restore a backup into the state directory of a stopped gateway. Nothing changes unless the backup is intact."""
+    directory = StateDir(state or default_state_dir(os.environ))
+    aside = directory.path / time.strftime(".replaced-%Y%m%d-%H%M%S", time.gmtime())
+    notes = []
+    with archive.unpacked(file, directory) as (manifest, root):
+        if not replace:
+            archive.check_vacant(directory)
+        saved_config = root / archive.CONFIG / CONFIG_NAME
+        has_config, has_keys = saved_config.exists(), archive.CONSUL in manifest.files
+        if consul:
+            registry = load_settings(
+                config or (saved_config if has_config else None), os.environ, try_files=False
+            ).registry
+            if not has_keys or not registry.consul_urls:
+                raise BadDocument.at(
+                    "--consul", "needs a backup of a gateway on Consul, and settings that name Consul"
+                )
+            written = asyncio.run(_write_consul(registry, json.loads((root / archive.CONSUL).read_bytes())))
+            notes.append(f"{plural(written, 'key')} written to Consul")
+        elif has_keys:
+            notes.append("Consul is unchanged; if it has lost the cluster's keys, restore with --consul")
+        archive.install(root, directory, aside=aside)
+    if has_config:
+        notes.append(f"the configuration is in {directory.path / archive.RESTORED_CONFIG / CONFIG_NAME}")
+    if aside.exists():
+        notes.append(f"the previous state is in {aside}")
+    document = {"state": str(directory.path), "at": manifest.created, "files": sorted(manifest.files)}
+    if not JsonOptions(as_json=as_json).printed(document):
+        note("\n".join([f"{directory.path}: restored to {manifest.created}", *notes]))
+
+
+async def _read_consul(registry: RegistrySettings) -> dict[str, str]:
+    """All of nodegate's keys as of one index, with their values in base64."""
+    async with make_client(registry, os.environ) as client:
+        listing = await KeyValues(client).below(CONSUL_PREFIX, consistent=True)
+    return {key: b64encode(entry.value).decode() for key, entry in listing.entries.items()}
+
+
+async def _write_consul(registry: RegistrySettings, values: Mapping[str, str]) -> int:
+    """Create the keys that are missing, and return their number."""
+    written = 0
+    async with make_client(registry, os.environ) as client:
+        keys = KeyValues(client)
+        for key, value in values.items():
+            try:
+                await keys.put(key, b64decode(value), version=0)
+            except Conflict:
+                continue
+            written += 1
+    return written
