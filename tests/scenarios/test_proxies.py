@@ -133,7 +133,7 @@ async def test_a_proxy_header_from_another_address_is_refused() -> None:
         assert (await after(b"", rig.port)).status == 200
 
 
-async def test_a_private_address_with_all_traffic_is_reported_and_is_neither_banned_nor_local() -> None:
+async def test_a_private_address_with_all_traffic_is_reported_and_is_not_banned() -> None:
     # The PROXY protocol only gives the test a private source address, like that of a pod bridge.
     toml = '[gateway]\nproxy_protocol = ["127.0.0.1"]\n[pools.main]\nkind = "beacon"\n'
     bridge, validators = version_1("10.244.0.1"), json.dumps([]).encode()
@@ -147,21 +147,17 @@ async def test_a_private_address_with_all_traffic_is_reported_and_is_neither_ban
             assert await rule_of(bridge, "/a/../b") == "path-form", "it is never banned"
             return (await gateway.status())["notes"]
 
-        async def is_refused() -> bool:
-            return await rule_of(bridge) == "method-restricted"
-
         assert await rule_of(bridge) == "no-node"
         (note,) = await until(is_reported)
         assert "10.244.0.1" in note
         assert "gateway.trusted_proxies" in note
-        await until(is_refused)
-        assert await rule_of(version_1("10.0.0.7")) == "no-node"
-        assert dominant_client({"states": [str(gateway.state)]}) == ["10.244.0.1"]
+        assert "may call restricted methods" in note
+        assert await rule_of(bridge) == "no-node", "it may be the operator's only validator"
+        await until(lambda: dominant_client({"states": [str(gateway.state)]}) == ["10.244.0.1"])
         assert [await rule_of(version_1("192.0.2.1"), "/a/../b") for _ in range(4)][-1] == "banned"
 
         await gateway.restart()
         assert (await gateway.status())["notes"] == [note]
-        assert await is_refused()
 
         (gateway.home / "policy.toml").write_text('kind = "beacon"\n[client]\ntrusted = ["10.244.0.1"]\n')
         await gateway.api("POST", "/api/v1/reload")

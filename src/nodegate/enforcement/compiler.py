@@ -48,7 +48,6 @@ def compile_policy(policy: Policy, name: str | None = None) -> EnforcedPolicy:
         maps=_maps(policy, name, program),
         buffer=request_buffer_bytes(policy) + BUFFER_RESERVE_BYTES,
         proxied=bool(policy.client.trusted_proxies),
-        restricted=policy.has_restricted_methods,
         cached=frozenset(
             policy.lane(name, method)
             for name, method in policy.methods.items()

@@ -1,6 +1,6 @@
 """Watches for a private address that sends nearly all requests: probably a proxy or NAT that the settings do not name.
 
-Such an address is not banned automatically, and does not count as local. HAProxy's map file holds it across restarts.
+Such an address is not banned automatically. HAProxy's map file holds it across restarts.
 """
 
 from __future__ import annotations
@@ -9,14 +9,12 @@ import logging
 from collections import deque
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from ipaddress import ip_network
 
 from nodegate.common.errors import NodegateError
 from nodegate.common.systemfile.private import read_private
 from nodegate.context import GatewayContext
 from nodegate.core import dominance
 from nodegate.core.dominance import dominant_client, is_within
-from nodegate.core.policy.values import ClientRules
 from nodegate.haproxy.config.frontend.client_address import DOMINANT_CLIENT, Mark
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.tables import Ban, client_key
@@ -72,8 +70,12 @@ class DominantClient:
     def notes(self) -> tuple[str, ...]:
         if self._address is None:
             return ()
-        restricted = self._entries[self._address] == Mark.PROXY
-        effect = ", and it needs an API key for restricted methods" if restricted else ""
+        # It stays local, because a single validator on another host looks just the same.
+        policies = (each.loaded.policy for each in self._context.policies.in_use())
+        is_local = any(
+            each.has_restricted_methods and is_within(self._address, each.client.local) for each in policies
+        )
+        effect = ", and everybody behind it may call restricted methods" if is_local else ""
         gateway = self._context.settings.gateway
         remedy = (
             "If it is a proxy, name it in gateway.trusted_proxies or gateway.proxy_protocol (Kubernetes: "
@@ -88,11 +90,7 @@ class DominantClient:
 
     def _wanted_entries(self) -> Mapping[str, str]:
         if self._address is not None:
-            policies = (each.loaded.policy for each in self._context.policies.in_use())
-            local = all(
-                _stays_local(self._address, each.client) for each in policies if each.has_restricted_methods
-            )
-            return {self._address: (Mark.LOCAL if local else Mark.PROXY).value}
+            return {self._address: Mark.PROXY.value}
         # The very first requests may be a burst of bad ones, which HAProxy would ban before they are sampled.
         undecided = dominance.PRIVATE_NETWORKS if len(self._clients) < dominance.MIN_REQUESTS else ()
         return dict.fromkeys(undecided, Mark.UNDECIDED.value)
@@ -103,16 +101,10 @@ class DominantClient:
             self._driver.set_dominant_client(entries)
 
 
-def _stays_local(address: str, rules: ClientRules) -> bool:
-    """Whether the operator vouches for the address, or it is this host's, as that of a validator usually is."""
-    is_named = str(ip_network(address)) in rules.local
-    return is_named or address in dominance.LOOPBACK or is_within(address, rules.trusted)
-
-
 def _stored_entries(driver: HaproxyDriver) -> dict[str, str]:
     """The entry of the previous run's dominant address, if any."""
     with suppress(NodegateError):
         match (read_private(driver.paths.map_file(DOMINANT_CLIENT)) or "").split():
-            case [address, (Mark.PROXY | Mark.LOCAL) as mark] if is_within(address, ("0.0.0.0/0", "::/0")):
+            case [address, Mark.PROXY as mark] if is_within(address, ("0.0.0.0/0", "::/0")):
                 return {address: mark}
     return {}

@@ -66,8 +66,6 @@ class EnforcedPolicy:
     maps: Mapping[str, Mapping[str, str]]
     buffer: int
     proxied: bool = False
-    restricted: bool = False
-    """It has restricted methods."""
     cached: frozenset[str] = frozenset()
     """The lanes that have cached methods."""
     subscriptions: bool = False
@@ -152,11 +150,8 @@ def reload_reason(before: GuardedPools, after: GuardedPools) -> str:
             reasons.append(f"{policy.name} gets its first subscriptions or loses its last ones")
         if policy.cached != old.cached:
             reasons.append(f"a lane of {policy.name} gets its first cached method or loses its last one")
-        for what, had, has in (
-            ("restricted method", old.restricted, policy.restricted),
-            ("trusted proxy", old.proxied, policy.proxied),
-        ):
-            reasons += [f"{policy.name} gets its first {what} or loses its last one"] if has != had else []
+        if policy.proxied != old.proxied:
+            reasons.append(f"{policy.name} gets its first trusted proxy or loses its last one")
     return "; ".join(reasons) or "the static config changes"
 
 

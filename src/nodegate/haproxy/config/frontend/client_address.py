@@ -28,8 +28,7 @@ UNMAPPED = r'regsub("^::ffff:([0-9.]+)$","\1")'
 class Mark(StrEnum):
     """The values in these maps."""
 
-    PROXY = "proxy"  # its requests are not local
-    LOCAL = "local"  # a dominant client that may still call restricted methods
+    PROXY = "proxy"
     UNDECIDED = "undecided"  # too few requests so far to tell whether it is dominant
 
 
@@ -93,13 +92,6 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
         valid += cond(entry, "-m", "found")
         yield words("http-request", "set-src", entry, "if", *proxied, *valid)
     yield set_var(Var.CLIENT, f"src,concat(),{UNMAPPED}")
-
-
-def dominant_client_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Keep the clients behind a dominant address from counting as local, under policies with restricted methods."""
-    for policy in gateway.policies:
-        if policy.restricted:
-            yield _mark_proxied(*gateway.under(policy), *_is_marked("src", DOMINANT_CLIENT, Mark.PROXY))
 
 
 def may_be_banned(gateway: GatewaySpec) -> Words:

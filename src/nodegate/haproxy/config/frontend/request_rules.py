@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.firewall import api_keys, failover, rules
-from nodegate.haproxy.config.frontend import acme, client_address, log_format, pool_lookup, registration
+from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
@@ -45,8 +45,6 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
         yield from grpc.call_lines(gateway)
-    if not returned:
-        yield from client_address.dominant_client_lines(gateway)
     yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
     # Replaces the forwarding headers, so it must follow the last rule that reads them.
     yield from forwarding_lines(gateway)

@@ -92,7 +92,7 @@ def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
     for state in (*_STATES, *params.get("states", ())):
         with suppress(OSError):
             texts.append(read(f"{state}/haproxy/maps/dominant-client.map"))
-    return re.findall(r"^(\S+) (?:proxy|local)$", "\n".join(texts), re.MULTILINE) if texts else None
+    return re.findall(r"^(\S+) proxy$", "\n".join(texts), re.MULTILINE) if texts else None
 
 
 def _socket(path: Path) -> dict[str, Any]:
