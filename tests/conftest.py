@@ -32,6 +32,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--haproxy", choices=VERSIONS, help="the HAProxy of all tests that do not choose their own"
     )
     parser.addoption("--suite", choices=SUITES, help="only the files of this suite; see support/suites.py")
+    parser.addoption("--soak", type=float, default=20.0, help="seconds that scenarios/test_soak.py runs")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
+from contextlib import AsyncExitStack
 from typing import Any
 
 import aiohttp
 import pytest
 
 from nodegate.tools.lab.lab import Kind
-from support import until
-from support.gateway import AFFINE, Gateway, declared, ids, quick_lab
+from support import PATIENCE, free_port, until
+from support.anvil import Anvil, SharedChain, ask, needs_anvil
+from support.consul import ConsulAgent
+from support.gateway import AFFINE, QUICK, Gateway, declared, ids, quick_lab
+from support.geth import Geth, needs_geth
 
 pytestmark = pytest.mark.scenario
 
@@ -126,6 +131,35 @@ async def test_a_forked_node_serves_only_while_no_other_one_responds() -> None:
             assert await responders(gateway) == {forked.id}
 
 
+async def test_gateways_that_share_probes_both_eject_a_forked_node_and_send_one_alert() -> None:
+    async with AsyncExitStack() as stack:
+        consul, service = stack.enter_context(ConsulAgent()), f"gw{free_port()}"
+        lab = await stack.enter_async_context(quick_lab())
+        nodes, gateways = await lab.start(3, "evm"), []
+        for name in ("east", "west"):
+            toml = (
+                f'[registry]\nurl = "{consul.url}"\n[cluster]\nname = "{name}"\nservice = "{service}"\n'
+                f'[alerts]\ngroup = 0\n[alerts.channels.log]\nkind = "command"\ncommand = ["/bin/true"]\n{NO_HOLD}{AFFINE}'
+            )
+            gateways.append(await stack.enter_async_context(Gateway(toml=toml)))
+        for node in nodes:
+            await gateways[0].api("POST", "/api/v1/nodes", {"id": node.id, "url": node.url, "kind": "evm"})
+        for gateway in gateways:
+            await gateway.until_serving(*ids(nodes))
+        await lab.fault(nodes[0].id, "fork")
+        for gateway in gateways:
+            assert re.fullmatch(FORK, await reason_once_down(gateway, nodes[0].id))
+
+        async def sent_by_one() -> bool:
+            alerts = [each for gateway in gateways for each in await firing(gateway) if each["told_at"]]
+            return sorted(bool(each["told_by"]) for each in alerts if each["rule"] == "node-down") == [
+                False,
+                True,
+            ]
+
+        await until(sent_by_one, what="one gateway has sent the alert, and the other knows it")
+
+
 async def responders(gateway: Gateway) -> set[str]:
     """The nodes that respond to clients from 20 addresses."""
     call = {"jsonrpc": "2.0", "id": 1, "method": "net_peerCount", "params": []}
@@ -140,3 +174,98 @@ async def responders(gateway: Gateway) -> set[str]:
             return response.headers["x-nodegate-node"]
 
     return set(await asyncio.gather(*map(ask, range(1, 21))))
+
+
+async def call(gateway: Gateway, method: str, *params: object) -> Any:
+    document = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+    async with aiohttp.ClientSession() as session, session.post(gateway.url, json=document) as response:
+        return (await response.json())["result"]
+
+
+async def test_safe_and_finalized_never_go_back_for_a_client_that_reaches_all_nodes() -> None:
+    async with quick_lab(interval=60.0) as lab:
+        nodes = await lab.start(3, "evm")
+        await lab.fault(nodes[0].id, "lag", milestones=1)
+        await lab.fault(nodes[1].id, "lag", milestones=2)
+        async with Gateway(nodes, toml=QUICK) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            await until(lambda: identity(gateway), what="the pool has a finalized block")
+            for tag in ("safe", "finalized"):
+                before = [node.requests["eth_getBlockByNumber"] for node in nodes]
+                numbers = [
+                    int((await call(gateway, "eth_getBlockByNumber", tag, False))["number"], 16)
+                    for _ in range(30)
+                ]
+                assert numbers == sorted(numbers)
+                assert all(
+                    node.requests["eth_getBlockByNumber"] > was
+                    for node, was in zip(nodes, before, strict=True)
+                )
+
+
+def identity(gateway: Gateway) -> str | None:
+    """The stored identity of the main pool's chain, once it has a finalized block."""
+    file = gateway.state / "consensus.json"
+    record = json.loads(file.read_text())["pools"]["main"] if file.exists() else {}
+    return record["identity"] if record.get("finalized") else None
+
+
+@pytest.mark.npm
+@needs_anvil
+async def test_subscribers_get_only_the_majoritys_blocks_while_an_anvil_forks() -> None:
+    async with SharedChain("a", "b", "c") as chain, aiohttp.ClientSession() as session:
+        forked = chain.peers[2]
+        await chain.mine()
+        async with Gateway(chain.peers, toml=AFFINE) as gateway, session.ws_connect(gateway.url) as socket:
+            await gateway.until_serving("a", "b", "c")
+            await socket.send_json(
+                {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": ["newHeads"]}
+            )
+            await socket.receive_json()
+            heads = []
+            while len(heads) < 3 or (await gateway.nodes())["c"]["status"] != "down":
+                if heads:  # from its second block on, the fork is always ahead
+                    await ask(forked, [("evm_mine",)])
+                await chain.mine(without=forked)
+                heads.append((await socket.receive_json(timeout=PATIENCE))["params"]["result"])
+                if len(heads) == 1:
+                    await ask(forked, [("evm_mine",)])
+                await asyncio.sleep(0.5)  # the block time
+            assert re.fullmatch(FORK, await reason_once_down(gateway, "c"))
+            blocks = [
+                await call(gateway, "eth_getBlockByNumber", hex(number), False)
+                for number in range(2, chain.height + 1)
+            ]
+            assert [head["hash"] for head in heads] == [block["hash"] for block in blocks]
+
+
+@pytest.mark.parametrize(
+    "kind", [pytest.param(Anvil, marks=[pytest.mark.npm, needs_anvil]), pytest.param(Geth, marks=needs_geth)]
+)
+async def test_a_chain_keeps_its_identity_across_a_restart_and_loses_it_in_a_reset(kind: type[Anvil]) -> None:
+    node = kind("dev")
+
+    async def transact() -> None:
+        async with aiohttp.ClientSession() as session:
+            accounts = {"jsonrpc": "2.0", "id": 1, "method": "eth_accounts", "params": []}
+            async with session.post(node.url, json=accounts) as response:
+                sender = (await response.json())["result"][0]
+        await ask(
+            node, [("eth_sendTransaction", {"from": sender, "data": "0x60006000a000", "gas": hex(100_000)})]
+        )
+
+    async with AsyncExitStack() as stack:
+        running = await stack.enter_async_context(AsyncExitStack())
+        await running.enter_async_context(node)
+        await transact()
+        gateway = await stack.enter_async_context(Gateway([node], toml=AFFINE))
+        await until(lambda: identity(gateway), what="the chain has an identity")
+        first = identity(gateway)
+        await gateway.restart()
+        await gateway.until_serving(node.id)
+        assert identity(gateway) == first
+        await running.aclose()
+        await running.enter_async_context(node)
+        await transact()
+        await until(lambda: identity(gateway) not in {None, first}, what="the identity changes")
+        await gateway.until_serving(node.id)

@@ -66,5 +66,14 @@ async def test_the_demo_goes_well_and_ends_with_a_pool_that_heals_itself(folder:
     assert left == []
 
 
+async def test_the_evm_demo_catches_a_fork_and_a_node_without_logs(folder: str) -> None:
+    said = await run("demo", "--kind", "evm", "--json", environ={"TMPDIR": folder}, within=240)
+    assert said.code == 0, said
+    texts = {event["event"]: event["text"] for event in said.json["events"]}
+    assert "evm-2 is out: on a minority fork: block " in texts["a node is on a fork"]
+    assert "evm-3 is out: missing logs: block " in texts["a node has lost its logs"]
+    assert texts["subscribers heard of every block"].endswith("none twice")
+
+
 def _mentions(process: psutil.Process, text: str) -> bool:
     return any(text in word for word in process.info["cmdline"] or ())

@@ -39,6 +39,7 @@ class Anvil:
     """One anvil with a chain of its own, a block each second. Use it as an async context manager."""
 
     kind = "evm"
+    has_own_chain = True
     mining: tuple[str, ...] = ("--block-time", "1")
 
     def __init__(self, name: str, *, chain_id: int = CHAIN_ID) -> None:
@@ -98,6 +99,7 @@ class Anvil:
 class Peer(Anvil):
     """An anvil on the one chain of `SharedChain`."""
 
+    has_own_chain = False
     mining = ("--no-mining", "--timestamp", str(BIRTH))
 
 

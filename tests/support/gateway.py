@@ -135,6 +135,11 @@ class Gateway:
         if policy is not None:
             (self.home / "policy.toml").write_text(policy)
             toml = toml.replace("[pools.main]\n", '[pools.main]\npolicy = "policy.toml"\n')
+        nodes = list(nodes)
+        if len(nodes) > 1 and any(
+            getattr(node, "has_own_chain", False) for node in nodes
+        ):  # they would count as forks
+            toml = toml.replace("[pools.main]\n", '[pools.main]\nchecks = "none"\n')
         self.config.write_text(toml + declared(nodes))
         self.listen = f"127.0.0.1:{free_port()}"
         self.admin = f"127.0.0.1:{free_port()}"

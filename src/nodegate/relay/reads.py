@@ -23,6 +23,15 @@ HEDGE_DELAY = 0.5
 MAX_ATTEMPTS = 5
 """Nodes to try for one call, if the pool has that many."""
 
+NODE_NUMBERS = 250
+"""Node numbers repeat after this many."""
+
+SURVEY_NUMBERS = 16
+"""Numbers that surveys try in search of nodes: they miss one node of three in 0.5 % of all pools."""
+
+SURVEY_TRIES = 4
+"""Numbers that one survey tries for each node that it lacks."""
+
 MAX_HASH_DIGITS = 9_600
 """The digits of 800 hashes, which fit into a request head."""
 
@@ -48,7 +57,7 @@ class NodeClient:
         )
 
     def headers(self, number: int) -> dict[str, str]:
-        client = f"127.0.0.{number % 250 + 1}"
+        client = f"127.0.0.{number % NODE_NUMBERS + 1}"
         return {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
 
     async def call(
@@ -70,10 +79,30 @@ class NodeClient:
             for task in tasks:
                 task.cancel()
 
+    async def survey(
+        self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
+    ) -> list[Any]:
+        """The results of one call at about this many different `nodes`, `without` the one with that number. While too
+        few nodes are known, further numbers are tried, each only once."""
+        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        known = {server: number for number, server in self._servers.items()}
+        if without is not None:
+            known.pop(self._servers.get(without % NODE_NUMBERS, ""), None)
+        untried = [number for number in range(SURVEY_NUMBERS) if number not in self._servers]
+        numbers = [*known.values()][:nodes] + untried[: SURVEY_TRIES * max(0, nodes - len(known))]
+        tasks = [asyncio.create_task(self.send(body, number)) for number in numbers]
+        try:
+            done = (await asyncio.wait(tasks, timeout=timeout))[0] if tasks else set()
+        finally:
+            for task in tasks:
+                task.cancel()
+        responses = dict(task.result() for task in done)
+        return [json_field(response, "result") for node, response in responses.items() if node]
+
     async def announce_block(self, height: int, number: int, hashes: str) -> None:
         """Announce block `height` to HAProxy: it serves no older head from now on, routes calls for the block to node
         `number`, and treats `hashes` (`Block.hashes`) as new. An HAProxy that does not respond serves no head at all."""
-        announcement = f"{height} {hashes[:MAX_HASH_DIGITS]} {self._servers.get(number, '')}"
+        announcement = f"{height} {hashes[:MAX_HASH_DIGITS]} {self._servers.get(number % NODE_NUMBERS, '')}"
         headers = {**self.headers(1), ANNOUNCED: announcement}
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with self.session.get(URL, headers=headers, timeout=ANNOUNCE_TIMEOUT):
@@ -87,7 +116,7 @@ class NodeClient:
                 while len(content) <= MAX_RESPONSE_BYTES and (chunk := await response.content.readany()):
                     content += chunk
             if response.status == HTTPStatus.OK and len(content) <= MAX_RESPONSE_BYTES:
-                self._servers[number] = response.headers.get(RESPONDER, "")
+                self._servers[number % NODE_NUMBERS] = response.headers.get(RESPONDER, "")
                 return response.headers.get(NODE, ""), bytes(content)
         return "", b""
 

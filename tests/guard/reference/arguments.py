@@ -55,6 +55,13 @@ def is_wide(name: str, method: Method, root: Value, heights: Heights) -> bool:
     return most is not None and _blocks(name, method, root, heights) > most
 
 
+def reads_finality(method: Method, root: Value, heights: Heights) -> bool:
+    """Whether the call returns the `safe` or `finalized` block, in a pool that has one."""
+    if method.height is None or method.block is None or heights.final is None:
+        return False
+    return find(root, method.block) in (b"safe", b"finalized")
+
+
 def find(root: Value, path: str) -> Value:
     """The value at `path`, None when there is none: null and absent mean the same to the nodes."""
     value = root

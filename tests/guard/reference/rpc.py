@@ -6,7 +6,15 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from guard.reference.arguments import asked_for, ends_beyond, is_wide, lane_of_past, names_other_block, price
+from guard.reference.arguments import (
+    asked_for,
+    ends_beyond,
+    is_wide,
+    lane_of_past,
+    names_other_block,
+    price,
+    reads_finality,
+)
 from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, LARGE, JsonFault, Opaque, Value, parse
 from nodegate.common.model import Heights
@@ -82,6 +90,7 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
         several = (
             notification or max(method.nodes, method.quorum) > 1 or is_wide(name, method, params, heights)
         )
+        several = several or reads_finality(method, params, heights)
         return Call(name, method, cost, asked, uncached, lane, several, ends_beyond(method, params, heights))
 
 

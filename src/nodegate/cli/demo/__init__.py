@@ -45,8 +45,8 @@ def demo(
     """Run five simulated nodes behind a gateway under client load, and show how failures are handled.
 
     One node dies, one lags, one lies, one is added, one is drained, nodegate itself is killed, and a node that dies
-    for good is replaced. EVM nodes (--kind evm) also have three clients that subscribe to new blocks. Exit code 0 only
-    if no client request failed, and no block was missed. Afterwards everything keeps running, unless
+    for good is replaced. Of EVM nodes (--kind evm), one also forks and one loses its logs, while three clients
+    subscribe to new blocks. Exit code 0 only if no client request failed, and no block was missed. Afterwards everything keeps running, unless
     --once is given or the output is not a terminal.
 
     With --story providers, self-hosted EVM nodes die one by one, a provider takes over, and a table shows the cost.

@@ -28,11 +28,34 @@ def _fault(index: int, fault: FaultName, chapter: str, **parameters: float) -> C
 
 async def _broken(stage: Stage, name: str, fault: FaultName, chapter: str, **parameters: float) -> None:
     await stage.lab.remote.fault(name, fault, **parameters)
-    out, took = await timed(stage.node(name, lambda row: row.status is Status.DOWN and not row.serving))
+    out, took = await timed(stage.node(name, _is_out))
     stage.report(chapter, f"{name} is out: {'; '.join(out.reasons)}", took)
     await stage.lab.remote.heal(name)
     _, took = await timed(stage.node(name, serves))
     stage.report("it is mended", f"{name} serves again", took)
+
+
+async def _wrong_data(stage: Stage) -> None:
+    """Two EVM nodes at the right height return wrong data. They fail together, since each takes some seconds to confirm."""
+    if stage.lab.nodes[0].kind != "evm":
+        return
+    faults = {
+        stage.names[1]: (FaultName.FORK, "a node is on a fork"),
+        stage.names[2]: (FaultName.NO_LOGS, "a node has lost its logs"),
+    }
+    began = time.monotonic()
+    for name, (fault, _) in faults.items():
+        await stage.lab.remote.fault(name, fault)
+    for name, (_, chapter) in faults.items():
+        out = await stage.node(name, _is_out)
+        stage.report(chapter, f"{name} is out: {'; '.join(out.reasons)}", time.monotonic() - began)
+        await stage.lab.remote.heal(name)
+    _, took = await timed(asyncio.gather(*(stage.node(name, serves) for name in faults)))
+    stage.report("both are mended", f"{' and '.join(faults)} serve again", took)
+
+
+def _is_out(row: NodeRow) -> bool:
+    return row.status is Status.DOWN and not row.serving
 
 
 async def _growth(stage: Stage) -> None:
@@ -121,7 +144,7 @@ CHAPTERS: tuple[Chapter, ...] = (
     _fault(1, FaultName.REFUSE, "a node dies"),
     _fault(2, FaultName.LAG, "a node lags", milestones=100),
     _fault(3, FaultName.LIE, "a node lies about its height"),
-    _growth, _drain, _crash, _scaling, _subscribers,
+    _wrong_data, _growth, _drain, _crash, _scaling, _subscribers,
 )  # fmt: skip
 
 
@@ -155,7 +178,7 @@ async def _deaths(stage: Stage) -> None:
     *first, last = stage.names[:-1]
     for name in first:
         await stage.lab.remote.fault(name, FaultName.REFUSE)
-        _, took = await timed(stage.node(name, lambda row: row.status is Status.DOWN and not row.serving))
+        _, took = await timed(stage.node(name, _is_out))
         stage.report("an own node dies", f"{name} is out", took)
     await stage.lab.remote.fault(last, FaultName.REFUSE)
     _, took = await timed(stage.wait_for_responses(0, PROVIDER))

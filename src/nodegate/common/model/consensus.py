@@ -99,7 +99,7 @@ class Plausibility(IntEnum):
     """How well a response fits the block's own header. A more plausible response wins against any majority."""
 
     MISSING = 0  # the header proves that there is data, and the response has none
-    INCOMPLETE = 1  # the header proves that there is more data, or the response is malformed
+    INCOMPLETE = 1  # the header proves that there is more data, or the response is empty or malformed
     CONSISTENT = 2
 
 

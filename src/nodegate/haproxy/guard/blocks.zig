@@ -34,6 +34,13 @@ pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Va
     return !value.is("latest");
 }
 
+/// True for a call that returns the `safe` or `finalized` block, which the relay keeps from going back.
+pub fn readsFinality(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
+    if (method.height == null or self.heights.final < 0) return false;
+    const value = try self.lookup(root, method.block orelse return false) orelse return false;
+    return value.is("finalized") or value.is("safe");
+}
+
 /// The argument that identifies a block or transaction by number, tag or hash.
 fn blockAt(self: *Validator, path: ?Path, root: ?*const Value) Error!?*const Value {
     const value = try self.lookup(root, path orelse return null) orelse return null;

@@ -419,7 +419,7 @@ pub const Validator = struct {
             .uncached = is_notification or quorum > 1 or try blocks.namesOtherBlock(self, method, params) or self.isNewStateRead(method, params),
             .finalized = !is_notification and quorum == 1 and try finalized.isCall(self, method, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
-            .needs_relay = is_notification or quorum > 1 or method.nodes > 1 or try self.needsRangeSplit(method, params),
+            .needs_relay = is_notification or quorum > 1 or method.nodes > 1 or try self.needsRangeSplit(method, params) or try blocks.readsFinality(self, method, params),
         };
     }
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.relay.requests.batches import group_by_cache, handle_batch
 from nodegate.relay.requests.block_ranges import BlockRanges
 from nodegate.relay.requests.broadcasts import Broadcasts
+from nodegate.relay.requests.finality import FinalityTags, finality_tag
 from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.forwarding import NoResponse, client_headers, forward, target
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
@@ -70,6 +72,7 @@ class Dispatcher:
         self._budget = budget
         self._gateway = gateway
         self._ranges = BlockRanges()
+        self._finality = FinalityTags()
         self._finalized = FinalizedRequests(paths, gateway, self._ranges)
         self._batches = LargeBatches()
         self._broadcasts = Broadcasts(paths.reads_socket)
@@ -136,6 +139,8 @@ class Dispatcher:
         if decision.id == NO_ID:
             async with sender.send(body, decision):
                 return web.Response(headers=RESPONSE_HEADERS)
+        if finality_tag(json.loads(body)):
+            return await self._finality.handle(sender, decision, body)
         return await self._ranges.handle(sender, decision, body)
 
     async def _parse_calls(self, sender: Sender, body: bytes) -> tuple[BatchCall, ...]:

@@ -96,6 +96,14 @@ class Chain:
         oldest = next(iter(self._blocks.values()))
         return not oldest.number <= head.number <= self.head.number + MAX_BLOCKS
 
+    def hash_at(self, number: int) -> str | None:
+        """The hash of the known block with this number."""
+        return next((block.hash for block in reversed(self._blocks.values()) if block.number == number), None)
+
+    def ancestor(self, block_hash: str) -> Block | None:
+        """A block that was supplied since the last change."""
+        return self._fetched.get(block_hash)
+
     def add_ancestor(self, block: Block) -> None:
         """Supply the block that `offer` requested."""
         self._fetched[block.hash] = block

@@ -1,5 +1,6 @@
 """Follows a pool's chain, and publishes new blocks and logs to its feed. Each second it polls the next node for its
-head, so that a stalled node is not trusted for long. A node with a WebSocket also pushes its heads at once."""
+head, so that a stalled node is not trusted for long. A node with a WebSocket also pushes its heads at once. A reorg
+is followed only when most nodes have it."""
 
 from __future__ import annotations
 
@@ -7,7 +8,7 @@ import asyncio
 import json
 import logging
 import zlib
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -31,6 +32,13 @@ POLL_INTERVAL = 1.0
 JUMP_CONFIRMATIONS = 5
 """Consecutive responses, from one node after another, needed to accept a head far from all known blocks. By then a
 node that fakes its height has been detected, and one that lags a little is not the only source."""
+
+MAX_VOTERS = 5
+VOTE_TIMEOUT = 2.0
+"""The nodes that vote on a reorg, and the seconds to wait for the slowest."""
+
+SECOND_OPINION_TIMEOUT = 0.1
+"""Seconds for which a new head waits to see whether another node has a different block."""
 
 BLOCK_RETRY_DELAYS = (0.02, 0.05, 0.1, 0.2)
 """Seconds between attempts to fetch a block that a node has announced."""
@@ -56,6 +64,7 @@ class Follower:
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._turn = 0  # number of the node that was polled last
         self._jumps = 0  # consecutive heads that could not be linked to the chain
+        self._unopposed_until = 0.0  # loop time
         self._offering = asyncio.Lock()
         self._first_poll = asyncio.Lock()
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
@@ -126,14 +135,14 @@ class Follower:
     async def _offer(self, head: Block, number: int) -> bool:
         """Apply a node's head; True if new. Raises Malformed, or Unavailable if no node has its ancestors."""
         async with self._offering:
-            if self.chain.is_jump(head) and self._jumps < JUMP_CONFIRMATIONS:
+            if self.chain.is_jump(head):
+                if self._jumps < JUMP_CONFIRMATIONS:
+                    return False
+            elif await self._is_minority_fork(head, number):
                 return False
             before = self.chain.head
             while isinstance(change := self.chain.offer(head), str):
-                _, result = await self.reads.call("eth_getBlockByHash", [change, False], number)
-                if (parent := parse_block(result)).hash != change:
-                    raise Malformed(f"a node returned block {parent.hash} instead of {change}")
-                self.chain.add_ancestor(parent)
+                await self._fetch_ancestor(change, number)
             if (top := self.chain.head) and head.hash == top.hash:
                 # A notified client may request the block at once.
                 await self.reads.announce_block(
@@ -149,6 +158,56 @@ class Follower:
             self._due += [(True, block) for block in change.added]
             self._logs_due.set()
             return bool(change.added)
+
+    async def _fetch_ancestor(self, block_hash: str, number: int) -> Block:
+        _, result = await self.reads.call("eth_getBlockByHash", [block_hash, False], number)
+        if (block := parse_block(result)).hash != block_hash:
+            raise Malformed(f"a node returned block {block.hash} instead of {block_hash}")
+        self.chain.add_ancestor(block)
+        return block
+
+    async def _is_minority_fork(self, head: Block, number: int) -> bool:
+        """True if node `number` has a `head` that more nodes contradict than share, or if it would replace a published
+        block that as many nodes have. A head that no other node has yet is published without waiting for them."""
+        if (top := self.chain.head) is None or head in self.chain:
+            return False
+        first = head
+        for _ in range(head.number - top.number - 1):
+            first = self.chain.ancestor(first.parent) or await self._fetch_ancestor(first.parent, number)
+        height, rival = (
+            (top.number, first.parent) if first.number > top.number else (first.number, first.hash)
+        )
+        if (published := self.chain.hash_at(height)) != rival:
+            votes = await self._hashes_at(height)
+            return votes[rival] <= votes[published]
+        if not await self._is_contradicted(head, number):
+            return False
+        votes = await self._hashes_at(head.number)
+        return votes[head.hash] < max(votes.values(), default=0)
+
+    async def _is_contradicted(self, head: Block, number: int) -> bool:
+        """Get a second opinion on a new head, at most once per poll interval unless it was negative."""
+        if (now := asyncio.get_running_loop().time()) < self._unopposed_until:
+            return False
+        others = await self._hashes_at(head.number, nodes=1, timeout=SECOND_OPINION_TIMEOUT, without=number)
+        if not others.keys() - {head.hash}:
+            self._unopposed_until = now + POLL_INTERVAL
+        return now >= self._unopposed_until
+
+    async def _hashes_at(
+        self,
+        height: int,
+        *,
+        nodes: int = MAX_VOTERS,
+        timeout: float = VOTE_TIMEOUT,
+        without: int | None = None,
+    ) -> Counter[str | None]:
+        """How many nodes have each hash at `height`; see `NodeClient.survey`."""
+        params = [hex(height), False]
+        blocks = await self.reads.survey(
+            "eth_getBlockByNumber", params, nodes=nodes, timeout=timeout, without=without
+        )
+        return Counter(str(block.get("hash")) for block in blocks if isinstance(block, dict))
 
     async def _publish_due_logs(self) -> None:
         while True:

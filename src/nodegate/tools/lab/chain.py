@@ -102,9 +102,9 @@ class ChainNode(ABC):
         return max(0, self.latest(now) - self.fault_blocks(FaultName.LAG))
 
     def hash_of(self, height: int, now: Instant) -> str:
-        """A block's hash on this node's chain. Nodes that fork at the same block share their fork."""
+        """A block's hash on this node's chain. Nodes that fork at the same time share their fork."""
         usual = self.chain.hash_at(height, Instant(now - self.delay))
-        if not self.has_fault(FaultName.FORK) or height < self.chain.height(self._since):
+        if not self.has_fault(FaultName.FORK) or height < self.chain.height(self._since) - 1:
             return usual
         return _hash(f"fork/{usual}") if usual.startswith("0x") else usual[::-1]  # IRI's hashes are trytes
 

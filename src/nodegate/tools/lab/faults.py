@@ -47,7 +47,7 @@ class FaultName(StrEnum):
     UNHEALTHY = "unhealthy", "reports itself unhealthy (HORNET)"
     PRUNED = "pruned", "has pruned old milestones, blocks or checkpoints (HORNET, IOTA Rebased)", "milestones"
     UNPLUGGED = "unplugged", "has lost its plug-ins (HORNET)"
-    FORK = "fork", "leaves the others' chain at its latest block, and keeps their height"
+    FORK = "fork", "replaces its last two blocks and continues on its own chain, at the others' height"
     NO_LOGS = "no-logs", "has lost its index: returns no logs and no receipts (EVM)"
     WRONG_STATE = "wrong-state", "returns wrong balances (EVM)"
     FALSE_FINALITY = "false-finality", "calls its latest block finalized (EVM, beacon)"

@@ -192,3 +192,36 @@ async def test_a_head_that_a_node_tells_of_early_counts_once_a_node_hands_it_out
     assert changes(heads) == [hex(101), hex(102)]
     with pytest.raises(Malformed, match="a node returned block 0x68 instead of 0x67"):
         await follower._offer(replace(early[1], hash="0x69", parent="0x67", number=104), 1)
+
+
+@pytest.mark.parametrize(
+    ("offered", "hashes", "published"),
+    [
+        (("b2", "a1"), ["b2"], True),  # no other node has a block there yet
+        (("b2", "a1"), ["b2", "a2"], True),
+        (("b2", "a1"), ["b2", "a2", "a2"], False),
+        (("b2", "b1"), ["b1", "a1"], False),  # a reorg needs more nodes than the published block has
+        (("b2", "b1"), ["b1", "b1", "a1"], True),
+    ],
+)
+async def test_subscribers_follow_the_majority(
+    follower: Follower,
+    monkeypatch: pytest.MonkeyPatch,
+    offered: tuple[str, str],
+    hashes: list[str],
+    published: bool,
+) -> None:
+    def block(name: str, parent: str) -> dict[str, str]:
+        return {"hash": name, "parentHash": parent, "number": name[1:]}
+
+    async def survey(*_: object, **__: object) -> list[object]:
+        return [None, *({"hash": each} for each in hashes)]
+
+    async def call(method: str, params: list[Any], number: int) -> tuple[int, object]:
+        return number, block("b1", "a0")
+
+    for name, parent in (("a0", ""), ("a1", "a0")):
+        follower.chain.offer(parse_block(block(name, parent)))
+    monkeypatch.setattr(follower.reads, "survey", survey)
+    monkeypatch.setattr(follower.reads, "call", call)
+    assert await follower._offer(parse_block(block(*offered)), 1) is published

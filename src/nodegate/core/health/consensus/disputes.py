@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from statistics import median_low
 
 from nodegate.common.model import Check, Instant, Mismatch, Seconds
 from nodegate.core.health.consensus.votes import Result
@@ -16,6 +17,9 @@ FORK_DEPTH = 3
 
 DEFAULT_FORK_GRACE = Seconds(6.0)
 """Seconds that a shallower fork may last while the block time is unknown."""
+
+MAX_LEAD_GRACE = Seconds(6.0)
+"""Further seconds for a node that is ahead of the majority. Limited, since a fork may also grow faster."""
 
 MIN_EJECTION = Seconds(5.0)
 MAX_EJECTION = Seconds(600.0)
@@ -31,12 +35,14 @@ Key = tuple[str, Check]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dispute:
-    """A check that a node has failed at `height` without interruption from `since` to `failed_at`."""
+    """A check that a node has failed at `height` without interruption from `since` to `failed_at`. For a fork,
+    `expected` is the other nodes' hash."""
 
     mismatch: Mismatch
     height: int
     since: Instant
     failed_at: Instant
+    expected: str | None = None
     confirmed: bool = False
 
     @property
@@ -46,29 +52,33 @@ class Dispute:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The chain in one round: its `head` and `finalized` heights, the `block_time`, and each node's lag in blocks."""
+    """The chain in one round: each node's head, the pool's `finalized` height, and the block time."""
 
-    head: int
+    heads: Mapping[str, int]
     finalized: int | None = None
     block_time: Seconds | None = None
-    lags: Mapping[str, int] = field(default_factory=dict)
 
     def confirms(self, node_id: str, dispute: Dispute) -> bool:
         """True if the dispute has lasted too long to be harmless."""
+        is_fork = dispute.mismatch.check is Check.FORK
+        return dispute.failed_at - dispute.since >= (
+            self._fork_grace(node_id, dispute) if is_fork else RECHECK_DELAY
+        )
+
+    def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
         grace: float = RECHECK_DELAY
-        if dispute.mismatch.check is Check.FORK:
-            is_final = self.finalized is not None and dispute.height <= self.finalized
-            if not is_final and self.head - dispute.height < FORK_DEPTH - 1:
-                blocks = (
-                    DEFAULT_FORK_GRACE if self.block_time is None else (FORK_DEPTH - 1) * self.block_time - 2
-                )
-                grace = max(grace, blocks)
-            # A lagging node learns of a reorg later, and a tie may last until a lagging node has the block.
-            lag = (
-                self.lags.get(node_id, 0) if dispute.mismatch.decided else max(self.lags.values(), default=0)
+        head, own = median_low(self.heads.values()), self.heads[node_id]
+        is_final = self.finalized is not None and dispute.height <= self.finalized
+        if not is_final and head - dispute.height < FORK_DEPTH - 1:
+            shallow = (
+                DEFAULT_FORK_GRACE if self.block_time is None else (FORK_DEPTH - 1) * self.block_time - 2
             )
-            grace += lag * (self.block_time or RECHECK_DELAY)
-        return dispute.failed_at - dispute.since >= grace
+            grace = max(grace, shallow)  # two seconds less, which a probe takes to notice the fork
+        # A lagging node learns of a reorg after the majority, and a leading one before it. A tie may last until a
+        # lagging node has the block.
+        block_time = self.block_time or RECHECK_DELAY
+        lag = head - own if dispute.mismatch.decided else max(self.heads.values()) - min(self.heads.values())
+        return grace + max(0, lag) * block_time + min(max(0, own - head) * block_time, MAX_LEAD_GRACE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,16 +143,21 @@ def _continued(old: Dispute | None, results: Collection[Result], now: Instant) -
     if not failures:
         return None
     decided = {height: each for height, each in failures.items() if each.decided}
-    candidates = decided or failures
+    candidates, expected = decided or failures, {each.height: each.expected for each in results}
     height = old.height if old is not None and old.height in candidates else min(candidates)
-    fresh = Dispute(mismatch=candidates[height], height=height, since=now, failed_at=now)
+    fresh = Dispute(
+        mismatch=candidates[height], height=height, since=now, failed_at=now, expected=expected[height]
+    )
     if old is None:
         return fresh
     if old.ejects:  # keeps its reason, which an alert has quoted
         return replace(old, failed_at=now)
     if old.confirmed:
         return replace(fresh, since=old.since, confirmed=True)
-    # A fork may be seen at another height each time, unless the node has left it there.
-    left = any(each.height == old.height and each.mismatch is None for each in results)
-    is_same = height == old.height or (fresh.mismatch.check is Check.FORK and not left)
+    if (
+        old.height in expected
+    ):  # it starts again if the node has left its fork, or the others have had another reorg
+        is_same = old.height in failures and expected[old.height] == old.expected
+    else:  # some kinds show a fork at another height each time
+        is_same = fresh.mismatch.check is Check.FORK
     return replace(fresh, since=old.since) if is_same else fresh

@@ -11,11 +11,15 @@ from nodegate.common.model import BlockRef
 ORIGIN_HEIGHTS = (0, 1)
 """The blocks that distinguish chains with one chain id. Development chains often share their genesis block."""
 
+MAX_SUSPENSIONS = 3
+"""Rounds in which the nodes may be below the finalized block before that counts as a reset."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
     """The `identity` belongs to the chain that has the `origin` hashes and the `finalized` block. `is_current` is False
-    until the nodes have confirmed that, as after a restart."""
+    until the nodes have confirmed that, as after a restart. While it `is_doubted`, rounds query the origin.
+    `suspensions` counts the consecutive rounds in which the nodes were below `finalized`."""
 
     identity: str | None = None
     origin: tuple[BlockRef, ...] = ()
@@ -23,6 +27,7 @@ class History:
     safe: BlockRef | None = None
     is_current: bool = False
     is_doubted: bool = True
+    suspensions: int = 0
 
     @property
     def heights(self) -> tuple[int, ...]:
@@ -41,17 +46,21 @@ class History:
             return self._suspended() if head.height < max(ORIGIN_HEIGHTS) else _new(origin, self.identity)
         final = self.finalized
         if final is None or agreed.get(final.height) == final.hash:
-            return replace(self, is_current=True, is_doubted=False)
+            return replace(self, is_current=True, is_doubted=False, suspensions=0)
         if head.height < final.height:  # the nodes lag, or were reset to an earlier block
-            return self._suspended()
+            return (
+                self._suspended()
+                if self.suspensions < MAX_SUSPENSIONS
+                else _new(origin, self.identity, head.hash)
+            )
         if not self.is_doubted:  # look at the first blocks before deciding
             return replace(self, is_doubted=True, is_current=self.is_current and final.height not in agreed)
         if final.height in agreed:
             return _new(origin, self.identity, head.hash)
-        return replace(self, is_current=True, is_doubted=False)  # the nodes have pruned it
+        return replace(self, is_current=True, is_doubted=False, suspensions=0)  # the nodes have pruned it
 
     def _suspended(self) -> History:
-        return replace(self, is_current=False, is_doubted=True)
+        return replace(self, is_current=False, is_doubted=True, suspensions=self.suspensions + 1)
 
     def advanced(self, safe: BlockRef | None, finalized: BlockRef | None) -> History:
         """The history with the pool's latest tagged blocks, which never go back."""

@@ -201,17 +201,16 @@ class PoolState:
         forked = {each.node_id for each in results if each.mismatch is not None}
         sound = {name: report for name, report in reports.items() if name not in forked}
         passed = self.passed | {each.node_id for each in results}
-        heads = {
-            name: min(planned.head, max(planned.low, *report.hashes)) for name, report in reports.items()
-        }
+        heads = {name: max((planned.low, *report.hashes)) for name, report in reports.items()}
         results += votes.compare_finality(sound, heads, planned.unit)
         if spot is not None:
             results += votes.compare_data(spot, responses or {}, self.disputes.ejected)
         finalized = self.history.finalized if self.history.is_current else None
         progress = Progress(
-            head=planned.head, finalized=None if finalized is None else finalized.height, block_time=planned.view.step,
-            lags={name: planned.head - height for name, height in heads.items()},
-        )  # fmt: skip
+            heads=heads,
+            finalized=None if finalized is None else finalized.height,
+            block_time=planned.view.step,
+        )
         state = replace(
             self, disputes=self.disputes.after(results, reports, progress, planned.at), passed=passed,
             schedule=self.schedule.after(nodes, [each.node.id for each in planned.members], planned.at),

@@ -24,12 +24,13 @@ in jumps, which the nodes of a rollup see minutes apart."""
 
 
 class Result(NamedTuple):
-    """One check of one node at one height; `mismatch` is None if it passed."""
+    """One check of one node at one height; `mismatch` is None if it passed. `expected` is the hash that others have."""
 
     node_id: str
     check: Check
     height: int
     mismatch: Mismatch | None = None
+    expected: str | None = None
 
 
 class Electorate(NamedTuple):
@@ -84,20 +85,25 @@ def compare_blocks(
                     continue
                 cause = "on a minority fork" if decided else "on a fork, and no majority decides"
                 mismatch = Mismatch(check=Check.FORK, text=f"{cause}: {block} is {contrast}", decided=decided)
-            yield Result(name, Check.FORK, height, mismatch)
+            yield Result(name, Check.FORK, height, mismatch, agreed.get(height) or _rival(name, hashes))
 
 
 def _contrast(
     name: str, values: Mapping[str, str], shown: Mapping[str, str], winner: str | None
 ) -> str | None:
     """`A, but B on 2 of 3 nodes`: a node's value against the `winner`, or against its strongest rival. None without one."""
-    rivals = Counter(value for value in values.values() if value != values[name])
-    if not rivals:
+    if (rival := _rival(name, values)) is None:
         return None
-    rival = rivals.most_common(1)[0][0] if winner is None else winner
+    rival = rival if winner is None else winner
     holders = [other for other, value in values.items() if value == rival]
     where = holders[0] if len(holders) == 1 else f"{len(holders)} of {len(values)} nodes"
     return f"{shown[name]}, but {shown[holders[0]]} on {where}"
+
+
+def _rival(name: str, values: Mapping[str, str]) -> str | None:
+    """The most common value among those that differ from this node's."""
+    rivals = Counter(value for value in values.values() if value != values[name])
+    return rivals.most_common(1)[0][0] if rivals else None
 
 
 def short_hash(text: str) -> str:

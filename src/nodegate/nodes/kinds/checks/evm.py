@@ -38,17 +38,19 @@ _ZERO_ADDRESS: Final = "0x" + "0" * 40
 
 def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     """Request the blocks at `heights`, and the tagged ones."""
-    names = (*map(hex, heights), "safe", "finalized")
+    names = (*map(hex, heights), "latest", "safe", "finalized")
     replies = yield from _send(
         node, [Call(method="eth_getBlockByNumber", params=(name, False)) for name in names]
     )
-    *numbered, safe, finalized = (_sample(reply.result) for reply in replies)
+    *numbered, latest, safe, finalized = (_sample(reply.result) for reply in replies)
     samples = {
         height: each
         for height, each in zip(heights, numbered, strict=True)
         if each and each.block.height == height
     }
-    hashes = {each.block.height: each.block.hash for each in (*samples.values(), safe, finalized) if each}
+    hashes = {
+        each.block.height: each.block.hash for each in (*samples.values(), latest, safe, finalized) if each
+    }
     return BlockReport(
         hashes=hashes, samples=samples, safe=safe.block if safe else None, finalized=finalized.block if finalized else None
     )  # fmt: skip
@@ -144,7 +146,9 @@ def _logs(result: Any, sample: BlockSample, *, truncated: bool) -> Evidence:
         return Evidence(None, "more logs than `probe.max_bytes` holds")
     logs, bits = _entries(result), sample.bloom_bits or 0
     if not logs:
-        return Evidence("", "no logs", Plausibility.MISSING if bits else Plausibility.CONSISTENT)
+        # Only an empty bloom proves that there are none; without a bloom, any logs are more plausible.
+        unproven = Plausibility.MISSING if bits else Plausibility.INCOMPLETE
+        return Evidence("", "no logs", Plausibility.CONSISTENT if sample.bloom_bits == 0 else unproven)
     is_short = bits > BITS_PER_ENTRY * len({entry for *entries, _ in logs for entry in entries})
     digest = _digest(logs)
     return Evidence(

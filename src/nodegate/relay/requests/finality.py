@@ -1,0 +1,71 @@
+"""Keeps the `safe` and `finalized` blocks from going back for a client whose calls reach different nodes."""
+
+from __future__ import annotations
+
+import json
+from collections import OrderedDict
+from typing import Any, Final
+
+import aiohttp
+from aiohttp import web
+
+from nodegate.common.model import BlockRef
+from nodegate.haproxy.config.relay.headers import CLIENT
+from nodegate.haproxy.guard.decision import Decision
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.relay.jsonrpc import json_field, parsed_size, to_bytes
+from nodegate.relay.requests.responses import MISSING_RESPONSE, HttpResponse, failure
+from nodegate.relay.requests.sender import Sender
+
+TAGS: Final = ("safe", "finalized")
+
+MAX_CLIENTS: Final = 20_000
+"""Entries of pool, client and tag; the least recently used one is dropped."""
+
+
+def finality_tag(call: Any) -> str | None:
+    """The tag in a call like `eth_getBlockByNumber("finalized", false)`; None for any other call."""
+    params = call.get("params")
+    return params[0] if isinstance(params, list) and params and params[0] in TAGS else None
+
+
+class FinalityTags:
+    """The latest block that each client has received for each tag. It is per client, so that a node which claims
+    finality too early misleads no more clients than it has."""
+
+    def __init__(self) -> None:
+        self._seen: OrderedDict[tuple[str, str, str], BlockRef] = OrderedDict()
+
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+        """Handle an allowed call with a `finality_tag`. If its node is behind, the client gets the block that it had
+        before, unless the chain no longer has that block. Raises OverBudget."""
+        call = json.loads(body)
+        key = sender.pool, sender.request.headers[CLIENT], call["params"][0]
+        response, block = await _fetch(sender, body, decision)
+        if block is not None and (seen := self._seen.get(key)) is not None and block.height < seen.height:
+            by_number = to_bytes({**call, "params": [hex(seen.height), *call["params"][1:]]})
+            again, found = await _fetch(sender, by_number, None)
+            if found == seen or json_field(again.body, "error") is not None:
+                response, block = again, None
+        if block is not None:
+            self._seen[key] = block
+            self._seen.move_to_end(key)
+            if len(self._seen) > MAX_CLIENTS:
+                self._seen.popitem(last=False)
+        return await sender.relay(response, decision.id)
+
+
+async def _fetch(
+    sender: Sender, body: bytes, decision: Decision | None
+) -> tuple[HttpResponse, BlockRef | None]:
+    """The response to a call for a block, and that block if it has one."""
+    try:
+        response = await sender.fetch(body, decision)
+    except (aiohttp.ClientError, OSError):
+        return failure(MISSING_RESPONSE), None
+    await sender.reservation.grow(parsed_size(bytes(response.body)))
+    result = json_field(response.body, "result")
+    if not isinstance(result, dict):
+        return response, None
+    height, block_hash = optional_quantity(result.get("number")), optional_hash(result.get("hash"))
+    return response, None if height is None or block_hash is None else BlockRef(height, block_hash)

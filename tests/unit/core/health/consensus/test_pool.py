@@ -1,0 +1,375 @@
+"""Whole rounds against the lab's nodes, in simulated time."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from decimal import Decimal
+from typing import Any, TypeVar
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from nodegate.common.model import (
+    Answer,
+    Check,
+    Consensus,
+    Instant,
+    Node,
+    PoolView,
+    Provider,
+    Reading,
+    Seconds,
+)
+from nodegate.core.health.consensus.history import History
+from nodegate.core.health.consensus.pool import PoolState
+from nodegate.core.health.consensus.schedule import MAX_ROUND_NODES, Candidate
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks import evm
+from nodegate.tools.lab.chain import Chain
+from nodegate.tools.lab.evm import EvmNode
+from nodegate.tools.lab.faults import fault
+from nodegate.tools.lab.habits import Habit
+
+Result = TypeVar("Result")
+START = Instant(1_800_000_000.0)
+PROBE_INTERVAL = 2.0
+
+
+class Pool:
+    """Nodes `n0`, `n1`, … on one chain, which are probed and compared as by the daemon."""
+
+    def __init__(self, size: int = 3, block_time: float = 2.0, tick: float = 0.25) -> None:
+        self.now, self.block_time, self.tick = START, block_time, tick
+        self.chain = Chain(seed="test", now=START, step=block_time)
+        self.lab = {f"n{n}": EvmNode(self.chain, name=f"n{n}", delay=Seconds(0.0)) for n in range(size)}
+        self.nodes = {name: Node(id=name, url=f"http://{name}", kind="evm") for name in self.lab}
+        self.state = PoolState()
+        self.calls: Counter[str] = Counter()
+        self.ever_ejected: set[str] = set()
+        self.silent: set[str] = set()
+        self._probed: dict[str, tuple[float, Reading]] = {}
+        self._block_at: float = START
+
+    @property
+    def consensus(self) -> Consensus:
+        return self.state.consensus(self._candidates())
+
+    @property
+    def ejected(self) -> frozenset[str]:
+        return self.state.disputes.ejected
+
+    def fault(self, kind: str | None, *names: str) -> None:
+        for name in names:
+            self.lab[name].set_fault(None if kind is None else fault(kind), self.now)
+
+    def override(self, method: str, change: Callable[[Any], Any], *names: str) -> None:
+        """Change the results of a method on these nodes."""
+        for name in names:
+            overrides = {
+                **self.lab[name].habit.overrides,
+                method: lambda usual, _: {"result": change(usual["result"])},
+            }
+            self.lab[name].habit = Habit("test", overrides)
+
+    def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> float:
+        """Let time pass until the condition holds; return the seconds that passed."""
+        began = self.now
+        while self.now - began < seconds and not until():
+            self.now = Instant(self.now + self.tick)
+            while self.now - self._block_at >= self.block_time:
+                self._block_at += self.block_time
+                self.chain.extend(Instant(self._block_at))
+            self._round()
+        return self.now - began
+
+    def _candidates(self) -> list[Candidate]:
+        for index, (name, node) in enumerate(self.lab.items()):
+            if name not in self._probed or self.now >= self._probed[name][0]:
+                height = node.height(self.now)
+                reading = Reading(
+                    height=height, hashes=tuple(node.hash_of(height - n, self.now) for n in (0, 1))
+                )
+                phase = 0.0 if name in self._probed else index * 0.7 % PROBE_INTERVAL
+                self._probed[name] = self.now + PROBE_INTERVAL - phase, reading
+        readings = {name: each for name, (_, each) in self._probed.items() if name not in self.silent}
+        return [Candidate(self.nodes[name], each, each.height or 0) for name, each in readings.items()]
+
+    def _round(self) -> None:
+        view = PoolView(pool="main", chain="1337", step=Seconds(self.block_time))
+        planned = self.state.next_round(
+            self._candidates(), view, unit="block", finality_depth=10, now=self.now
+        )
+        if planned is None:
+            return
+        reports = {
+            each.node.id: self._ask(each.node, evm.blocks(each.node, planned.heights))
+            for each in planned.members
+        }
+        spot, members = self.state.spot_check(planned, reports) or (None, [])
+        responses = {
+            each.node.id: self._ask(each.node, evm.data(each.node, each.reading, spot))
+            for each in members
+            if spot
+        }
+        self.state = self.state.after(planned, list(self.nodes.values()), reports, spot, responses)
+        self.ever_ejected |= self.ejected
+
+    def _ask(self, node: Node, conversation: Conversation[Result]) -> Result:
+        def respond(body: bytes) -> Answer:
+            calls, simulated = json.loads(body), self.lab[node.id]
+            replies = [
+                simulated._call(each, self.now) for each in (calls if isinstance(calls, list) else [calls])
+            ]
+            self.calls[node.id] += len(replies)
+            document = replies if isinstance(calls, list) else replies[0]
+            return Answer(status=200, body=json.dumps(document).encode(), duration=Seconds(0.0))
+
+        try:
+            requests = next(conversation)
+            while True:
+                requests = conversation.send(tuple(respond(each.body) for each in requests))
+        except StopIteration as stop:
+            result: Result = stop.value
+            return result
+
+
+@pytest.mark.parametrize("kind", ["fork", "no-logs", "wrong-state", "false-finality"])
+@pytest.mark.parametrize("block_time", [0.25, 1.0, 2.0, 12.0])
+@pytest.mark.parametrize("offset", [0.0, 1.25, 3.5])
+def test_one_bad_node_of_three_is_out_within_ten_seconds_or_three_blocks(
+    kind: str, block_time: float, offset: float
+) -> None:
+    pool = Pool(block_time=block_time)
+    pool.run(12 + offset)
+    pool.fault(kind, "n1")
+    assert pool.run(60, until=lambda: pool.ejected) <= max(9, 3 * block_time)
+    assert pool.consensus.verified == {"n0", "n2"}
+    pool.run(15)
+    assert pool.ejected == pool.ever_ejected == pool.consensus.mismatches.keys() == {"n1"}
+    pool.fault(None, "n1")
+    pool.run(30, until=lambda: not pool.ejected)
+    assert pool.consensus.verified == pool.lab.keys()
+
+
+@settings(max_examples=40, deadline=None)
+@given(
+    delays=st.lists(st.floats(0, 5), min_size=2, max_size=5),
+    block_time=st.sampled_from([1.0, 2.0, 12.0]),
+    reorgs=st.lists(st.tuples(st.floats(0.5, 12), st.integers(1, 6)), min_size=1, max_size=5),
+)
+@example(delays=[2.0, 2.0, 0.0], block_time=1.0, reorgs=[(2.0, 2), (2.0, 3), (1.0, 5)])
+def test_reorgs_that_reach_the_nodes_seconds_apart_eject_nobody(
+    delays: list[float], block_time: float, reorgs: list[tuple[float, int]]
+) -> None:
+    pool = Pool(len(delays), block_time)
+    for node, delay in zip(pool.lab.values(), delays, strict=True):
+        node.delay = Seconds(delay)
+    pool.run(5)
+    identity = pool.consensus.identity
+    for pause, depth in reorgs:
+        pool.chain.reorg(depth, pool.now)
+        pool.run(pause)
+    pool.run(20)
+    assert not pool.ever_ejected
+    assert (pool.consensus.verified, pool.consensus.identity) == (pool.lab.keys(), identity)
+
+
+def test_a_wrong_majority_is_believed_until_it_is_corrected() -> None:
+    pool = Pool()
+    pool.fault("fork", "n0", "n1")
+    pool.run(20)
+    assert pool.ejected == {"n2"}
+    pool.fault(None, "n0")
+    pool.run(20)
+    assert pool.ejected == {"n1"}
+
+
+@pytest.mark.parametrize("broken", [("n0",), ("n0", "n1")])
+def test_a_node_with_the_receipt_wins_against_any_number_without(broken: tuple[str, ...]) -> None:
+    pool = Pool(len(broken) + 1)
+    pool.fault("no-logs", *broken)
+    pool.run(20)
+    assert pool.ejected == set(broken)
+
+
+def with_bloom(bits: int) -> Callable[[Any], Any]:
+    return lambda block: block and {**block, "logsBloom": f"0x{2**bits - 1:0512x}"}
+
+
+def test_the_bloom_shows_that_a_majority_returns_too_few_logs() -> None:
+    pool = Pool()
+    pool.override("eth_getBlockByNumber", with_bloom(40), *pool.lab)
+    pool.override("eth_getLogs", lambda logs: logs[:1], "n0", "n1")
+    pool.run(20)
+    assert pool.ejected == {"n0", "n1"}
+    assert pool.consensus.mismatches["n0"][0].text.startswith("missing logs: block 19,000,")
+
+
+def test_a_single_node_is_checked_against_its_own_bloom_and_never_ejected() -> None:
+    pool = Pool(1)
+    pool.override("eth_getBlockByNumber", with_bloom(40), "n0")
+    pool.run(10)
+    assert pool.consensus.verified == {"n0"}
+    pool.override("eth_getLogs", lambda logs: [], "n0")
+    pool.run(10)
+    (mismatch,) = pool.consensus.mismatches["n0"]
+    assert (mismatch.check, mismatch.decided, pool.ever_ejected) == (Check.LOGS, False, set())
+
+
+@pytest.mark.parametrize("kind", ["fork", "wrong-state", "false-finality"])
+def test_two_nodes_that_disagree_are_both_disputed_and_neither_is_ejected(kind: str) -> None:
+    pool = Pool(2)
+    pool.run(5)
+    pool.fault(kind, "n0")
+    pool.run(20)
+    assert (pool.consensus.mismatches.keys(), pool.ever_ejected, pool.consensus.verified) == (
+        {"n0", "n1"},
+        set(),
+        set(),
+    )
+    pool.fault(None, "n0")
+    pool.run(10)
+    assert pool.consensus.verified == {"n0", "n1"}
+
+
+def test_an_ejected_node_neither_causes_a_tie_nor_defines_the_chain_alone() -> None:
+    pool = Pool()
+    pool.run(5)
+    identity = pool.consensus.identity
+    pool.fault("fork", "n0")
+    for name in ("n1", "n2"):
+        pool.run(20)
+        pool.silent.add(name)
+        pool.run(150)
+        assert (pool.consensus.mismatches.keys(), pool.consensus.identity) == ({"n0"}, identity)
+
+
+def test_a_slow_index_is_no_fault() -> None:
+    pool = Pool(block_time=1.0)
+    newest = lambda: pool.chain.height(Instant(pool.now - 2.5))  # noqa: E731
+    pool.override(
+        "eth_getLogs", lambda logs: [log for log in logs if int(log["blockNumber"], 16) <= newest()], "n0"
+    )
+    pool.run(120)
+    assert not pool.ever_ejected
+
+
+def test_a_node_that_flaps_stays_out_longer_each_time() -> None:
+    pool, waits = Pool(), []
+    for _ in range(5):
+        pool.fault("wrong-state", "n0")
+        pool.run(20, until=lambda: pool.ejected)
+        pool.fault(None, "n0")
+        waits.append(pool.run(600, until=lambda: not pool.ejected))
+    assert waits == sorted(set(waits))
+    assert waits[0] <= 10
+    assert waits[-1] > 60
+
+
+def test_errors_and_odd_results_are_no_evidence() -> None:
+    pool = Pool()
+    failing = dict.fromkeys(
+        ("eth_getLogs", "eth_getBalance", "eth_getTransactionReceipt"), lambda *_: {"error": "x" * 10**6}
+    )
+    pool.lab["n0"].habit = Habit("fails", failing)
+    pool.override("eth_getBlockByNumber", lambda block: block and {**block, "hash": ["odd"]}, "n1")
+    pool.run(12)
+    assert not pool.consensus.mismatches
+
+
+def test_in_a_large_pool_a_round_is_bounded_forks_go_first_and_every_node_gets_its_turn() -> None:
+    pool = Pool(250, tick=1.0)
+    pool.run(1)
+    assert len(pool.calls) == MAX_ROUND_NODES
+    pool.fault("fork", "n5", "n240")
+    pool.fault("no-logs", "n249")
+    assert pool.run(30, until=lambda: pool.ejected >= {"n5", "n240"}) <= 9
+    pool.run(30, until=lambda: "n249" in pool.ejected)
+    assert pool.ever_ejected == {"n5", "n240", "n249"}
+
+
+@pytest.mark.parametrize("quota", [300, 1_000_000])
+def test_checks_take_about_a_hundredth_of_a_quota_also_during_a_fork(quota: int) -> None:
+    pool = Pool(tick=120.0, block_time=120.0)
+    pool.nodes["n2"] = replace(pool.nodes["n2"], provider=Provider(requests_per_day=quota))
+    pool.fault("fork", "n0")
+    pool.run(86_400)
+    assert pool.calls["n2"] <= max(0.01 * quota, 30)
+
+
+def test_a_paid_provider_breaks_a_tie_between_two_own_nodes() -> None:
+    pool = Pool()
+    pool.nodes["n2"] = replace(pool.nodes["n2"], provider=Provider(price=Decimal(10)))
+    pool.run(60)
+    assert pool.calls["n2"] <= 30 < pool.calls["n1"]
+    pool.fault("fork", "n0")
+    assert pool.run(60, until=lambda: pool.ejected) <= 9
+    pool.run(60)
+    assert pool.consensus.mismatches.keys() == {"n0"}
+
+
+def test_finalized_is_the_majoritys_and_never_goes_back() -> None:
+    pool = Pool()
+    pool.fault("false-finality", "n0")
+    pool.run(20)
+    before = pool.consensus.finalized
+    assert before is not None
+    assert before.height <= pool.chain.height(pool.now) - 64
+    assert before.hash == pool.chain.hash_of(before.height)
+    for node in pool.lab.values():
+        node.delay = Seconds(30)
+    pool.run(10)
+    assert pool.consensus.finalized == before
+
+
+def test_a_chain_without_the_tag_is_final_at_a_depth() -> None:
+    pool = Pool()
+    for node in pool.lab.values():
+        node._call = lambda call, now, usual=node._call: usual(  # type: ignore[method-assign, misc]
+            {**call, "params": ["unknown"]} if call["params"][0] in ("safe", "finalized") else call, now
+        )
+    pool.run(10)
+    head, finalized = pool.consensus.head, pool.consensus.finalized
+    assert head is not None
+    assert finalized is not None
+    assert 10 <= head.height - finalized.height <= 11
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_the_identity_changes_only_when_a_finalized_block_is_replaced(restart: bool) -> None:
+    pool, other_gateway = Pool(), Pool()
+    other_gateway.run(5)
+    pool.run(5)
+    first = pool.consensus.identity
+    assert first is not None
+    assert first == other_gateway.consensus.identity
+    for depth, changes in ((50, False), (90, True)):
+        pool.chain.reorg(depth, pool.now)
+        if restart:
+            old = pool.state.history
+            pool.state = PoolState(
+                history=History(identity=old.identity, origin=old.origin, finalized=old.finalized)
+            )
+            assert pool.consensus.identity is None
+        pool.run(12)
+        assert pool.consensus.identity is not None
+        assert (pool.consensus.identity != first) is changes
+    assert not pool.ever_ejected
+
+
+def test_a_chain_that_returns_to_an_earlier_block_gets_a_new_identity_and_finality() -> None:
+    pool = Pool(1)
+    pool.fault("lie", "n0")
+    pool.run(10)
+    before = pool.consensus
+    pool.fault(None, "n0")
+    pool.run(10, until=lambda: pool.consensus.identity is None)
+    assert pool.consensus.finalized is None
+    pool.run(20)
+    assert pool.consensus.identity not in {None, before.identity}
+    assert pool.consensus.finalized is not None
+    assert pool.consensus.finalized.height < pool.chain.height(pool.now)
