@@ -246,7 +246,12 @@ class InHAProxy:
         lines += [name.encode() + b": " + value for name, value in headers]
         if method == "POST" and not any(name == "content-length" for name, _ in headers):
             lines.append(b"content-length: %d" % len(body))
-        return self.raw(b"\r\n".join(lines) + b"\r\n\r\n" + body)
+        request = b"\r\n".join(lines) + b"\r\n\r\n" + body
+        if any(
+            each.state and each.cache and name.encode() in body for name, each in self.policy.methods.items()
+        ):
+            self.raw(request)  # in HAProxy, a state read is cacheable from its second sighting on
+        return self.raw(request)
 
     def raw(self, request: bytes) -> tuple[dict[str, str], str]:
         """Bytes as they are; the answer's headers with `status`, and the line (empty if HAProxy refused)."""

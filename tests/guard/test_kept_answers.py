@@ -297,6 +297,18 @@ def test_a_state_read_lasts_as_long_as_the_head_except_for_a_client_that_sent_a_
     assert kept.ask(PRICE).word == "first"
 
 
+def test_new_clients_share_the_head_as_soon_as_responses_show_that_all_nodes_have_it() -> None:
+    kept, number = answers(), rpc("eth_blockNumber")
+    kept.see(5, level=False, affine=True)
+    kept.probe(5, 4)
+    words = []
+    for client, node in zip("abcd", "1211", strict=True):
+        told = kept.ask(number, client=client)
+        words.append(told.word)
+        kept.keep(told, result("0x6"), node=node)
+    assert words == ["first", "first", "first", "hit"]
+
+
 def test_a_state_read_is_cached_only_from_a_node_that_had_the_head_when_it_arrived() -> None:
     kept = answers()
     kept.see(6, level=False)

@@ -101,5 +101,5 @@ async def test_a_provider_is_not_paid_for_the_calls_of_a_batch_that_are_cached()
         await gateway.until_serving("paid")
         told = await told_by("batches.mjs", gateway.url)
     assert told["rounds"] == [[0, CHAIN_ID, 0, CHAIN_ID, 0, 0, CHAIN_ID]] * 10
-    assert provider.calls["eth_getBalance"] == 20
+    assert provider.calls["eth_getTransactionCount"] == 20
     assert provider.calls["eth_chainId"] < 10  # of 20, and those of the gateway itself

@@ -388,9 +388,13 @@ pub const Validator = struct {
         return try arguments.rangeLength(self, method, root) > range.split orelse return false;
     }
 
-    fn isNewStateRead(self: *const Validator, method: *const Method, params: ?*const Value) bool {
+    /// A state read that the cache would not serve is not looked up: it has no height that the cache could learn.
+    fn isUnadmittedStateRead(self: *const Validator, method: *const Method, params: ?*const Value) bool {
         if (method.state == null or method.cache == 0) return false;
-        return !(self.is_repeated orelse return false)(method.name, if (params) |found| found.text else "");
+        const is_repeated = self.is_repeated orelse return false;
+        var directives = self.headers.values("cache-control");
+        if (eql(u8, directives.next() orelse "", "no-cache")) return true;
+        return !is_repeated(method.name, if (params) |found| found.text else "");
     }
 
     pub fn parseCall(self: *Validator, value: *const Value) Error!Call {
@@ -416,7 +420,7 @@ pub const Validator = struct {
             .method = method,
             .quorum = quorum,
             .cost = try arguments.price(self, method, params, ""),
-            .uncached = is_notification or quorum > 1 or try blocks.namesOtherBlock(self, method, params) or self.isNewStateRead(method, params),
+            .uncached = is_notification or quorum > 1 or try blocks.namesOtherBlock(self, method, params) or self.isUnadmittedStateRead(method, params),
             .finalized = !is_notification and quorum == 1 and try finalized.isCall(self, method, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
             .needs_relay = is_notification or quorum > 1 or method.nodes > 1 or try self.needsRangeSplit(method, params) or try blocks.readsFinality(self, method, params),

@@ -28,6 +28,8 @@ const eql = std.mem.eql;
 
 /// The scope shared by clients that have not seen any chain state yet.
 const new_client_scope = "any";
+/// The daemon lists the heights of only this many nodes of a pool (`runtime/node_heights.py`).
+const max_compared_nodes = 48;
 const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
 pub const max_response_bytes = 8 << 20;
@@ -52,11 +54,19 @@ fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u6
         .generation = generation,
         .head = pool.head,
         .at = @bitCast(now),
-        .scope = if (!pool.state.sticky) "" else if (!eql(u8, requester.last_server, "0")) requester.last_server else if (pool.state.in_sync) new_client_scope else requester.client,
+        .scope = if (!pool.state.sticky) "" else if (!eql(u8, requester.last_server, "0")) requester.last_server else if (pool.state.in_sync or allNodesHave(requester.pool, pool.head, now)) new_client_scope else requester.client,
         .pool = requester.pool,
         .path = requester.path,
         .method = requester.method,
     };
+}
+
+/// True if the pool's nodes have all reported this block, which responses often show before the next probes do.
+fn allNodesHave(name: []const u8, height: u64, now: i64) bool {
+    defer node_heights.unlock();
+    const nodes = (node_heights.lock(name) orelse return false).nodes();
+    for (nodes) |*node| if (node.preferred and node.height(now) < height) return false;
+    return nodes.len > 0 and nodes.len < max_compared_nodes and nodes[0].listed;
 }
 
 // ---- State shared by all threads
@@ -292,7 +302,7 @@ pub const Cache = struct {
         const pool = store.pools.getPtr(miss.pool) orelse return;
         if (!identity.matches(response.document, result, call, pool.chain)) return;
         const height = response.height(item, call);
-        if (height) |block| if (!store.advanceHead(miss.pool, block, node, self.now)) return;
+        if (height) |reported| if (!store.advanceHead(miss.pool, reported, node, self.now)) return;
         const blob = value orelse return;
         if (pool.distrusted.contains(node.number())) return;
         if (call.method.state != null and !self.hadHead(pool, miss, node)) return;
@@ -314,8 +324,10 @@ pub const Cache = struct {
         // Store it for the node's clients, and for the requester if it has no node yet.
         try store.put(limits, try keyOf(miss, call, node.id), blob, validity);
         const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
-        const on_all_nodes = height == null or height.? <= pool.state.height;
-        if (!has_server and (on_all_nodes or !eql(u8, miss.scope, new_client_scope))) try store.put(limits, try keyOf(miss, call, miss.scope), blob, validity);
+        if (has_server) return;
+        const block = height orelse if (call.method.state != null) miss.head else 0;
+        const on_all_nodes = block <= pool.state.height or allNodesHave(miss.pool, block, self.now);
+        if (on_all_nodes or !eql(u8, miss.scope, new_client_scope)) try store.put(limits, try keyOf(miss, call, miss.scope), blob, validity);
     }
 
     /// True if the node is known to have had the head when the request arrived. A state read does not report its block,
