@@ -120,8 +120,8 @@ def test_null_is_a_fault_only_where_it_cannot_be_right() -> None:
 
 
 def test_without_a_json_rpc_error_the_status_decides() -> None:
-    found = [classify("eth_call", status, b"<html>") for status in (401, 402, 403, 413, 429, 500, 504)]
-    assert found == [*["refused"] * 3, "client", "client", "internal", "client"]
+    found = [classify("eth_call", status, b"<html>") for status in (401, 402, 403, 413, 429, 500, 503, 504)]
+    assert found == [*["refused"] * 3, "client", "client", "internal", "internal", "client"]
 
 
 _BODY = encoded(

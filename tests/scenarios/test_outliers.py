@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from support import until
-from support.gateway import Gateway, calm_lab, ids
+from support.gateway import QUICK, TRUSTING, Gateway, calm_lab, ids
 from support.geth import Geth, needs_geth
 from support.rpc_nodes import ADDRESS, NONCE, rpc
 
@@ -54,6 +54,36 @@ async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns
             await gateway.until_serving(broken)
             servers = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["servers"]
             assert max(server["weight"] for server in servers) < 100
+
+
+async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_events() -> None:
+    policy = TRUSTING.format(kind="evm") + "[methods.eth_getBalance]\nquorum = 2\n"
+    async with calm_lab() as lab, aiohttp.ClientSession() as session:
+        own, paid = await lab.start(2, "evm")
+        toml = f'{QUICK}[[nodes]]\nid = "paid"\nkind = "evm"\nurl = "{paid.url}"\nprovider = {{ max_batch = 100 }}\n'
+        async with Gateway([own], toml=toml, policy=policy) as gateway:
+            await gateway.until_serving(own.id, "paid", within=60)
+            balance = rpc("eth_getBalance", ADDRESS, "latest")
+            assert "result" in await post(session, gateway.url, balance)
+            await lab.fault(paid.id, "plan-exhausted")
+
+            async def is_ejected() -> bool:
+                assert "result" in await post(session, gateway.url, NONCE)
+                return bool((await gateway.nodes())["paid"]["status"] == "down")
+
+            await until(is_ejected, within=60)
+            await gateway.until_out(
+                "paid", "access refused: eth_getTransactionCount fails with status 402", 60
+            )
+            assert "no quorum" in (await post(session, gateway.url, balance))["error"]["message"]
+
+            async def has_event() -> bool:
+                return (
+                    f"only 1 returned a result: {own.id}"
+                    in (await gateway.cli("events", "--kind", "quorum-failed")).out
+                )
+
+            await until(has_event, within=60)
 
 
 @needs_geth

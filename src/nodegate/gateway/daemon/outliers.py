@@ -103,6 +103,12 @@ class Outliers:
                 due.pop(node_id, None)  # a safety check keeps it serving
                 if now >= ejection.until:
                     due[node_id] = ejection.methods
+        verdicts = snapshot.judgement.verdicts
+        due = {
+            name: methods
+            for name, methods in due.items()
+            if name in verdicts and not verdicts[name].rests_until
+        }
         ready = [
             (nodes[node_id], methods)
             for node_id, methods in due.items()

@@ -67,6 +67,7 @@ def test_only_known_parameters_are_taken() -> None:
         "seconds",
         "milestones",
         "status",
+        "software",
         "layer",
         "neighbours",
     }

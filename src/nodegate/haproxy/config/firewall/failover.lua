@@ -126,9 +126,13 @@ do
       end
       guard.count(txn.f:be_name(), txn.f:srv_name(), outcome, method)
     end
-    -- A node that lacks the last block of a range would leave out its logs.
-    local accepts = txn:get_var("txn.no_block") and function(server) return has_block(txn, server) end
-    if MAX_NODES[outcome] then retry_elsewhere(txn, outcome, accepts) end
+    local status, serving = txn.f:status(), txn:get_var("txn.serving")
+    if not MAX_NODES[outcome] or status == 502 or status == 503 then return end -- HAProxy retries on these by itself
+    -- A node that lacks the last block of a range would leave out its logs, and a provider may not offer the method.
+    local function accepts(server)
+      return has_block(txn, server) and (not serving or string.find("," .. serving .. ",", "," .. server .. ",", 1, true))
+    end
+    retry_elsewhere(txn, outcome, (serving or txn:get_var("txn.no_block")) and accepts)
   end)
 
   core.register_action("nodegate_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)

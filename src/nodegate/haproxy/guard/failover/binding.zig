@@ -40,8 +40,12 @@ const Response = struct {
     }
 };
 
-/// The name under which a request is counted; empty for the gateway's own calls, which are not inspected.
-fn methodOf(decision: []const u8) []const u8 {
+/// `REFUSED` in providers/quotas.py: the gateway has held a request back for a provider's limits.
+const held_back = 425;
+
+/// The name under which a request is counted; empty for the gateway's own calls and responses, which are not inspected.
+fn methodOf(decision: []const u8, status: i64) []const u8 {
+    if (status == held_back) return "";
     const policy_and_method = decisions.extract(decision, .key);
     const slash = find(policy_and_method, 0, '/') orelse return "";
     if (slash == 0) return "";
@@ -106,7 +110,8 @@ pub fn register() !void {
 fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const decision = sample.bytes();
     if (!fetches.status.of(sample)) return 0;
-    const status, const method = .{ sample.value.number, methodOf(decision) };
+    const status = sample.value.number;
+    const method = methodOf(decision, status);
     if (method.len == 0) return 1;
     if (!fetches.backend.of(sample)) return 0;
     const backend = sample.bytes();
@@ -125,8 +130,8 @@ fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c
 
 /// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, and whether the body was too short.
 fn luaClassify(lua: *Lua) callconv(.c) c_int {
-    const decision = toString(lua, 1);
-    var response: Response = .{ .decision = decision, .backend = toString(lua, 2), .method = methodOf(decision), .status = api.toInteger(lua, 3), .body = toString(lua, 4) };
+    const decision, const status = .{ toString(lua, 1), api.toInteger(lua, 3) };
+    var response: Response = .{ .decision = decision, .backend = toString(lua, 2), .method = methodOf(decision, status), .status = status, .body = toString(lua, 4) };
     if (response.method.len == 0) return 0;
     const reading = response.read();
     return api.pushString(lua, @tagName(reading.outcome)) + api.pushString(lua, response.method) + api.pushBoolean(lua, reading.needs_more);

@@ -37,8 +37,8 @@ pub fn read(status: i64, raw: []const u8) Reading {
     const body = skipSpace(if (startsWith(u8, raw, "{")) raw else inflate(raw));
     const found = if (startsWith(u8, body, "[")) readBatch(body) else readSingle(body);
     if (found.outcome != .ok or status == 200) return found;
-    // Not a JSON-RPC error. HAProxy has already retried 502 and 503, and a timeout (504) is never retried.
-    return .{ .outcome = if (status == 500) .internal else if (status >= 400) .client else .ok, .needs_more = found.needs_more };
+    // Not a JSON-RPC error. A timeout (504) is never retried.
+    return .{ .outcome = if (status >= 500 and status != 504) .internal else if (status >= 400) .client else .ok, .needs_more = found.needs_more };
 }
 
 /// The beginning of a gzip or zlib body, or else `raw` itself. No JSON text starts like either.
