@@ -11,6 +11,7 @@ import pytest
 
 from nodegate.common.model import PoolView
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
 from support.dataplane_support import Node
 from support.rpc_nodes import ADDRESS, NONCE, RpcPool, rpc, rpc_pool
@@ -128,3 +129,19 @@ async def test_each_client_has_one_vote_on_its_nodes_latency() -> None:
                 await asyncio.sleep(0.4)
             await calls
         assert (await pool.rig.driver.running()).votes == {node.name: (1, 2)}
+
+
+async def test_a_client_that_has_just_written_stays_when_its_node_is_deprioritised() -> None:
+    async with rpc_pool() as pool:
+        await pool.call(rpc("eth_sendRawTransaction", "0x02" + "ab" * 60))
+        others = [f"198.51.100.{number}" for number in range(30)]
+        (reply,) = await RuntimeSocket(pool.rig.driver.paths.runtime_socket).send(
+            [f"set weight pool_main/{pool.nodes[0].name} 1"]
+        )
+        assert not reply.strip()
+        pool.reset()
+        await pool.call(rpc("eth_getTransactionCount", ADDRESS, "pending"))
+        assert pool.reached == [1, 0, 0]
+        for client in others:
+            await pool.call(NONCE, by=client)
+        assert pool.reached[0] <= 3

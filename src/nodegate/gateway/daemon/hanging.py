@@ -27,6 +27,7 @@ from nodegate.common.model import (
     Seconds,
     Snapshot,
 )
+from nodegate.common.offload import offload
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.haproxy.protocol.silence import (
@@ -92,7 +93,7 @@ class HangingNodes:
     async def _poll(self) -> dict[str, NodeActivity]:
         try:
             (reply,) = await self.runtime.send([SHOW_SERVERS])
-            return await asyncio.to_thread(parse_activity, reply)
+            return await offload(len(reply), parse_activity, reply)
         except (Unavailable, Refused, Malformed):  # the reconciler reports it and restarts HAProxy
             return {}
 

@@ -27,6 +27,7 @@ from nodegate.common.errors import (
 from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Running, Server
 from nodegate.common.model.node_heights import PoolHeights
 from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.common.offload import offload
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
@@ -151,8 +152,8 @@ class HaproxyDriver:
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
             # Parsing 10,000 servers takes 0.1 s, which must not delay probes.
-            servers, traffic = await asyncio.to_thread(reports.parse_servers, state, stat)
-            self._servers.ids = await asyncio.to_thread(reports.parse_server_ids, state, servers)
+            servers, traffic = await offload(len(stat), reports.parse_servers, state, stat)
+            self._servers.ids = await offload(len(state), reports.parse_server_ids, state, servers)
             maps = {
                 name: self._maps.read(name, reply)
                 for name, reply in zip(names, map_replies, strict=True)

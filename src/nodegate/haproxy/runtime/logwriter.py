@@ -14,6 +14,10 @@ READ_INTERVAL = 0.02
 """Seconds between reads while lines arrive. Waking the reader for every line would cost HAProxy more than writing it. The
 pipe holds the lines of this interval at 50,000 requests per second."""
 
+QUIET_FACTOR, QUIET_BYTES = 5, 65_536
+"""The interval is this much longer after a read of fewer bytes, when each wake-up costs more than its lines. The pipe then still holds a sudden
+20,000 requests per second."""
+
 CHUNK_BYTES = 1_048_576
 """Bytes read at once: a whole pipe."""
 
@@ -88,7 +92,7 @@ def copy(pipe: int, log: Log, pause: float = READ_INTERVAL) -> None:
     while chunk := os.read(pipe, CHUNK_BYTES):
         whole, end, rest = (rest + chunk).rpartition(b"\n")
         log.append(json_lines(whole + end))
-        time.sleep(pause)
+        time.sleep(pause if len(chunk) >= QUIET_BYTES else QUIET_FACTOR * pause)
 
 
 if __name__ == "__main__":

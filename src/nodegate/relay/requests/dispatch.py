@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 from functools import partial
@@ -13,6 +12,7 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
+from nodegate.common.offload import offload
 from nodegate.haproxy.config.backend.error_responses import LARGE_BODY_ERRORS
 from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.paths import Paths
@@ -146,12 +146,12 @@ class Dispatcher:
     async def _parse_calls(self, sender: Sender, body: bytes) -> tuple[BatchCall, ...]:
         await sender.reservation.grow(parsed_size(body))
         guard, arguments = self._guard_for(sender.request)
-        return await asyncio.to_thread(guard.validate_calls, body=body, **arguments)
+        return await offload(len(body), guard.validate_calls, body=body, **arguments)
 
     async def _validate(self, request: web.BaseRequest, body: bytes) -> Decision:
         guard, arguments = self._guard_for(request)
-        return await asyncio.to_thread(
-            guard.validate, request.method, target(request), body=body, **arguments
+        return await offload(
+            len(body), guard.validate, request.method, target(request), body=body, **arguments
         )
 
     def _guard_for(self, request: web.BaseRequest) -> tuple[Guard, dict[str, Any]]:

@@ -147,6 +147,12 @@ class Sender:
         body = response.body
         if call_id and response.rest is None and "content-encoding" not in response.headers:
             body, outgoing.content_type = await self.response_to(call_id, response), "application/json"
+        if response.rest is None and len(body) <= CHUNK_BYTES:
+            # One write for head and body, so that HAProxy wakes up once.
+            whole = web.Response(status=outgoing.status, headers=outgoing.headers, body=bytes(body))
+            await whole.prepare(self.request)
+            await whole.write_eof()
+            return whole
         if response.rest is None:
             outgoing.content_length = len(body)
         await outgoing.prepare(self.request)

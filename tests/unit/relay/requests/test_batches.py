@@ -10,23 +10,23 @@ import pytest
 from aiohttp import web
 
 from nodegate.haproxy.guard.decision import BatchCall
-from nodegate.relay.requests.batches import _BatchWriter, group_by_cache
+from nodegate.relay.requests.batches import BatchWriter, group_by_cache
 from nodegate.relay.requests.responses import CHUNK_BYTES
 
-Ask = Callable[[Callable[[_BatchWriter], Awaitable[None]]], Awaitable[tuple[int, Any, str | None]]]
+Ask = Callable[[Callable[[BatchWriter], Awaitable[None]]], Awaitable[tuple[int, Any, str | None]]]
 
 
 @pytest.fixture
 async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
     """What a client gets whose batch is answered so: status, document, and after how long to come back."""
-    steps: list[Callable[[_BatchWriter], Awaitable[None]]] = []
+    steps: list[Callable[[BatchWriter], Awaitable[None]]] = []
 
     async def serve(request: web.BaseRequest) -> web.StreamResponse:
-        answers = _BatchWriter(request)
+        answers = BatchWriter(request)
         await steps[-1](answers)
         return await answers.end()
 
-    async def ask(step: Callable[[_BatchWriter], Awaitable[None]]) -> tuple[int, Any, str | None]:
+    async def ask(step: Callable[[BatchWriter], Awaitable[None]]) -> tuple[int, Any, str | None]:
         steps.append(step)
         async with client.post("http://gateway/") as response:
             return response.status, json.loads(await response.read()), response.headers.get("retry-after")
@@ -40,7 +40,7 @@ async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
 
 
 async def test_a_batch_of_which_nothing_was_done_may_be_sent_again_after_the_longest_wait(ask: Ask) -> None:
-    async def refuse(answers: _BatchWriter) -> None:
+    async def refuse(answers: BatchWriter) -> None:
         answers.add_rate_limited(b"1", "7")
         answers.add_rate_limited(b"2", "")
 
@@ -54,7 +54,7 @@ async def test_a_batch_of_which_nothing_was_done_may_be_sent_again_after_the_lon
 async def test_answers_keep_the_order_of_the_calls_however_long_they_are(ask: Ask, length: int) -> None:
     long = "x" * length
 
-    async def mixed(answers: _BatchWriter) -> None:
+    async def mixed(answers: BatchWriter) -> None:
         answers.add_rate_limited(b"1", "7")
         await answers.add(json.dumps(long).encode())
         answers.add_rate_limited(b"3", "7")

@@ -25,6 +25,7 @@ from nodegate.haproxy.config.backend.affinity import (
 from nodegate.haproxy.config.backend.hedging import hedging_of
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
+from nodegate.haproxy.config.backend.writers import writer_lines
 from nodegate.haproxy.config.firewall import failover, history, rules, tokens
 from nodegate.haproxy.config.firewall.cache import cache_store_lines
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
@@ -110,6 +111,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *([words("http-send-name-header", SERVER)] if traffic.tells_server else []),
         *tokens.server_lines(lane),
         *new_block_lines(gateway, name),
+        *(writer_lines(gateway, name, lane) if sticky else ()),
         # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
         words("http-response", "del-header", "Keep-Alive"),
         *([words("http-response", "set-header", header, f"%[{shown}]")] if header else []),

@@ -8,6 +8,7 @@
 --   lua.nodegate_settle      an action on the last response after either: confirms the faults, or restores its status
 --   lua.nodegate_pick        an action on a request from the relay: chooses its node
 --   lua.nodegate_report      an action on a response from the relay: records a quorum read's disagreement
+--   lua.nodegate_ring_key    a converter from the id of a server to a value for txn.home that selects it
 --   nodegate outcomes        a command on the runtime socket: the counts since it was last used
 
 guard.setenv("NODEGATE_INSPECTED", native and "var(txn.line),nodegate_inspect" or "var(txn.never_set)")
@@ -88,6 +89,8 @@ do
     end
     return hash_keys[id]
   end
+
+  core.register_converters("nodegate_ring_key", function(id) return hash_key_for(tonumber(id)) end)
 
   -- From a `tcp-res` action: retry the request on a node of its lane that has not had it and that `accepts(name)`, if
   -- there is one. `fault` is a key of MAX_NODES.

@@ -29,10 +29,10 @@ PARTS = (
     ("nodegate.haproxy.guard", "guard.lua"),
     ("nodegate.haproxy.guard", "keys/binding.lua"),
     ("nodegate.haproxy.guard", "cache/binding.lua"),
-    ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "batch.lua"),
     ("nodegate.haproxy.guard", "block_routing.lua"),
     ("nodegate.haproxy.config.firewall", "failover.lua"),
+    ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "history.lua"),
     ("nodegate.haproxy.config.firewall", "provider_terms.lua"),
 )

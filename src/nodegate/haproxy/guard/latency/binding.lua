@@ -8,7 +8,7 @@
 --   nodegate latency                 a command on the runtime socket
 
 if not native then
-  for _, name in ipairs({ "sampled", "record_latency", "has_timers", "hedge_delay", "start_hedge" }) do
+  for _, name in ipairs({ "sampled", "record_latency", "has_timers", "hedge_delay", "start_hedge", "record_write", "last_write" }) do
     core.register_converters("nodegate_" .. name, guard[name])
   end
 end

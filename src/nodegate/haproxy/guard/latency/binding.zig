@@ -132,7 +132,26 @@ fn hasTimers(_: []const u8) []const u8 {
     return if (timers_left.load(.monotonic) > 0) "1" else "";
 }
 
+/// The input is `SERVER_ID|CLIENT|POOL`.
+fn recordWrite(input: []const u8) []const u8 {
+    var fields = std.mem.splitScalar(u8, input, '|');
+    const server = std.fmt.parseInt(i64, fields.first(), 10) catch return "";
+    _ = cache.lock();
+    defer cache.unlock();
+    tracker.recordWrite(fields.rest(), server, clock(.MONOTONIC)) catch {};
+    return "";
+}
+
+/// From `CLIENT|POOL` to the id of the server that has just taken its transaction.
+fn lastWrite(input: []const u8) []const u8 {
+    _ = cache.lock();
+    defer cache.unlock();
+    return std.fmt.bufPrint(&digits, "{d}", .{tracker.lastWrite(input, clock(.MONOTONIC)) orelse return ""}) catch "";
+}
+
 const converters = .{
+    .{ "record_write", recordWrite },
+    .{ "last_write", lastWrite },
     .{ "sampled", isSampled },
     .{ "record_latency", locked(recordResponse) },
     .{ "has_timers", hasTimers },

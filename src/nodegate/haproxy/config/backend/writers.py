@@ -1,0 +1,31 @@
+"""Keeps a sticky client with the node that has just taken its transaction, while a change of weights moves the others.
+
+Latency-aware routing changes the weights of healthy nodes, and the next node may not know the transaction yet.
+"""
+
+from __future__ import annotations
+
+from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import set_var
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.variables import Var
+
+WRITE_LANE = "write"
+
+_LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
+"""Those of transactions, nonces, and lookups by hash."""
+
+
+def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """For a sticky lane, after all rules that read `Var.HASH_KEY`. A request that is spread has another key, or none."""
+    if gateway.guarded.of(pool) is None or lane not in _LANES:
+        return ()
+    of_pool = f"concat(|,{Var.POOL})"
+    stay = set_var(
+        Var.HASH_KEY, f"var({Var.HASH_KEY}),{of_pool},lua.nodegate_last_write,lua.nodegate_ring_key"
+    )
+    if lane != WRITE_LANE:
+        return (stay,)
+    record = f"srv_id,concat(|,{gateway.client_key}),{of_pool},lua.nodegate_record_write"
+    return (stay, words("http-response", f"set-var({Var.STORED})", record))
