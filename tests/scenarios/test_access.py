@@ -96,6 +96,8 @@ class Trials:
             "read the metrics": lambda visitor: visitor.api("GET", "/metrics"),
             "see nodes, events and alerts": lambda visitor: visitor.shown("/ui/nodes", self._name),
             "change nodes": self._change,
+            "see API keys and their usage": lambda visitor: visitor.shown("/ui/keys", "Calls this month"),
+            "add, change and revoke API keys": self._add_key,
             "see the e-mail addresses of owners": self._see_owners,
             "approve and ban owners": lambda visitor: visitor.api("POST", bans, {"subject": "@else.example"}),
             "pause and resume the owner's node": self._pause,
@@ -122,6 +124,11 @@ class Trials:
     async def _change(self, visitor: Visitor) -> bool:
         offered = await visitor.shown(f"/ui/nodes/{self._name}", '"Change"')
         assert await visitor.api("PATCH", self._record, {"weight": 100}) == offered
+        return offered
+
+    async def _add_key(self, visitor: Visitor) -> bool:
+        offered = await visitor.shown("/ui/keys", "Add a key")
+        assert await visitor.api("POST", "/api/v1/keys", {"name": "acme"}) == offered
         return offered
 
     async def _see_owners(self, visitor: Visitor) -> bool:

@@ -47,6 +47,7 @@ PATHS = {
     "nodes": "/ui/nodes",
     "node": "/ui/nodes/iri-1",
     "clients": "/ui/clients",
+    "keys": "/ui/keys",
     "policy": "/ui/policy",
     "plan": "/ui/plan",
     "events": "/ui/events",

@@ -24,6 +24,8 @@ from support.dataplane_support import Request, http
 from support.dnsquery import addresses, services
 from support.gateway import UNPROBED, Gateway, Said, ids, quick_lab
 from support.haproxy_peers import until_learned
+from support.keys import add_key, calls_by_method, outcome
+from support.rpc_nodes import NONCE, rpc
 
 pytestmark = pytest.mark.scenario
 
@@ -492,3 +494,34 @@ async def _hears(gateway: Gateway) -> bool:
 async def _left_out(all_of_them: Sequence[Gateway]) -> bool:
     """Each gateway has left probes to the others."""
     return all([(await cluster_of(gateway))["probes_left_to_others"] > 20 for gateway in all_of_them])
+
+
+@pytest.mark.parametrize("with_consul", [True, False], ids=["consul", "gateways"])
+async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
+    request: pytest.FixtureRequest, with_consul: bool
+) -> None:
+    consul = request.getfixturevalue("consul") if with_consul else None
+    async with quick_lab() as lab, aiohttp.ClientSession() as session:
+        (node,) = await lab.start(1, "evm")
+        async with gateways(consul, "abc", node=Node(id=node.id, url=node.url, kind="evm")) as found:
+            a, b, c = found
+            secret = (await add_key(a, "acme", calls_per_month=300)).rpartition("/")[2]
+
+            async def all_say(rule: str, body: object) -> bool:
+                return {await outcome(session, f"{each.url}/{secret}", body) for each in found} == {rule}
+
+            await until(lambda: all_say("method-unknown", rpc("nothing")), what="all know the key")
+            await b.kill()
+            calls = [outcome(session, f"{each.url}/{secret}") for each in found for _ in range(100)]
+            assert set(await asyncio.gather(*calls)) == {""}
+            await start(b)
+
+            async def all_have_the_sum() -> bool:
+                return [await calls_by_method(each) for each in found] == [{NONCE["method"]: 300}] * 3
+
+            await until(all_have_the_sum, what="all have the cluster's usage")
+            assert await all_say("key-quota-month", NONCE)
+            async with session.ws_connect(f"{a.url}/{secret}") as socket:
+                await c.api("DELETE", "/api/v1/keys/acme")
+                assert "key-revoked" in (await socket.receive(PATIENCE)).extra
+            await until(lambda: all_say("key-revoked", NONCE), what="all refuse the key")

@@ -49,7 +49,7 @@ KeyName = Annotated[
 _Pool = Annotated[str, _matching(r"[A-Za-z0-9_.-]{1,128}", "a pool's name")]
 _Method = Annotated[
     str,
-    _matching(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}\*?", "a method's name, or its start and *, as in eth_*"),
+    _matching(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}\*?|\*", "a method's name, or its start and *, as in eth_*"),
 ]
 _Origin = Annotated[
     str,

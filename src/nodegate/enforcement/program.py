@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
+from nodegate.core.policy.controls import reserved_methods
 from nodegate.core.policy.patterns import Atom, Segment, parse_path, parse_pattern
 from nodegate.core.policy.quorum import is_comparable
 from nodegate.core.policy.reasons import (
@@ -97,7 +98,12 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
         "answers": policy.cache.max_answers,
         "answer_bytes": policy.cache.max_bytes,
     }
-    rules = {"proxies": client.trusted_proxies, "key_required": client.key_required, **client.networks}
+    rules = {
+        "reserved": reserved_methods(policy),
+        "proxies": client.trusted_proxies,
+        "key_required": client.key_required,
+        **client.networks,
+    }
     yield {"t": "client", **rules, "local": client.local, "numbers": _account_limits(policy, None)}
     for name, key in policy.keys.items():
         if not key.disabled:

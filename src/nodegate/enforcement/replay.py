@@ -108,7 +108,10 @@ class Replay:
         self, line: AccessLine, policy: Policy, caveats: set[str]
     ) -> tuple[str | None, str | None, int]:
         """The guard's rule that refuses the line, the method, and the cost. With no method, the logged verdict stands."""
-        if (rule := _key_refusal(policy, line)) is not None:
+        if line.key is not None and line.key not in self._before.keys and line.key not in self._after.keys:
+            if (line.rule or "").startswith("key-"):  # a stored key, whose restrictions no policy changes
+                return line.rule, None, 0
+        elif (rule := _key_refusal(policy, line)) is not None:
             return rule, None, 0
         if line.body is not None and _body_decides(line) and policy.form != "rest":
             result = validate_body(policy, line.body.encode("utf-8", "surrogatepass"))

@@ -157,6 +157,12 @@ def test_trusted_clients_have_no_limits_and_denied_ones_no_requests():
     assert denied["methods"]["getTrytes"]["rules"] == {"network-denied": 20}
 
 
+def test_a_stored_key_is_treated_as_it_was_under_any_policy():
+    lines = [line(0, key="acme"), line(1, key="acme", verdict="refused", rule="key-quota-day")]
+    found = replayed("[client]\nkey_required = true", *lines)
+    assert (found["agrees"], found["now_refused"], found["now_allowed"]) == (2, 0, 0)
+
+
 def test_keys_are_known_by_name():
     known = f'[keys.bob]\nhash = "{"a" * 64}"\n'
     lines = [line(0, key="bob"), line(1, key="bob", **TRYTES)]

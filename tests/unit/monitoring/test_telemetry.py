@@ -34,6 +34,7 @@ from nodegate.common.model import (
     Usage,
     Withheld,
 )
+from nodegate.core.views.api_keys import KeyRow
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
@@ -95,6 +96,7 @@ def busy() -> DaemonDouble:
     daemon.telemetry.record_probe(observed(Reading()), "iri")
     daemon.telemetry.lateness.observe(0.01)
     daemon.telemetry.in_flight.set(3)
+    daemon.telemetry.api_keys.rows = [KeyRow(name="acme", state="active", calls_per_day=1)]
     daemon.telemetry.task_restarts.labels("passes").inc()
     names = LabelValues(
         methods={"iri": frozenset({"getTips"})}, rules=frozenset({"rate"}), versions={"iri": "f00"}

@@ -112,7 +112,7 @@ def _serve(node: NodeRow) -> Action:
 
 def _ban(row: ClientRow) -> Action | str:
     if row.key:
-        return "an API key cannot be banned; take it out of the policy"
+        return "an API key cannot be banned; revoke it"
     if row.banned_until:
         return f"{row.client} is banned already"
     ban = {"client": row.client, "seconds": BAN_SECONDS}

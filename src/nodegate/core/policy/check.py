@@ -215,8 +215,8 @@ def _networks(policy: Policy) -> Iterable[RawFinding]:
 
 def _keys(policy: Policy) -> Iterable[RawFinding]:
     if policy.client.key_required and not any(not key.disabled for key in policy.keys.values()):
-        yield _error(
-            ("client", "key_required"), "keys are required but there is none: no client could connect"
+        yield _warning(
+            ("client", "key_required"), "the policy has no key, so clients need one from `nodegate keys add`"
         )
     hashes: dict[str, str] = {}
     for name, key in policy.keys.items():

@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from nodegate.core.policy.patterns import PathRule, intersection, parse_path
-from nodegate.core.policy.values import Method, Policy
+from nodegate.core.policy.values import UNLISTED, Method, Policy
 
 _EVM: Mapping[str, str | None] = {
     # Reads among the patterns below. The first match counts.
@@ -155,6 +155,15 @@ def control_of(policy: Policy, name: str) -> str | None:
     else:
         effect = None
     return effect or ("is an admin method" if method.class_ == "admin" else None)
+
+
+def reserved_methods(policy: Policy) -> tuple[str, ...]:
+    """The methods that `exposures` leaves out because only keys that name them can call them. That must also hold for
+    stored keys, which the policy does not know."""
+    if not _keys_name_methods(policy):
+        return ()
+    names = [name for name, method in policy.methods.items() if not method.deny and control_of(policy, name)]
+    return (*names, *([UNLISTED] if policy.default == "allow" else []))
 
 
 def needs_named_key(policy: Policy, name: str) -> bool:

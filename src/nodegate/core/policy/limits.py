@@ -82,7 +82,9 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
             text = f"{who} may spend {units} units in {window}"
             if units is None:  # the policy has changed since
                 text = f"{who} currently has no budget limit for {window}"
-            return Limit(text=text, key=f"{f'keys.{key}' if key in policy.keys else 'budget'}.{field}")
+            stored = f"{who} has the rate limit that `nodegate keys show {key}` shows"
+            own = Limit(text=text, key=f"{f'keys.{key}' if key else 'budget'}.{field}")
+            return own if key is None or key in policy.keys else Limit(text=stored)
         case "rate":
             text = f"rate limit of {name} for {who}: {format_rate(method.rate)}"
             return Limit(text=text, key=f"methods.{name}.rate")

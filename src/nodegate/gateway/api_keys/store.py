@@ -71,7 +71,9 @@ class KeyStore:
             await self.load()
             store = self._shared or self._local
             entry = await store.get(PREFIX + name)
-            old = _newest(self.records.get(name), entry and self._parse(entry))
+            old = self.records.get(name)
+            with suppress(*([Malformed] if old else [])):  # the change then repairs the value
+                old = _newest(old, entry and self._parse(entry))
             new = update(old)
             if new == old:
                 return new

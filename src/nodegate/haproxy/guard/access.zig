@@ -10,9 +10,9 @@ const proxy_headers = [_][]const u8{
     "cf-connecting-ip", "true-client-ip", "x-client-ip",     "cdn-loop",
 };
 
-/// An API key always grants access. An address does not if the request may come from a web page or through a proxy.
+/// A privileged API key always grants access. An address does not if the request may come from a web page or through a proxy.
 pub fn allowsRestricted(self: *const Validator) bool {
-    if (self.client.key != null) return true;
+    if (self.client.is_privileged) return true;
     if (hasAny(self, &browser_headers)) return false;
     if (self.client.trusted) return true;
     if (hasAny(self, &proxy_headers)) return false;

@@ -145,6 +145,10 @@ pub const Client = struct {
     key: ?*const policies.Key = null,
     /// What `key` points to for a stored key.
     stored: policies.Key = undefined,
+    /// Methods that no `*` of the key matches.
+    reserved: []const []const u8 = &.{},
+    /// The key opens restricted methods. A stored one, which may be any customer's, does so only if it lists methods.
+    is_privileged: bool = false,
 
     /// `peer` is the connection's address; without it, network rules are skipped.
     pub fn identify(self: *Client, policy: *const policies.Policy, peer: ?Address, headers: *const Headers, reason: *json.Reason) Error!void {
@@ -170,10 +174,13 @@ pub const Client = struct {
             return if (policy.client.key_required and !preflight) reason.refuse("key-required", .none);
         const match = stored_keys.find(secret) orelse {
             self.key = credentials.policyKey(policy, secret) orelse return reason.refuse("key-unknown", .none);
+            self.is_privileged = true;
             return;
         };
         self.stored = match.key.under(policy);
         self.key = &self.stored;
+        self.reserved = policy.client.reserved;
+        self.is_privileged = match.key.methods.len > 0;
         var origins = headers.values("origin");
         if (match.refusal(stored_keys.clock(), pool, origins.next())) |rule| return reason.refuse(rule, .none);
     }
@@ -181,9 +188,10 @@ pub const Client = struct {
     /// True if the API key has a method allowlist that lacks `method`. An entry that ends in `*` is a prefix.
     pub fn isMethodBlocked(self: *const Client, method: []const u8) bool {
         const key = self.key orelse return false;
-        for (key.methods orelse return false) |name| {
-            if (if (std.mem.endsWith(u8, name, "*")) std.mem.startsWith(u8, method, name[0 .. name.len - 1]) else std.mem.eql(u8, name, method)) return false;
-        }
+        const names = key.methods orelse return false;
+        for (names) |name| if (std.mem.eql(u8, name, method)) return false;
+        for (self.reserved) |name| if (std.mem.eql(u8, name, method)) return true;
+        for (names) |name| if (std.mem.endsWith(u8, name, "*") and std.mem.startsWith(u8, method, name[0 .. name.len - 1])) return false;
         return true;
     }
 

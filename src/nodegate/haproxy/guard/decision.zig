@@ -68,6 +68,8 @@ pub const Part = enum(usize) {
     cached,
     divisible,
     repeatable,
+    /// Like `plain`, for a request that needs only the rules for its API key.
+    only_keyed,
     newest,
 
     pub fn isNumber(self: Part) bool {
@@ -106,6 +108,7 @@ pub fn extract(decision: []const u8, part: Part) []const u8 {
         .main => return if (allowed and decision[1] == 'k') decision[0..2] else "",
         .cached => return if (is_plain and decision[33] != '0' and !isMixed(decision)) decision[33..34] else "",
         .divisible => return if (allowed and decision[32] == '1' and (decision[33] == 'b' or isMixed(decision))) decision[33..34] else "",
+        .only_keyed => if (!allowed or decision[1] != 'a' or decision[34] != 'k') return "",
         .repeatable => return if (allowed and decision[32] == '1') decision[32..33] else "",
         // The relay receives the request and chooses the lanes.
         .lane => if (needs_relay) return "-",
@@ -114,7 +117,7 @@ pub fn extract(decision: []const u8, part: Part) []const u8 {
     }
     if (part == .account) return decision[if (std.mem.lastIndexOfScalar(u8, decision, '\n')) |end| end + 1 else decision.len..];
     var end = find(decision, if (allowed) key_offset else 0, '\n') orelse decision.len;
-    if (part == .key or part == .plain) return if (allowed) decision[key_offset..end] else "-";
+    if (part == .key or part == .plain or part == .only_keyed) return if (allowed) decision[key_offset..end] else "-";
     if (part == .reason) {
         var fields = std.mem.splitScalar(u8, decision[0..end], '|');
         for (0..5) |_| _ = fields.next();

@@ -327,11 +327,12 @@ pub const Validator = struct {
             if (eql(u8, lane, name)) break true;
         } else false;
         const to_cache = totals.finalized and totals.idempotent;
-        self.writePrefix(if (totals.needs_relay or to_cache) "os" else if (rated or special or self.client.key != null or self.headers.needs_stripping or self.may_have_trailers) "oa" else if (other_lane) "ol" else "ok");
+        const needs_rules = rated or special or self.headers.needs_stripping or self.may_have_trailers;
+        self.writePrefix(if (totals.needs_relay or to_cache) "os" else if (needs_rules or self.client.key != null) "oa" else if (other_lane) "ol" else "ok");
         out.put(if (totals.idempotent) "1" else "0");
         const quorum = totals.lead.?.quorum;
         out.put(if (quorum > 1) "q" else if (!totals.any_cached) "0" else if (!totals.all_cached) "p" else if (totals.count == 1) method.cached_for[0..1] else "b");
-        out.put(if (rated) "1" else "0");
+        out.put(if (rated) "1" else if (self.client.key != null and !needs_rules) "k" else "0");
         out.put(if (other_lane) "1" else "0");
         out.fixed(16, totals.blocks.newest);
         out.fixed(10, totals.cost);

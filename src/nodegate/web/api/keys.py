@@ -47,6 +47,9 @@ class NewKey(KeyChanges):
 
     name: KeyName
 
+    def settings(self) -> KeySettings:
+        return KeySettings(**dict(self))
+
 
 class Rotation(Body):
     """How to replace a key's secret."""
@@ -77,7 +80,7 @@ async def list_keys(keys: Keys) -> KeysDocument:
 @router.post("/keys", summary="Add an API key", status_code=201, responses=_responses(403, 409, 422, 503))
 async def add_key(keys: Keys, new: NewKey) -> IssuedKey:
     """The response has the secret, which is not stored. It works at once."""
-    return await keys.add(new.name, KeySettings(**dict(new)))
+    return await keys.add(new.name, new.settings())
 
 
 @router.get("/keys/{name}", summary="One API key", responses=_responses(404, 503))

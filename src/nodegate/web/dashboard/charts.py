@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import date, timedelta
 from itertools import cycle
 from pathlib import Path
 from typing import Any
@@ -65,6 +66,24 @@ def chart(frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: b
         plot.update()
 
     frame.on_update(show, every=3 * UPDATES_PER_REDRAW if of_node else UPDATES_PER_REDRAW)
+
+
+def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
+    """Add a bar chart. Returns the function that draws it, from the first day to the last."""
+    plot = Plot(label)
+    plot.props["aria-label"] = f"{label} per day"
+
+    def draw(first: date, last: date, values: Mapping[date, int]) -> None:
+        days, options = [first + timedelta(number) for number in range((last - first).days + 1)], _options()
+        options["xAxis"] |= {"type": "category", "data": [day.isoformat() for day in days]}
+        options["yAxis"]["minInterval"] = 1
+        options["series"] = [
+            _line(label, [], COLOURS[0]) | {"type": "bar", "data": [values.get(day, 0) for day in days]}
+        ]
+        plot.props["options"] = options
+        plot.update()
+
+    return draw
 
 
 def sparkline(frame: Frame, name: str, label: str) -> None:

@@ -49,12 +49,12 @@ _DECLARED_IN = {
 
 
 async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
-    if not _may_open_dialog(frame):
+    if not may_open_dialog(frame):
         return
     declared = row["source"] is not Source.REGISTRY
     where = _DECLARED_IN.get(row["source"], "")
     intents = {key: text for key, text in INTENTS.items() if not (declared and key == Intent.REMOVE.value)}
-    with _dialog(frame, f"Change {row['id']}") as dialog:
+    with open_dialog(frame, f"Change {row['id']}") as dialog:
         with ui.element("div").props('role="group" aria-label="Intent of the node"'):
             intent = ui.radio(intents, value=row["intent"].value)
         # No min and max: fields with limits silently change what was typed.
@@ -84,9 +84,9 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
 
 
 async def ask_ban(frame: Frame) -> None:
-    if not _may_open_dialog(frame):
+    if not may_open_dialog(frame):
         return
-    with _dialog(frame, "Ban a client") as dialog:
+    with open_dialog(frame, "Ban a client") as dialog:
         client = ui.input("IP address").props("outlined dense autofocus")
         minutes = ui.number("Minutes", value=10, step=1).props("outlined dense")
         effect = tag("p", BAN_EFFECT).props('role="status"').classes("effect")
@@ -104,7 +104,7 @@ async def ask_ban(frame: Frame) -> None:
 
 async def ask_silence(frame: Frame, alert: AlertRow) -> None:
     """Show the dialog for a silence (by default of this alert only), and add it."""
-    if not _may_open_dialog(frame):
+    if not may_open_dialog(frame):
         return
     subject = alert.subject.partition("/")[2] or alert.subject
     scopes = {
@@ -112,7 +112,7 @@ async def ask_silence(frame: Frame, alert: AlertRow) -> None:
         f"Everything about {subject}": ("*", alert.subject),
         f"{alert.rule}, for any subject": (alert.rule, "*"),
     }
-    with _dialog(frame, "Silence an alert") as dialog:
+    with open_dialog(frame, "Silence an alert") as dialog:
         with ui.element("div").props('role="group" aria-label="What to silence"'):
             scope = ui.radio(list(scopes), value=next(iter(scopes)))
         seconds = ui.select(SILENCE_DURATIONS, value=7200, label="For").props("outlined dense options-dense")
@@ -132,9 +132,9 @@ async def ask_silence(frame: Frame, alert: AlertRow) -> None:
 
 async def ask_confirmation(frame: Frame, title: str, text: str, yes: str) -> bool:
     """Ask for confirmation; return True if confirmed."""
-    if not _may_open_dialog(frame):
+    if not may_open_dialog(frame):
         return False
-    with _dialog(frame, title) as dialog:
+    with open_dialog(frame, title) as dialog:
         tag("p", text).classes("effect")
         _dialog_buttons(dialog, yes, careful=True)
     return bool(await dialog)
@@ -143,9 +143,9 @@ async def ask_confirmation(frame: Frame, title: str, text: str, yes: str) -> boo
 async def ask_reject(frame: Frame, registration: RegistrationRow) -> None:
     """Show the dialog for approving a pending registration or ending one with a reason, and apply the decision."""
     approve = registration.state == WAITING
-    if not _may_open_dialog(frame):
+    if not may_open_dialog(frame):
         return
-    with _dialog(frame, "Decide about a registration" if approve else "End a registration") as dialog:
+    with open_dialog(frame, "Decide about a registration" if approve else "End a registration") as dialog:
         tag("p", f"{registration.url} of {registration.email}")
         reason = ui.input("Reason, which the owner gets by mail").props("outlined dense maxlength=200")
         text = (
@@ -164,14 +164,14 @@ async def ask_reject(frame: Frame, registration: RegistrationRow) -> None:
         await frame.run(actions.reject, registration.id, str(reason.value or ""), waits=approve)
 
 
-def _may_open_dialog(frame: Frame) -> bool:
+def may_open_dialog(frame: Frame) -> bool:
     """Return True if no dialog is open, so that a double click does not open two."""
     actions.require_operator(frame.hub, frame.session)
     return frame.dialog is None or not frame.dialog.value
 
 
 @contextmanager
-def _dialog(frame: Frame, title: str) -> Iterator[ui.dialog]:
+def open_dialog(frame: Frame, title: str) -> Iterator[ui.dialog]:
     """A dialog that is deleted after it is hidden: hiding restores the focus. A click on the backdrop is ignored,
     because it may be the second half of the double click that opened the dialog."""
     with frame.client, ui.dialog().props("no-backdrop-dismiss no-shake") as dialog:

@@ -41,6 +41,8 @@ def subject_page(subject: str, signal: str = "") -> str:
         return f"{ROOT}/nodes?{urlencode({'nodes': name})}"
     if about == "node":
         return node_page(name)
+    if about == "key":
+        return f"{ROOT}/keys?{urlencode({'key': name})}"
     if about == "client":
         return search_page(name)
     return f"{ROOT}/cluster" if about == "peer" else ""

@@ -73,6 +73,7 @@ PAGES = (  # each is built by the module of `pages` that its path names
     ("/alerts", "Alerts"),
     ("/nodes", "Nodes"),
     ("/clients", "Clients"),
+    ("/keys", "API keys"),
     ("/policy", "Policy"),
     ("/cache", "Cache"),
     ("/plan", "Plan"),

@@ -60,7 +60,6 @@ ERRORS = [
         "client.trusted",
         "in denied already",
     ),
-    ("iri", "[client]\nkey_required = true", "client.key_required", "there is none"),
     ("iri", f"[keys.a]\nhash = '{HASH}'\n[keys.b]\nhash = '{HASH}'", "keys.b.hash", "the same key as a"),
     ("iri", "[cors]\norigins = ['https://a.example https://b.example']", "cors.origins", "has a space"),
     ("iri", "[head]\nuser_agents_denied = ['*']", "head.user_agents_denied", "everybody"),
@@ -88,6 +87,7 @@ SOUND = [
 ]
 
 WARNINGS = [
+    ("iri", "[client]\nkey_required = true", "client.key_required", "nodegate keys add"),
     (
         "iri",
         "[methods.broadcastTransactions]\ncache = 1",

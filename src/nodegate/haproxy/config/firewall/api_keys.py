@@ -65,12 +65,12 @@ def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words("http-request", "del-header", HEADER, "if", *tracked)
 
 
-def charging_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
+def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator[Words]:
     """Count the request's calls for its key, or refuse it if they exceed a quota. What the relay sends on behalf of a request
     that was charged is free, and so is a gRPC call's retry."""
     no_retry = unless_found(Var.GRPC) if gateway.grpc else ()
     is_new = ("!", *if_equals(Var.CHARGED, "charged"), *no_retry) if returned else ()
-    yield set_var(Var.CHARGED, from_guard("charge"), *unless_found(Var.RULE), *is_new)
+    yield set_var(Var.CHARGED, from_guard("charge"), *when, *is_new)
     yield set_var(Var.RULE, f"var({Var.CHARGED})", *cond(f"var({Var.CHARGED})", "-m", "beg", "key-"))
 
 

@@ -86,6 +86,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield words("http-request", "allow", "if", *if_guard("plain"))
     if not returned:
         yield from api_keys.moving_lines()
+    yield from _keyed_exit(gateway, returned=returned)
     yield from tokens.issuer_lines(gateway.guarded)
     further = if_outcome(Outcome.EXTRA_RULES)
     yield from api_keys.removal_lines(gateway)
@@ -94,16 +95,30 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from trailers.refusal_lines(gateway)
     # The request counts for its method only if nothing else refuses it.
     yield from rate_limit_lines(gateway.guarded.sharing)
-    yield from api_keys.charging_lines(gateway, returned=returned)
+    yield from api_keys.charging_lines(gateway, *unless_found(Var.RULE), returned=returned)
     yield stop_if_refused()
     yield words(
         "http-request", f"track-sc{TRACK_METHOD}", from_guard("key"), "table", METHODS, "if", *further
     )
-    cacheable = (
-        "!",
-        *cond(guard_flag(DecisionField.CACHED_FOR), "-m", "str", CachedFor.NOTHING, CachedFor.SOME),
-    )
-    yield from cache.lookup_lines(gateway, *further, *cacheable)
+    yield from cache.lookup_lines(gateway, *further, *_IF_CACHEABLE)
+
+
+_IF_CACHEABLE = (
+    "!",
+    *cond(guard_flag(DecisionField.CACHED_FOR), "-m", "str", CachedFor.NOTHING, CachedFor.SOME),
+)
+
+
+def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
+    """A second early exit, for most requests with an API key. The rules that it skips cost 12,000 instructions."""
+    keyed = if_found(Var.ONLY_KEYED)
+    yield set_var(Var.ONLY_KEYED, from_guard("only_keyed"))
+    yield from api_keys.charging_lines(gateway, *keyed, returned=returned)
+    yield stop_if_refused()
+    yield words("http-request", "del-header", api_keys.HEADER, "if", *keyed)
+    yield words("http-request", f"track-sc{TRACK_METHOD}", f"var({Var.ONLY_KEYED})", "table", METHODS)
+    yield from cache.lookup_lines(gateway, *keyed, *_IF_CACHEABLE)
+    yield words("http-request", "allow", "if", *keyed)
 
 
 def _mark_proxied() -> Words:

@@ -47,6 +47,7 @@ class Var(StrEnum):
     # `firewall.api_keys`.
     URL_KEY = "txn.url_key"  # the API key that was in the path or query
     AUTHORIZATION_KEY = "txn.authorization_key"  # the one that was in that header
+    ONLY_KEYED = "txn.only_keyed"  # the key of the method's counters, if the request needs no rules but these
     CHARGED = "txn.charged"  # `charged` once the calls count for the key, or the rule of an exhausted quota
     TUNNEL = "txn.tunnel"  # the key's name and the connection of a WebSocket that goes to a node
 

@@ -34,7 +34,8 @@ pub const StoredKey = struct {
 
     /// This key as one of the policy's. Budgets that it lacks are those of other clients.
     pub fn under(self: *const StoredKey, policy: *const policies.Policy) policies.Key {
-        var key: policies.Key = .{ .name = self.name, .hash = "", .methods = if (self.methods.len > 0) self.methods else null, .numbers = policy.client.numbers, .quorum = self.quorum };
+        const unlimited: ?[]const []const u8 = if (policy.client.reserved.len > 0) &.{"*"} else null;
+        var key: policies.Key = .{ .name = self.name, .hash = "", .methods = if (self.methods.len > 0) self.methods else unlimited, .numbers = policy.client.numbers, .quorum = if (policy.form == .jsonrpc) self.quorum else 1 };
         if (self.per_10s > 0) key.numbers.digits[10..20].* = policies.fixed(10, self.per_10s);
         if (self.per_1m > 0) key.numbers.digits[20..30].* = policies.fixed(10, self.per_1m);
         return key;

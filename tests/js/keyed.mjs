@@ -1,0 +1,14 @@
+// Libraries that get nothing but a URL with an API key: `node keyed.mjs URL`. Prints the chain id that each one reads.
+import { JsonRpcProvider, WebSocketProvider } from 'ethers'
+import { createPublicClient, http, webSocket } from 'viem'
+import { tell } from './chain.mjs'
+
+await tell(async (url) => {
+  const ws = url.replace('http', 'ws')
+  const providers = [new JsonRpcProvider(url), new WebSocketProvider(ws)]
+  const clients = [http(url), webSocket(ws)].map((transport) => createPublicClient({ transport }))
+  return Promise.all([
+    ...providers.map(async (provider) => Number(await provider.send('eth_chainId', []))),
+    ...clients.map((client) => client.getChainId()),
+  ])
+})
