@@ -131,6 +131,18 @@ async def test_a_forked_node_serves_only_while_no_other_one_responds() -> None:
             assert await responders(gateway) == {forked.id}
 
 
+async def test_draining_a_wrong_majority_brings_the_correct_node_back() -> None:
+    async with quick_lab() as lab:
+        correct, *wrong = nodes = await lab.start(3, "evm")
+        for node in wrong:
+            await lab.fault(node.id, "wrong-state")
+        async with Gateway(nodes, toml=AFFINE) as gateway:
+            assert "is 0 wei, but 1 wei on 2 of 3 nodes" in await reason_once_down(gateway, correct.id)
+            for node in wrong:
+                await gateway.intend(node.id, "drain")
+            await gateway.until_serving(correct.id)
+
+
 async def test_gateways_that_share_probes_both_eject_a_forked_node_and_send_one_alert() -> None:
     async with AsyncExitStack() as stack:
         consul, service = stack.enter_context(ConsulAgent()), f"gw{free_port()}"

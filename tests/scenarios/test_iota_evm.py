@@ -36,6 +36,7 @@ class Wasp:
     nothing else. Use it as an async context manager."""
 
     kind = "evm"
+    has_own_chain = True
 
     def __init__(self, name: str) -> None:
         self.id = name

@@ -29,7 +29,7 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
         Anvil("own") as own,
         Anvil("hidden") as hidden,
         LabProvider(hidden.url, TERMS) as provider,
-        Gateway([own], toml=QUICK) as gateway,
+        Gateway([own], toml=QUICK + 'checks = "none"  # two chains\n') as gateway,
     ):
         await gateway.until_serving("own")
         grants = (

@@ -187,7 +187,7 @@ SEND = b'{"jsonrpc":"2.0","id":1,"method":"eth_sendRawTransaction","params":["0x
 @pytest.mark.npm
 async def test_what_a_provider_refuses_is_taken_by_another_node_also_without_a_policy() -> None:
     async with Anvil("own") as own, Anvil("hidden") as hidden, LabProvider(hidden.url, Terms()) as provider:
-        toml = QUICK.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\nretries = 5\n')
+        toml = QUICK.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\nretries = 5\nchecks = "none"\n')
         async with Gateway([own], toml=toml) as gateway:
             said = await gateway.cli(
                 "nodes", "add", provider.url, "--kind", "evm", "--id", "paid", "--requests-per-second", "1"

@@ -57,7 +57,8 @@ async def fronted(url: str = "", keys: str = "") -> AsyncIterator[tuple[Front, G
             web.Server(front.answer, access_log=None), "127.0.0.1", 0
         )
         front.url = "http://127.0.0.1:{1}".format(*server.sockets[0].getsockname())
-        async with server, Gateway(toml=AFFINE + declared([front]) + keys, strict=True) as gateway:
+        toml = AFFINE + 'checks = "forks"\n'  # spot checks would count as calls
+        async with server, Gateway(toml=toml + declared([front]) + keys, strict=True) as gateway:
             await gateway.until_serving(front.id)
             yield front, gateway, session
 

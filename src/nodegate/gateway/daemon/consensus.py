@@ -14,7 +14,7 @@ from typing import Literal, TypeVar
 from pydantic import BaseModel, ValidationError
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import BlockRef, Check, Evidence, Mismatch, Node, PoolView, by_pool
+from nodegate.common.model import BlockRef, Check, Evidence, Intent, Mismatch, Node, PoolView, by_pool
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
@@ -134,6 +134,11 @@ class ConsensusChecker:
                 pool = _Pool(state=self._restore(name, view.chain, nodes), view=view)
             pool.view, pool.unit, pool.nodes = view, facts.criteria[name].unit, nodes
             pool.candidates = candidates_of(nodes, facts)
+            serving = {node.id for node in nodes if node.intent is Intent.SERVE}
+            if (
+                len(serving) == 1 and serving <= pool.state.disputes.ejected
+            ):  # an operator has chosen this node
+                pool.state = pool.state.without(serving)
             # The first node to be probed must not define the pool's history alone.
             pool.is_probed = pool.is_probed or view.height is not None
             pools[name] = pool

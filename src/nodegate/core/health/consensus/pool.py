@@ -48,11 +48,12 @@ MAX_SAMPLE_DEPTH = 1000
 
 
 def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidate]:
-    """The nodes that can be compared. `facts` has the health from probes alone, so ejected nodes are among them."""
+    """The nodes that can be compared. `facts` has the health from probes alone, so ejected nodes are among them.
+    Drained nodes are not, which lets an operator overrule a wrong majority."""
     found = []
     for node in nodes:
         health, observation = facts.judgement.verdicts[node.id], facts.observations.get(node.id)
-        if node.intent is Intent.REMOVE or not health.status.is_healthy or facts.ages.get(node.id) == inf:
+        if node.intent is not Intent.SERVE or not health.status.is_healthy or facts.ages.get(node.id) == inf:
             continue
         reading = None if observation is None else observation.outcome
         if isinstance(reading, Reading) and reading.height is not None:
@@ -122,15 +123,10 @@ class PoolState:
         disputed, pending = {name for name, _ in self.disputes.open}, self.disputes.pending
         heads = conflicting_heads([each for each in candidates if each.node.id not in disputed])
         conflicts = frozenset((height, each) for height, hashes in heads.items() for each in hashes.values())
-        has_new_nodes = any(
-            each.node.id not in self.schedule.checked_at and not metered_interval(each.node)
-            for each in candidates
-        )
-        is_urgent = not conflicts <= self.conflicts or (has_new_nodes and self.head is None)
         if pending:  # all rechecks keep their distance, since a round without a tie-breaker decides nothing
             is_due = now - self.round_at >= RECHECK_DELAY
         else:
-            is_due = is_urgent or now - self.round_at >= ROUND_INTERVAL
+            is_due = not conflicts <= self.conflicts or now - self.round_at >= ROUND_INTERVAL
         suspects = {name for name, _ in pending} | {
             name for hashes in heads.values() for name in _minority(hashes)
         }

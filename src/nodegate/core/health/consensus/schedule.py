@@ -14,7 +14,7 @@ ROUND_INTERVAL = Seconds(4.0)
 """Seconds between rounds. With the recheck, a node that returns wrong data is out within ten seconds."""
 
 MIN_ROUND_INTERVAL = Seconds(1.0)
-"""Seconds between rounds if probes show a new node or conflicting hashes."""
+"""Seconds between rounds if probes show conflicting hashes."""
 
 MAX_ROUND_NODES = 100
 """Larger pools are checked in turns."""
