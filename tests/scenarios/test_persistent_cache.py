@@ -12,11 +12,14 @@ from typing import Any
 import aiohttp
 import pytest
 
+from nodegate.common.model import PoolView
+from nodegate.common.model.lanes import HISTORY_LANE, backend_name
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.haproxy.runtime import changes
 from nodegate.relay.cache import service, sqlite, store
 from support import free_port, until
 from support.cache_rig import FINALIZED, HEAD, TOKEN, CacheRig, ChainNode, get_logs, hash_of, rpc
-from support.dataplane_support import Request, http
+from support.dataplane_support import Request, http, server
 from support.policy_rig import BEHIND, rule
 
 pytestmark = pytest.mark.scenario
@@ -79,6 +82,21 @@ async def test_finalized_data_reaches_a_node_once_even_across_a_restart_of_the_r
         assert await reaching(rig, node, calls[0], Cache_Control="no-cache") == [calls[0]]
         assert await rig.cache.purge("eth_call", TOKEN.upper()) == 1
         assert not await is_cached(rig, calls[4])
+
+
+async def test_large_blocks_by_hash_are_stored_although_they_pass_the_head_cache() -> None:
+    async with CacheRig() as rig:
+        node = await rig.chain_node(transactions=300)
+        await rig.driver.set_pools(
+            {"main": PoolSnapshot(view=PoolView(pool="main", height=HEAD), level=True)}
+        )
+        final, recent = (
+            [rpc("eth_getBlockByHash", hash_of(first + n), True) for n in range(3)] for first in (1, HEAD - 5)
+        )
+        for call in (*final, *recent, *recent):
+            await reaching(rig, node, call)
+            await rig.driver.cache.purge()
+        assert all([await is_cached(rig, call) for call in final])
 
 
 async def test_hits_are_logged_counted_and_charged_a_tenth() -> None:
@@ -390,3 +408,17 @@ async def test_iota_checkpoints_are_cached_by_number_and_digest() -> None:
                 response
             ] * 2
             assert len(node.requests) == calls
+
+
+async def test_a_checkpoint_from_a_history_retry_belongs_to_the_node_that_had_it() -> None:
+    call = rpc("iota_getCheckpoint", "77")
+    found = {"jsonrpc": "2.0", "id": 1, "result": {"sequenceNumber": "77"}}
+    async with CacheRig(kind="rebased") as rig:
+        pruned = await rig.node("pruned", lambda _: http(b'{"jsonrpc":"2.0","id":1,"result":null}'))
+        archive = await rig.node("archive", lambda _: http(json.dumps(found).encode()))
+        await rig.add(server(pruned), server(archive, backend=backend_name("main", HISTORY_LANE)))
+        assert (await rig.post(call)).json == found  # without the relay
+        await rig.agree(unverified={"archive"})
+        assert [await is_cached(rig, call) for _ in range(2)] == [False, False]
+        await rig.agree()
+        assert [await is_cached(rig, call) for _ in range(2)] == [False, True]

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from nodegate.haproxy.config.relay.finalized import SOURCE
+from nodegate.haproxy.config.relay.headers import SOURCE
 from nodegate.haproxy.guard.decision import Decision
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission

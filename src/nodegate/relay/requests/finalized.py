@@ -18,9 +18,9 @@ from aiohttp import web
 
 from nodegate.haproxy.config.firewall.cache import HITS_PER_UNIT
 from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.finalized import HITS, SOURCE, UNFINALIZED, UNITS
+from nodegate.haproxy.config.relay.finalized import HITS, UNFINALIZED, UNITS
 from nodegate.haproxy.config.relay.handover import MAX_BUFFERED_BODY_BYTES
-from nodegate.haproxy.config.relay.headers import RATED
+from nodegate.haproxy.config.relay.headers import RATED, SOURCE
 from nodegate.haproxy.guard.decision import Decision, Outcome
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission

@@ -29,8 +29,8 @@ from nodegate.haproxy.config.language.syntax import (
     words,
 )
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.handover import COMPRESSION, identity_headers
-from nodegate.haproxy.config.relay.headers import DECISION, FILL, RESPONDER
+from nodegate.haproxy.config.relay.handover import CALLS, COMPRESSION, identity_headers
+from nodegate.haproxy.config.relay.headers import DECISION, FILL, RESPONDER, SOURCE
 from nodegate.haproxy.guard.decision import Outcome
 
 BACKEND, FILL_BACKEND = "answered", "cache_fill"
@@ -130,6 +130,7 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
         words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({RESPONDER})"),
         words("http-response", "del-header", RESPONDER),
+        words("http-response", "del-header", SOURCE, "unless", *cond("fe_name", "-m", "str", CALLS)),
         # `server-template`, because `server` lines are reserved for nodes.
         words("server-template", "calls", 1, f"unix@{gateway.paths.calls_socket}"),
     )

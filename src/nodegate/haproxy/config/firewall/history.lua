@@ -71,6 +71,7 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
     reply:add_header("content-type", "application/json")
     reply:set_body(problem)
   else
+    if txn.f:fe_name() ~= "calls" then found.headers["x-nodegate-source"] = nil end -- only for the relay
     for name, values in pairs(found.headers) do
       for _, value in pairs(DROPPED_HEADERS[name] and {} or values) do reply:add_header(name, value) end
     end

@@ -109,6 +109,7 @@ def history_reads(gateway: GatewaySpec) -> Frontend:
             set_var(Var.POOL, f"var({Var.ROUTE})"),
             set_var(Var.RETRY_BODY, "method", *cond("method", "POST")),
             *history.not_found_lines(),
+            *finalized.source_lines(gateway),
             words("http-response", "set-status", 404, "if", *if_found(Var.NOT_FOUND)),
             words("use_backend", f"pool_%[var({Var.POOL})]:{HISTORY_LANE}"),
         ),

@@ -6,19 +6,17 @@ when the relay's response passes, by the decision that it attaches.
 
 from __future__ import annotations
 
+from nodegate.haproxy.config.firewall.cache import FILL_BACKEND
 from nodegate.haproxy.config.firewall.counters import METHODS, TRACK_LONG, TRACK_METHOD, TRACK_SHORT
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, from_guard, guard_flag, if_outcome
+from nodegate.haproxy.config.language.conditions import cond, from_guard, guard_flag, if_found, if_outcome
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.headers import DECISION
+from nodegate.haproxy.config.relay.headers import DECISION, SOURCE
 from nodegate.haproxy.guard.decision import DecisionField, Outcome
 
 BACKEND = "bodies:finalized."
 """The name prefix of the backends, one per policy: those for large bodies, with a fallback."""
-
-SOURCE = "x-nodegate-source"
-"""To the relay: the id of the node that responded. The header for clients may be disabled, or show an alias."""
 
 HITS = "x-nodegate-hits"
 """From the relay: the decision on the calls that it has served from the cache, in base64."""
@@ -44,9 +42,11 @@ def if_finalized() -> Words:
 
 
 def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """For the frontend `calls`: name the node that responded, which a cache entry has to remember."""
+    """For the frontends `calls` and `history`: name the node that responded, which a cache entry has to remember."""
+    # The fill route and history retries take a further trip, which has named it.
+    is_named = (*cond("be_name", "-m", "str", FILL_BACKEND), "or", *if_found(Var.NOT_FOUND))
     return (
-        words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]"),
+        words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]", "unless", *is_named),
         *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED)),  # a node's
     )
 

@@ -42,6 +42,9 @@ TRIED = "x-nodegate-tried"
 QUORUM = "x-nodegate-quorum"
 """How the nodes of a quorum read have disagreed, for an event."""
 
+SOURCE = "x-nodegate-source"
+"""To the relay: the id of the node that responded. The header for clients may be disabled, or show an alias."""
+
 DECISION = "x-nodegate-verdict"
 """The guard's decision on a body that HAProxy cannot buffer completely, in base64."""
 
