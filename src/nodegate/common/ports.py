@@ -92,6 +92,8 @@ class NodeSource(Protocol):
     point group `nodegate.sources`, where the name is the URL scheme.
 
     The constructor takes the `SourceSettings` of one of `[[sources]]`, and raises ValueError for a bad URL or option.
+    A source may set the attribute `reuses_addresses = True` if other workloads get a delisted node's address. Such a
+    node then gets no more traffic, even if it was the last one.
     """
 
     options: Collection[str]

@@ -133,6 +133,8 @@ class Inventory:
     routes: tuple[Route, ...] | None = None
     loss: Loss | None = None
     sources: tuple[SourceState, ...] = ()
+    gone: frozenset[str] = frozenset()
+    """The ids of recently removed nodes whose addresses may belong to other workloads by now."""
 
 
 class Retention(NamedTuple):

@@ -106,7 +106,12 @@ def _on_missing_nodes(
 
     def objection(change: Change) -> _Objection | None:
         server = change.server
-        if server is None or server.node_id in known or not (is_stale or faults):
+        if (
+            server is None
+            or server.node_id in known
+            or server.node_id in inventory.gone
+            or not (is_stale or faults)
+        ):
             return None
         if change.kind is not ChangeKind.DELETE and not _disables(change):
             return None

@@ -84,8 +84,8 @@ REGISTRY_RETRY_INTERVAL = 1.0
 class Reconciler:
     """Runs the reconciliation loop. `snapshot` is the daemon's current state, which all other parts read.
 
-    `on_snapshot` receives each new snapshot and must be fast. `cached_inventory` returns a previous run's inventory, if
-    any. `sharing` returns HAProxy's peer settings, and `storage_faults` the current disk write errors."""
+    `on_snapshot` receives each new snapshot and must be fast. `cached_inventory` returns the last known inventory with
+    the sources' current nodes, if any. `sharing` returns HAProxy's peer settings, and `storage_faults` the current disk write errors."""
 
     context: GatewayContext
     driver: HaproxyDriver
@@ -181,6 +181,8 @@ class Reconciler:
             except TimeoutError:
                 continue
             except NodegateError as error:
+                if (inventory_with_sources := self.cached_inventory()) is not None:
+                    self._on_inventory(inventory_with_sources)
                 self.snapshot = replace(self.snapshot, registry_error=str(error))
                 await asyncio.sleep(REGISTRY_RETRY_INTERVAL)
 

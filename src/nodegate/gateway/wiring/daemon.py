@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from nodegate import __version__
 from nodegate.common.errors import NodegateError, Unavailable
-from nodegate.common.model import Inventory, Snapshot
+from nodegate.common.model import Intent, Inventory, Node, Snapshot, Status
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import TokenFile
 from nodegate.context import GatewayContext
 from nodegate.core.access import Role, role_of
+from nodegate.core.views.nodes import status_of
 from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.gateway.cluster.cluster import Cluster
 from nodegate.gateway.daemon.chains import ChainMemory
@@ -76,6 +77,9 @@ class Daemon:
             SourceWatch(one, source, self.clock, directory.sources, kinds)
             for one, source in zip(settings.sources, make_sources(settings), strict=True)
         ]
+        self._known_nodes: tuple[Sequence[Node], Mapping[str, Node]] = (), {}
+        for source in sources:
+            source.status_of = self._status_of
         self.sourced = SourcedRegistry(self.inner, declared, sources)
         self.registry = KeyedRegistry(self.sourced, directory.keys, os.environ)
         self.driver = HaproxyDriver(settings, directory.path)
@@ -215,9 +219,21 @@ class Daemon:
             self.publisher.published(snapshot)
 
     def _cached_inventory(self) -> Inventory | None:
-        """The inventory of an earlier run, if the registry has stored one."""
-        known = self.inner.cached() if isinstance(self.inner, ConsulRegistry) else None
+        """The sources' current nodes, with the registry's as last read, perhaps in an earlier run."""
+        known = self.sourced.last_read or (
+            self.inner.cached() if isinstance(self.inner, ConsulRegistry) else None
+        )
         return None if known is None else self.registry.with_keys(self.sourced.merge_into(known))
+
+    def _status_of(self, node: Node) -> Status:
+        """See `StatusOf`."""
+        snapshot = self.context.snapshot()
+        if self._known_nodes[0] is not snapshot.nodes:
+            self._known_nodes = snapshot.nodes, {each.id: each for each in snapshot.nodes}
+        known = self._known_nodes[1].get(node.id)
+        if known is None or known.url != node.url:
+            return Status.UNKNOWN
+        return status_of(snapshot, node.id) if known.intent is Intent.SERVE and known.weight else Status.DOWN
 
     # Lifecycle
 

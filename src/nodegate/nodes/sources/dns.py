@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -20,6 +21,9 @@ LINGER_SECONDS = 60.0
 addresses at a time. Probes detect a dead node much earlier."""
 QUERY_TIMEOUT = 4.0
 """Seconds for one query, across all name servers."""
+CONNECT_TIMEOUT = 1.0
+"""Seconds for trying one of a target's addresses."""
+MAX_CONCURRENT_TARGETS = 64
 _MAX_TIER = 9
 _DEFAULT_WEIGHT = 100
 
@@ -38,6 +42,7 @@ class DnsSource:
         if not isinstance(tls, bool):
             raise ValueError("`tls` must be true or false")
         self._host, self._port, self._path, self._tls = url.hostname or "", url.port, url.path, tls
+        self._seen: dict[str, tuple[float, Mapping[str, object]]] = {}  # survives failed lookups
         self._check(settings)
 
     def _check(self, settings: SourceSettings) -> None:
@@ -47,11 +52,10 @@ class DnsSource:
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
         """Yield the nodes seen in the last minute. Raises Unavailable if the name does not resolve."""
         loop = asyncio.get_running_loop()
-        seen: dict[str, tuple[float, Mapping[str, object]]] = {}
         while True:
             found, now = await self._look_up(), loop.time()
-            seen = {name: one for name, one in seen.items() if now - one[0] < LINGER_SECONDS}
-            seen |= {name: (now, node) for name, node in found.items()}
+            seen = {name: one for name, one in self._seen.items() if now - one[0] < LINGER_SECONDS}
+            self._seen = seen = seen | {name: (now, node) for name, node in found.items()}
             yield [seen[name][1] for name in sorted(seen)]
             await asyncio.sleep(LOOKUP_INTERVAL)
 
@@ -87,6 +91,7 @@ class SrvSource(DnsSource):
         if server and not (is_address(host.strip("[]")) and port.isdecimal()):
             raise ValueError("`server` is the address and port of a name server, such as 127.0.0.1:8600")
         self._server = split_host_port(str(server)) if server else None
+        self._addresses: dict[str, str] = {}  # in use, by node id
 
     async def _look_up(self) -> NodesByKey:
         from dns.exception import DNSException
@@ -95,28 +100,40 @@ class SrvSource(DnsSource):
         try:
             # Over UDP some servers, such as Consul, return only a few records, and different ones each time.
             records = list(await resolver.resolve(self._host, "SRV", search=True, tcp=True))
-            targets = {str(record.target) for record in records}
-            addresses = dict(
-                zip(targets, await asyncio.gather(*(_address(resolver, one) for one in targets)), strict=True)
-            )
         except (DNSException, OSError) as error:
-            reason = " ".join(str(error).split())
-            raise Unavailable(f"the name {self._host} has no SRV records: {reason}") from error
+            raise Unavailable(f"the name {self._host} has no SRV records: {_reason(error)}") from error
+        records = [one for one in records if str(one.target) != "."]  # RFC 2782: the service is not available
         tiers = {priority: tier for tier, priority in enumerate(sorted({one.priority for one in records}), 1)}
-        max_weight = max(one.weight for one in records)
-        found: dict[str, Mapping[str, object]] = {}
-        for one in records:
-            name, address = str(one.target).rstrip("."), addresses[str(one.target)]
-            found[f"{name}:{one.port}"] = {
-                "id": make_node_id(name, one.port), "tier": min(_MAX_TIER, tiers[one.priority]),
-                "weight": round(_DEFAULT_WEIGHT * one.weight / max_weight) if max_weight else _DEFAULT_WEIGHT,
+        # Weights are relative within a priority, and 0 means "rarely", not "never".
+        heaviest = {one.priority: one.weight for one in sorted(records, key=lambda one: one.weight)}
+        slots = asyncio.Semaphore(MAX_CONCURRENT_TARGETS)
+
+        async def node_of(record: Any) -> Mapping[str, object]:
+            name, most = str(record.target).rstrip("."), heaviest[record.priority]
+            node_id = make_node_id(name, record.port)
+            try:
+                async with slots:
+                    response = await resolver.resolve_name(record.target, tcp=True)
+                    address = await _choose_address(
+                        list(response.addresses()), record.port, self._addresses.get(node_id)
+                    )
+            except (DNSException, OSError) as error:
+                return {"id": node_id, "fault": f"the name {name} has no address: {_reason(error)}"}
+            addresses[node_id] = address
+            return {
+                "id": node_id, "tier": min(_MAX_TIER, tiers[record.priority]),
+                "weight": max(1, round(_DEFAULT_WEIGHT * record.weight / most)) if most else _DEFAULT_WEIGHT,
                 **(
-                    {"url": f"https://{name}:{one.port}{self._path}", "address": address}
+                    {"url": f"https://{name}:{record.port}{self._path}", "address": address}
                     if self._tls
-                    else {"url": f"http://{host_port(address, one.port)}{self._path}"}
+                    else {"url": f"http://{host_port(address, record.port)}{self._path}"}
                 ),
             }  # fmt: skip
-        return found
+
+        addresses: dict[str, str] = {}
+        nodes = await asyncio.gather(*map(node_of, records))
+        self._addresses = addresses
+        return {str(node["id"]): node for node in nodes}
 
     def _resolver(self) -> Any:
         """A new resolver, which re-reads the system's configuration."""
@@ -129,7 +146,17 @@ class SrvSource(DnsSource):
         return resolver
 
 
-async def _address(resolver: Any, name: str) -> str:
-    """The first address of `name`. Raises DNSException when it has none."""
-    response = await resolver.resolve_name(name, tcp=True)
-    return str(next(response.addresses()))
+async def _choose_address(addresses: Sequence[str], port: int, current: str | None) -> str:
+    """One of a target's addresses that accepts connections, preferably the `current` one. IPv6 is tried before IPv4."""
+    ordered = sorted(addresses, key=lambda address: (address != current, ":" not in address, address))
+    for address in ordered if len(ordered) > 1 else ():
+        with suppress(OSError, TimeoutError):
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                _, writer = await asyncio.open_connection(address, port)
+            writer.close()
+            return address
+    return ordered[0]
+
+
+def _reason(error: Exception) -> str:
+    return " ".join(str(error).split())

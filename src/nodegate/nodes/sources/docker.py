@@ -43,6 +43,7 @@ class DockerSource:
     """Containers with the label `select`. `port` is their client port, `network` the network to reach them on."""
 
     options = ("select", "port", "network")
+    reuses_addresses = True
 
     def __init__(self, settings: SourceSettings) -> None:
         url = urlsplit(settings.url)

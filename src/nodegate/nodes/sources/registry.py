@@ -70,6 +70,7 @@ class SourcedRegistry(Registry):
         self._declared = SourceList(name="nodegate.toml", nodes=own)
         self._sources = sources
         self._merged, self._faults = merge_lists([self._declared])
+        self.last_read: Inventory | None = None  # of the inner registry
         self._changes = 0
         self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter of the old one wakes
         for source in sources:
@@ -95,7 +96,8 @@ class SourcedRegistry(Registry):
 
     async def read(self) -> Inventory:
         """Read all nodes. A source's node shadows a registry node with the same id, with an error."""
-        return self.merge_into(await self._inner.read())
+        self.last_read = await self._inner.read()
+        return self.merge_into(self.last_read)
 
     def merge_into(self, inner: Inventory) -> Inventory:
         records = {node.id: node for node in inner.nodes}
@@ -125,6 +127,7 @@ class SourcedRegistry(Registry):
         return replace(
             inner, nodes=tuple(nodes[node_id] for node_id in sorted(nodes)), faults=tuple(faults),
             index=inner.index + self._changes, loss=self._loss(inner.loss), sources=states,
+            gone=frozenset(name for source in self._sources for name in source.listed.gone),
         )  # fmt: skip
 
     async def changed(self, after: int) -> int:

@@ -13,12 +13,13 @@ from hashlib import sha256
 from pathlib import Path
 
 from nodegate.common.errors import BadDocument, NodegateError
-from nodegate.common.model import Instant, Intent, Node, Source, SourceState
+from nodegate.common.model import Instant, Intent, Node, Source, SourceState, Status
 from nodegate.common.ports import Clock, NodeSource
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import SourceSettings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.nodes.probe.detect import kind_of
+from nodegate.nodes.registry.embedded.losses import format_ids
 from nodegate.nodes.registry.records.node import TextNodeDocument, new_node, read_record, write_record
 from nodegate.nodes.registry.saver import Saver
 
@@ -40,13 +41,17 @@ meanwhile clients should learn that the pool has no node, not that it does not e
 MAX_ERRORS_SHOWN = 3
 """Unusable nodes per source whose errors are shown in full."""
 
+StatusOf = Callable[[Node], Status]
+"""A node's health at its URL; down if it may not serve."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceList:
     """A source's state. `nodes` is its last good list, last confirmed at `read_at` (None: never). `faults` describe
     unusable nodes, and `error` why the source cannot be read now. `emptied`: it lists no node, and no operator has
     confirmed that. `kindless` has the URLs of nodes of unknown kind, by pool. `ended` has the last nodes of their
-    pools, with the time when they were delisted. `parsed` caches each node with its input."""
+    pools, with the time when they were delisted, and `gone` all nodes whose address was recently released. `outgoing`
+    are the ids of delisted nodes that serve until a listed one is healthy. `parsed` caches each node with its input."""
 
     name: str
     nodes: tuple[Node, ...] = ()
@@ -56,6 +61,8 @@ class SourceList:
     emptied: bool = False
     kindless: Mapping[str, Sequence[str]] = field(default_factory=dict)
     ended: Mapping[str, Instant] = field(default_factory=dict)
+    gone: Mapping[str, Instant] = field(default_factory=dict)
+    outgoing: frozenset[str] = frozenset()
     parsed: Mapping[str, tuple[Mapping[str, object], Node]] = field(default_factory=dict, repr=False)
 
     @property
@@ -69,9 +76,13 @@ def update_list(
     now: Instant,
     settings: SourceSettings,
     kinds: Mapping[str, str] | None = None,
+    *,
+    reuses_addresses: bool = False,
+    status_of: StatusOf = lambda node: Status.DOWN,
 ) -> SourceList:
     """The state after the source has listed `found`. `kinds` are default kinds by pool; otherwise a pool keeps the
-    kind of its previous nodes. A node whose entry has become invalid keeps its previous state. Pure."""
+    kind of its previous nodes. A node whose entry has become invalid keeps its previous state. If the source
+    `reuses_addresses`, no node outlives its listing; otherwise see `_outgoing`. Pure."""
     known = {node.id: node for node in before.nodes}
     kinds = {**{node.pool: node.kind for node in before.nodes}, **(kinds or {})}
     defaults = {"pool": settings.pool, **({} if settings.kind is None else {"kind": settings.kind})}
@@ -97,23 +108,50 @@ def update_list(
         except BadDocument as error:
             faults.append(str(error.faults[0]))
             previous = known.get(name)
-            nodes += [] if previous is None else [previous]
+            if previous is not None and (not reuses_addresses or previous.url == fields.get("url")):
+                nodes.append(previous)
         else:
             parsed[name] = entry
             nodes.append(entry[1])
-    emptied = not nodes and any(node.intent is not Intent.DRAIN for node in before.nodes)
+    listed = {node.id for node in nodes}
+    delisted = [node for node in before.nodes if node.id not in listed]
+    gone = {
+        name: at
+        for name, at in before.gone.items()
+        if name not in listed and now - at < LAST_NODE_GRACE_SECONDS
+    }
+    if reuses_addresses:
+        gone = {node.id: now for node in delisted} | gone
+        delisted = [replace(node, intent=Intent.DRAIN) for node in delisted]
+    emptied = not nodes and any(node.intent is not Intent.DRAIN for node in delisted)
+    if outgoing := _outgoing(delisted, nodes, status_of):
+        names = format_ids(sorted(node.id for node in outgoing))
+        faults.insert(
+            0, f"{before.name}: no longer lists {names}, but they serve until a listed node is healthy"
+        )
     pools = {node.pool for node in nodes}
     ended = {
         node.id: since
-        for node in before.nodes
+        for node in delisted
         if node.intent is Intent.DRAIN and node.pool not in pools
         and now - (since := before.ended.get(node.id, now)) < LAST_NODE_GRACE_SECONDS
     }  # fmt: skip
-    nodes += [known[name] for name in ended]
+    nodes += [*outgoing, *(node for node in delisted if node.id in ended)]
     return SourceList(
         name=before.name, nodes=before.nodes if emptied else tuple(nodes), read_at=now, faults=truncate_errors(faults, before.name),
-        emptied=emptied, kindless=kindless, ended=ended, parsed=parsed,
+        emptied=emptied, kindless=kindless, ended=ended, gone=gone, outgoing=frozenset(node.id for node in outgoing),
+        parsed=parsed,
     )  # fmt: skip
+
+
+def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: StatusOf) -> list[Node]:
+    """The delisted nodes that stay because all their replacements are unproven, as those of a half-written file are."""
+    candidates = [node for node in delisted if node.intent is Intent.SERVE]
+    replacements = [node for node in listed if node.intent is Intent.SERVE] if candidates else []
+    waiting = {node.pool for node in replacements} - {
+        node.pool for node in replacements if status_of(node).is_healthy
+    }
+    return [node for node in candidates if node.pool in waiting and status_of(node) is not Status.DOWN]
 
 
 def truncate_errors(faults: Sequence[str], name: str) -> tuple[str, ...]:
@@ -139,6 +177,7 @@ class SourceWatch:
         """`kinds` are the pools' kinds from the settings."""
         self.listed = SourceList(name=without_secrets(settings.url))
         self.changed: Callable[[], None] = lambda: None
+        self.status_of: StatusOf = lambda node: Status.DOWN
         self._settings = settings
         self._source = source
         self._clock = clock
@@ -170,6 +209,13 @@ class SourceWatch:
         while True:
             await asyncio.sleep(DETECT_INTERVAL)
             await self._detect_kinds()
+            self._release_outgoing()
+
+    def _release_outgoing(self) -> None:
+        if self.listed.outgoing:
+            updated = self._updated(self._found or (), self.listed.read_at or self._clock.now())
+            if updated.outgoing != self.listed.outgoing:
+                self._set(replace(updated, error=self.listed.error))
 
     async def _detect_kinds(self) -> None:
         """Probe the nodes of unknown kind; one that responds determines the kind for its pool."""
@@ -191,11 +237,13 @@ class SourceWatch:
             delay = min(MAX_RETRY_DELAY, delay * 2)
 
     def confirm(self) -> tuple[str, ...]:
-        """Accept that the source is empty; return the ids of the nodes that are dropped."""
-        if not self.listed.emptied:
-            return ()
-        gone = tuple(node.id for node in self.listed.nodes)
-        self._set(replace(self.listed, nodes=(), emptied=False))
+        """Accept the source's list, even if it has no healthy node; return the ids of the nodes that are dropped."""
+        listed = self.listed
+        gone = tuple(node.id for node in listed.nodes if listed.emptied or node.id in listed.outgoing)
+        if gone:
+            self.listed = replace(listed, nodes=tuple(node for node in listed.nodes if node.id not in gone))
+            updated = self._updated(self._found or (), listed.read_at or self._clock.now())
+            self._set(replace(updated, error=listed.error))
         return gone
 
     async def _follow(self, *, first: bool = False) -> None:
@@ -228,7 +276,16 @@ class SourceWatch:
             self._found = found
 
     def _updated(self, found: Sequence[Mapping[str, object]], now: Instant) -> SourceList:
-        return update_list(self.listed, found, now, self._settings, self._kinds)
+        reuses_addresses = getattr(self._source, "reuses_addresses", False)
+        return update_list(
+            self.listed,
+            found,
+            now,
+            self._settings,
+            self._kinds,
+            reuses_addresses=reuses_addresses,
+            status_of=self.status_of,
+        )
 
     def _fail(self, message: str) -> None:
         if message != self.listed.error:

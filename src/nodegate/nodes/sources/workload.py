@@ -32,6 +32,9 @@ _CLIENT_PORT_NAMES = (
     "http",
 )
 """Names of client ports, in order of preference."""
+_BEACON_PORT_NAMES = ("http-api", "grpc-gateway", "api", "http")
+_PRYSM_GRPC = ("rpc", 4000)
+"""Prysm calls its gRPC port `rpc`, the usual name of other nodes' HTTP port."""
 _MAX_ID_CHARS = 63
 
 
@@ -118,7 +121,8 @@ def choose_port(ports: Collection[Port], wanted: str, kind: str | None) -> int:
     hint = f"; it has {shown}" if shown else "; it names none"
     if wanted:
         raise ValueError(f"it has no port {wanted!r}{hint}")
-    for name in _CLIENT_PORT_NAMES:
+    is_beacon = kind == "beacon" or (kind is None and _PRYSM_GRPC in named.items())
+    for name in (*(_BEACON_PORT_NAMES if is_beacon else ()), *_CLIENT_PORT_NAMES):
         if name in named:
             return named[name]
     candidates = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import aclosing
@@ -73,11 +74,55 @@ async def test_each_srv_record_is_a_node_and_worse_priorities_are_further_tiers(
         assert await anext(lists) == [
             {"id": "geth-0.example-8545", "url": "http://192.0.2.1:8545", "tier": 1, "weight": 100},
             {"id": "geth-1.example-8545", "url": "http://192.0.2.2:8545", "tier": 1, "weight": 100},
-            {"id": "spare.example-9545", "url": "http://[2001:db8::3]:9545", "tier": 2, "weight": 20},
+            {"id": "spare.example-9545", "url": "http://[2001:db8::3]:9545", "tier": 2, "weight": 100},
         ]
     async with aclosing(srv(names, tls=True).lists()) as lists:
         first = (await anext(lists))[0]
     assert (first["url"], first["address"]) == ("https://geth-0.example:8545", "192.0.2.1")
+
+
+async def test_weights_count_within_a_priority_and_none_becomes_zero(names: NameServer) -> None:
+    names.records["rpc.example.", "SRV"] = [
+        "1 60 1 geth-0.example.",
+        "1 0 1 geth-1.example.",
+        "2 0 1 spare.example.",
+    ]
+    async with aclosing(srv(names).lists()) as lists:
+        assert [(node["tier"], node["weight"]) for node in await anext(lists)] == [(1, 100), (1, 1), (2, 100)]
+
+
+async def test_a_target_without_an_address_hides_no_other(names: NameServer) -> None:
+    del names.records["geth-0.example.", "A"]
+    async with aclosing(srv(names).lists()) as lists:
+        gone, *others = await anext(lists)
+    assert str(gone["fault"]).startswith("the name geth-0.example has no address")
+    assert [node["url"] for node in others] == ["http://192.0.2.2:8545", "http://[2001:db8::3]:9545"]
+
+
+async def test_a_dual_stack_target_falls_back_to_the_address_that_accepts_connections(
+    names: NameServer,
+) -> None:
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        names.records = {
+            ("rpc.example.", "SRV"): [f"1 1 {port} both.example."],
+            ("both.example.", "A"): ["127.0.0.1"],
+            ("both.example.", "AAAA"): ["::1"],
+        }
+        async with aclosing(srv(names).lists()) as lists:
+            assert [node["url"] for node in await anext(lists)] == [f"http://127.0.0.1:{port}"]
+
+
+async def test_a_failed_lookup_does_not_end_the_grace_period(answers: list[tuple[str, ...]]) -> None:
+    answers.append(("192.0.2.1", "192.0.2.2"))
+    dns_source = source()
+    async with aclosing(dns_source.lists()) as lists:
+        both = await anext(lists)
+        with pytest.raises(Unavailable):
+            await anext(lists)
+    answers.append(("192.0.2.1",))
+    async with aclosing(dns_source.lists()) as lists:
+        assert await anext(lists) == both
 
 
 async def test_a_name_without_srv_records_is_no_empty_list(

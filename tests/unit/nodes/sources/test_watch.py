@@ -11,7 +11,7 @@ import pytest
 
 from contract.registry_contract import FixedClock
 from nodegate.common.errors import BadDocument, Fault, Unavailable
-from nodegate.common.model import Instant, Source
+from nodegate.common.model import Instant, Intent, Source, Status
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.sources import watch as module
 from nodegate.nodes.sources.watch import LAST_NODE_GRACE_SECONDS, SourceList, SourceWatch, update_list
@@ -208,3 +208,30 @@ async def test_the_last_nodes_of_a_pool_go_after_a_while_though_the_source_says_
     clock.at = Instant(1000.0 + LAST_NODE_GRACE_SECONDS)
     source._apply([])
     assert ids(source.listed) == []
+
+
+@pytest.mark.parametrize("found", [[], [{"id": "a", "url": "http://192.0.2.9:1", "weight": "much"}]])
+def test_the_last_node_gets_no_traffic_once_its_address_may_be_reused(found) -> None:
+    after = update_list(take(SourceList(name="s"), A), found, Instant(8.0), SETTINGS, reuses_addresses=True)
+    assert [(node.id, node.intent) for node in after.nodes] == [("a", Intent.DRAIN)]
+    assert (after.emptied, after.gone) == (False, {"a": 8.0})
+    back = update_list(after, [A], Instant(9.0), SETTINGS, reuses_addresses=True)
+    assert ([node.intent for node in back.nodes], back.gone) == ([Intent.SERVE], {})
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reuses_addresses", "expected"),
+    [
+        (Status.UP, Status.UNKNOWN, False, ["b", "a"]),
+        (Status.UP, Status.DOWN, False, ["b", "a"]),
+        (Status.UP, Status.UP, False, ["b"]),
+        (Status.DOWN, Status.DOWN, False, ["b"]),
+        (Status.UP, Status.UNKNOWN, True, ["b"]),
+    ],
+)
+def test_a_healthy_node_stays_until_its_replacement_is_healthy(old, new, reuses_addresses, expected) -> None:
+    after = update_list(
+        take(SourceList(name="s"), A), [B], Instant(8.0), SETTINGS,
+        reuses_addresses=reuses_addresses, status_of=lambda node: old if node.id == "a" else new,
+    )  # fmt: skip
+    assert (ids(after), bool(after.faults)) == (expected, "a" in expected)

@@ -22,6 +22,10 @@ ENGINE = [Port(8551, "auth-rpc")]
         ([Port(8545), Port(8546), Port(30303)], "", None, 8545),  # what the image of geth exposes
         ([Port(9000), Port(9184)], "", "rebased", 9000),
         ([Port(80)], "", "http", 80),
+        *(
+            ([Port(3500, "http-api"), Port(4000, "rpc")], "", kind, 3500) for kind in ("beacon", None)
+        ),  # Prysm
+        ([Port(5052, "http-api"), Port(8545, "rpc")], "", "evm", 8545),
         ([Port(8551)], "8551", "evm", 8551),  # Kaia serves clients there
     ],
 )

@@ -29,6 +29,7 @@ class KubernetesSource:
     `kubeconfig` and `context` select a cluster other than this pod's."""
 
     options = ("select", "port", "kubeconfig", "context")
+    reuses_addresses = True
 
     def __init__(self, settings: SourceSettings) -> None:
         namespace = settings.url.partition("://")[2].rstrip("/")
