@@ -160,7 +160,7 @@ def _secret(row: views.KeyRow) -> str:
 
 
 def _expires(row: views.KeyRow) -> str | None:
-    return row.expires_at and f"{row.expires_at:%Y-%m-%d %H:%M} UTC"
+    return f"{row.expires_at:%Y-%m-%d %H:%M} UTC" if row.expires_at else None
 
 
 @keys.command("show")

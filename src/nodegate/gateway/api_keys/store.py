@@ -73,7 +73,7 @@ class KeyStore:
             entry = await store.get(PREFIX + name)
             old = self.records.get(name)
             with suppress(*([Malformed] if old else [])):  # the change then repairs the value
-                old = _newest(old, entry and self._parse(entry))
+                old = _newest(old, self._parse(entry) if entry else None)
             new = update(old)
             if new == old:
                 return new
