@@ -47,6 +47,11 @@ async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns
                 metrics = await response.text()
             assert f'nodegate_node_faults_total{{method="{NONCE["method"]}",node="{broken}"}}' in metrics
 
+            gateway.config.write_text(gateway.config.read_text().replace("timeout = 5.0", "timeout = 6.0"))
+            assert (await gateway.cli("reload")).code == 0
+            detail = await gateway.api("GET", f"/api/v1/nodes/{broken}")
+            assert (detail["status"], detail["serving"], len(detail["methods"])) == ("down", False, 1)
+
             await lab.heal(broken)
             await gateway.until_node(
                 broken, lambda row: "10% of its weight" in str(row["reasons"]), "returns"

@@ -74,6 +74,11 @@ class Outliers:
     _testing: set[str] = field(default_factory=set)
     _reported: dict[tuple[str, str], Instant] = field(default_factory=dict)
 
+    def inherit(self, previous: Outliers) -> None:
+        """Continue with the state from before a reload of the settings."""
+        self.stats, self.ejections = previous.stats, dict(previous.ejections)
+        self._urls, self._next_test = previous._urls, dict(previous._next_test)
+
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tests:
             while True:

@@ -262,6 +262,7 @@ class Daemon:
 
     async def _take_over(self, previous: Daemon) -> None:
         """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
+        self.outliers.inherit(previous.outliers)
         await self.reconciler.inherit(previous.reconciler)
         if self.settings is previous.settings:  # a rollback, which must not read changed policy files
             self.policies.inherit(previous.policies)

@@ -198,7 +198,7 @@ pub fn addConverter(keyword: [:0]const u8, process: @FieldType(Converter, "proce
     const buffer = try allocator.alignedAlloc(u8, .of(List), 4096);
     @memset(buffer, 0);
     const list: *List = @ptrCast(buffer.ptr);
-    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime) number_type else string_type), .out_type = @intCast(if (process == &cutNumber or process == &queueDelay) number_type else string_type), .private = @ptrFromInt(private) } };
+    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime or process == &failover.inspect) number_type else string_type), .out_type = @intCast(if (process == &cutNumber or process == &queueDelay) number_type else string_type), .private = @ptrFromInt(private) } };
     sample_register_convs.?(list);
     if (try findConverter(keyword) != &list.first) return error.Unknown;
 }

@@ -51,6 +51,13 @@ pub const Headers = struct {
         return found.next() != null;
     }
 
+    /// True if the client accepts an encoding that the guard cannot inflate: br or zstd.
+    pub fn acceptsOpaqueEncoding(self: *const Headers) bool {
+        var found = self.values("accept-encoding");
+        while (found.next()) |value| for (value) |char| if (char | 0x20 == 'b' or char | 0x20 == 's') return true;
+        return false;
+    }
+
     /// The values of one header.
     pub fn values(self: *const Headers, name: []const u8) Values {
         return .{ .lines = self.lines(name[0]), .name = name };

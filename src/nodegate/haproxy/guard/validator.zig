@@ -327,7 +327,7 @@ pub const Validator = struct {
             if (eql(u8, lane, name)) break true;
         } else false;
         const to_cache = totals.finalized and totals.idempotent;
-        const needs_rules = rated or special or self.headers.needs_stripping or self.may_have_trailers;
+        const needs_rules = rated or special or self.headers.needs_stripping or (self.policy.form == .jsonrpc and self.headers.acceptsOpaqueEncoding()) or self.may_have_trailers;
         self.writePrefix(if (totals.needs_relay or to_cache) "os" else if (needs_rules or self.client.key != null) "oa" else if (other_lane) "ol" else "ok");
         out.put(if (totals.idempotent) "1" else "0");
         const quorum = totals.lead.?.quorum;

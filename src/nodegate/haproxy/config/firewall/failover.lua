@@ -11,7 +11,7 @@
 --   lua.nodegate_ring_key    a converter from the id of a server to a value for txn.home that selects it
 --   nodegate outcomes        a command on the runtime socket: the counts since it was last used
 
-guard.setenv("NODEGATE_INSPECTED", native and "var(txn.line),nodegate_inspect" or "var(txn.never_set)")
+guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
 
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`

@@ -49,18 +49,18 @@ def lane_lines(
         *more,
         *(inspect if is_json_rpc else ()),
         *_with_delay(slow),
-        *([_readable_encodings()] if is_json_rpc else []),
         words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),
         words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED)),
     )
 
 
-def _readable_encodings() -> Words:
-    """Keep nodes from compressing in a format that the guard cannot inflate."""
+def encoding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """Keep JSON-RPC nodes from compressing in a format that the guard cannot inflate. The guard sends requests that offer
+    one through the extra rules, so that others do not pay for the condition."""
     offered = cond("req.hdr(accept-encoding)", "-i", "-m", "beg", "br", "zstd")
-    return words(
-        "http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd).*", "identity", "if", *offered
-    )
+    rule = words("http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd).*", "identity")
+    policies = (policy for policy in gateway.policies if policy.style is Style.JSON_RPC)
+    return tuple((*rule, "if", *gateway.under(policy), *offered) for policy in policies)
 
 
 def _with_delay(slow: Sequence[Words]) -> tuple[Words, ...]:

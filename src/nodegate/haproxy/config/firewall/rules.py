@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.common.redaction import COOKIE_PREFIX
-from nodegate.haproxy.config.firewall import api_keys, cache, tokens, trailers
+from nodegate.haproxy.config.firewall import api_keys, cache, failover, tokens, trailers
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
     CLIENTS,
@@ -92,6 +92,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from api_keys.removal_lines(gateway)
     yield _mark_proxied()
     yield from sanitize_headers(forwarded=gateway.services is not None)
+    yield from failover.encoding_lines(gateway)
     yield from trailers.refusal_lines(gateway)
     # The request counts for its method only if nothing else refuses it.
     yield from rate_limit_lines(gateway.guarded.sharing)

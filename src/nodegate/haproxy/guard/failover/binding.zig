@@ -93,11 +93,14 @@ const may_change = 1 << 1;
 /// More than this is not awaited: the buffer may be full before HAProxy says so.
 const enough_bytes = 12_288;
 
-var fetches: struct { status: *const haproxy.Fetch, body: *const haproxy.Fetch, backend: *const haproxy.Fetch, server: *const haproxy.Fetch } = undefined;
+var fetches: struct { body: *const haproxy.Fetch, backend: *const haproxy.Fetch, server: *const haproxy.Fetch } = undefined;
+
+const getVariable = api.symbol(*const fn ([*]const u8, usize, *Sample, ?*const haproxy.Buffer) callconv(.c) c_int, "vars_get_by_name");
+const decision_variable = "txn.line";
 
 pub fn register() !void {
+    if (getVariable == null) return error.Unknown;
     fetches = .{
-        .status = try haproxy.findFetch("status"),
         .body = try haproxy.findFetch("res.body"),
         .backend = try haproxy.findFetch("be_name"),
         .server = try haproxy.findFetch("srv_name"),
@@ -105,12 +108,12 @@ pub fn register() !void {
     try haproxy.addConverter("nodegate_inspect", inspect, 0);
 }
 
-/// Converter: a decision to a sample unless the current response may be its node's fault. Waits for enough of the body.
-/// The input stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
-fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const decision = sample.bytes();
-    if (!fetches.status.of(sample)) return 0;
+/// Converter: a status to a sample, unless the current response may be its node's fault. Waits for enough of the body.
+/// The decision stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
+pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
+    if (getVariable.?(decision_variable, decision_variable.len, sample, null) == 0) return 1;
+    const decision = sample.bytes();
     const method = methodOf(decision, status);
     if (method.len == 0) return 1;
     if (!fetches.backend.of(sample)) return 0;
