@@ -79,11 +79,11 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
         return facts
     nodes, verdicts = [node for node in facts.inventory.nodes if node.id in states], facts.judgement.verdicts
     covered = {(node.pool, node.tier) for node in nodes if node.id not in slow and _serves(node, facts)}
+    healths = [verdicts[node.id] for node in nodes if node.id in slow and (node.pool, node.tier) in covered]
     return facts.with_health(
         {
-            node.id: replace(health, reserve=True, reasons=(*health.reasons, slow[node.id]))
-            for node in nodes
-            if node.id in slow and (node.pool, node.tier) in covered and (health := verdicts[node.id])
+            each.node_id: replace(each, reserve=True, reasons=(*each.reasons, slow[each.node_id]))
+            for each in healths
         }
     )
 

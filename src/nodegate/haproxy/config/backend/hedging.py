@@ -20,6 +20,9 @@ CHECK_DELAY = "2s"
 """When a waiting request is checked for the last time. A hung node is suspected within a second, or two with 1,000 nodes
 (`nodegate.gateway.daemon.hanging`), and is then listed in the map."""
 
+UNHEDGED_SAMPLING = 16
+"""In lanes without hedging one response in this many is timed. They only add evidence on nodes, so it may come slowly."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hedging:
@@ -35,7 +38,9 @@ class Hedging:
 def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Words, ...]) -> Hedging:
     """The rules for requests that match one of `repeatable`."""
     is_guarded = gateway.guarded.of(pool) is not None
-    latency = (_record_line(gateway),) if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE} else ()
+    latency = (
+        (_record_line(gateway, lane),) if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE} else ()
+    )
     # Closing an HTTP/2 connection would also end its other requests.
     if not repeatable or gateway.pool(pool).retries == 0 or gateway.traffic_of(pool).http2:
         return Hedging(latency=latency)
@@ -79,15 +84,16 @@ def _if_hedged(gateway: GatewaySpec) -> Words:
     )
 
 
-def _record_line(gateway: GatewaySpec) -> Words:
+def _record_line(gateway: GatewaySpec, lane: str) -> Words:
     """Time a sample of the responses. A hedged request has already counted for its first node."""
+    sampled = if_guard("sampled") if lane == MAIN_LANE else cond(f"rand({UNHEDGED_SAMPLING})", "eq", 0)
     record = f"{gateway.node},{_request_fields()},lua.nodegate_record_latency"
     return words(
         "http-response",
         f"set-var({Var.STORED})",
         record,
         "if",
-        *if_guard("sampled"),
+        *sampled,
         *unless_found(Var.MOVED),
     )
 
