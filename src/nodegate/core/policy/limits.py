@@ -104,16 +104,18 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
             return Limit(
                 text=f"a node has {method.timeout:g} s to answer {name}", key=f"methods.{name}.timeout"
             )
-    return Limit(text=_NODE_RULES[rule])
+    return Limit(text=_RULES_WITHOUT_SETTING[rule])
 
 
-_NODE_RULES = {
+_RULES_WITHOUT_SETTING = {
+    "key-quota-day": "the API key's daily quota is used up; `nodegate keys set NAME --per-day` changes it",
+    "key-quota-month": "the API key's monthly quota is used up; `nodegate keys set NAME --per-month` changes it",
     "no-node": "no node of the pool is serving; `nodegate nodes list` shows why",
     "block-unavailable": "the range ends at a block that no node had within 2 s, so its logs would be incomplete",
     "node-failed": "the node sent no valid response, and the call could not be retried on another node",
 }
 
-GATEWAY_RULES = frozenset({*LIMITS, "connections", "queue", "timeout", *_NODE_RULES})
+GATEWAY_RULES = frozenset({*LIMITS, "connections", "queue", "timeout", *_RULES_WITHOUT_SETTING})
 
 
 CLOSED_METHOD_RULES = frozenset({"method-denied", "method-unknown"})
