@@ -19,6 +19,8 @@ QUICK_SCENARIOS = (
 EXTENDED = (
     # Consul, from Debian.
     "contract/test_*consul*.py", "released/test_released.py", "unit/nodes/consul/*", "unit/nodes/registry/consul/*",
+    # The Kubernetes API server, from conda-forge.
+    "contract/test_*kubernetes*.py",
     # Programs from Debian or conda-forge that check what nodegate renders.
     "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
     "unit/test_chart.py",

@@ -106,14 +106,23 @@ def _alerts(settings: Settings, _: Document) -> Found:
 
 
 def _gateways(settings: Settings, _: Document) -> Found:
-    """Settings required by a `gateways://` registry."""
+    """Settings required by a `gateways://` or `kubernetes://` registry."""
     needs = {
         "exchange": "the address at which this gateway answers the others, such as 0.0.0.0:14269",
         "secret_file": "a file with the secret that all of them have",
     }
+    registry, cluster = settings.registry, settings.cluster
     for key, message in needs.items():
-        if settings.registry.gateways and getattr(settings.cluster, key) is None:
-            yield ("registry", "url"), f"gateways:// needs cluster.{key}: {message}"
+        if (registry.gateways or registry.migrate_from) and getattr(cluster, key) is None:
+            where = "url" if registry.gateways else "migrate_from"
+            yield ("registry", where), f"gateways:// needs cluster.{key}: {message}"
+    if registry.migrate_from and not cluster.enabled:
+        yield ("registry", "migrate_from"), "needs cluster.enabled"
+    if registry.kubernetes and cluster.address is None and (cluster.peers or cluster.exchange):
+        yield (
+            ("registry", "url"),
+            "kubernetes:// needs cluster.address: where the other gateways reach this one",
+        )
 
 
 def _ages(settings: Settings, _: Document) -> Found:

@@ -17,12 +17,22 @@ SCHEMES = {"consul": "http", "consuls": "https", "http": "http", "https": "https
 """Consul's URL schemes: `consul://` is plain HTTP, `consuls://` TLS; Consul's own tools use http and https."""
 GATEWAYS = "gateways"
 """The scheme for a registry replicated among the gateways, which find each other through a DNS name."""
+KUBERNETES = "kubernetes"
+"""The scheme for a registry in the Kubernetes API."""
+
+_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_KUBERNETES_URL = re.compile(rf"{KUBERNETES}://({_LABEL})(?:/({_LABEL}))?/?")
 
 
 def _checked_registry_url(text: str) -> str:
-    """`sqlite`, gateways://HOST:PORT, or Consul's address as consul://HOST:PORT, 8500 where no port is given (TLS: 8501)."""
-    if text == SQLITE:
+    """`sqlite`, kubernetes://NAMESPACE/NAME, gateways://HOST:PORT, or Consul's address as consul://HOST:PORT, 8500 where no port is given (TLS: 8501)."""
+    if text == SQLITE or _KUBERNETES_URL.fullmatch(text):
         return text
+    if text.lower().startswith(f"{KUBERNETES}:"):
+        raise ValueError(
+            f"{text!r}: write kubernetes://NAMESPACE or kubernetes://NAMESPACE/NAME, each of at most 63 lower-case "
+            "letters, digits and dashes"
+        )
     parts = urlsplit(text)
     if (
         parts.scheme not in {*SCHEMES, GATEWAYS}
@@ -47,6 +57,10 @@ def _as_list(value: object) -> object:
     return [part.strip() for part in value.split(",") if part.strip()] if isinstance(value, str) else value
 
 
+def _gateways(urls: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(url.partition("://")[2] for url in urls if url.startswith(f"{GATEWAYS}:"))
+
+
 def _checked_service(text: str) -> str:
     try:
         name = text.format(kind="iri", pool="main")
@@ -64,7 +78,11 @@ class RegistrySettings(Section):
     """The node registry: a local file, or a store that all gateways share."""
 
     url: Annotated[tuple[RegistryUrl, ...], BeforeValidator(_as_list)] = Field((SQLITE,), min_length=1)
-    """"sqlite"; Consul as consul://HOST:PORT (consuls:// with TLS), several are tried in turn, so list the local agent first; or gateways://NAME:PORT: the gateways that the name resolves to replicate the registry among themselves"""
+    """"sqlite"; Consul as consul://HOST:PORT (consuls:// with TLS), several are tried in turn, so list the local agent first; [Kubernetes](kubernetes-registry.md) as kubernetes://NAMESPACE/NAME, where NAME defaults to nodegate; or gateways://NAME:PORT: the gateways that the name resolves to replicate the registry among themselves"""
+    kubeconfig: Path | None = None
+    """Credentials for a registry in Kubernetes; none: the variable KUBECONFIG, the pod's service account, or ~/.kube/config"""
+    migrate_from: Annotated[tuple[RegistryUrl, ...], BeforeValidator(_as_list)] = ()
+    """With a registry in Kubernetes: the former gateways:// URL, whose state is [taken over](kubernetes-registry.md#migrate-from-gateways) during a rolling upgrade"""
     token: SecretStr | None = None
     """Consul's ACL token; prefer `token_file` or the variable CONSUL_HTTP_TOKEN"""
     token_file: Path | None = None
@@ -76,7 +94,7 @@ class RegistrySettings(Section):
     datacenter: str | None = Field(None, pattern=r"^[a-z0-9_-]+$")
     """Consul data centre to read and write; none: the agent's own"""
     timeout: float = Field(5.0, gt=0, le=60)
-    """Seconds to wait for Consul before the next address is tried"""
+    """Seconds to wait for Kubernetes, or for Consul before the next address is tried"""
     services: tuple[str, ...] = ()
     """Names of services to watch, `*` and `?` allowed; empty: all. Services without tags or meta for nodegate are ignored"""
     service: Annotated[str, AfterValidator(_checked_service)] = "nodegate-{kind}"
@@ -102,6 +120,14 @@ class RegistrySettings(Section):
     def _fits_together(self) -> Self:
         if len(self.url) > 1 and SQLITE in self.url:
             raise ValueError('url: "sqlite" cannot be combined with other URLs')
+        if len(self.url) > 1 and self.kubernetes:
+            raise ValueError("url: kubernetes:// cannot be combined with other URLs")
+        if not self.kubernetes and (self.migrate_from or self.kubeconfig):
+            raise ValueError(
+                f"{'migrate_from' if self.migrate_from else 'kubeconfig'}: needs a kubernetes:// URL"
+            )
+        if len(self.former_gateways) != len(self.migrate_from):
+            raise ValueError("migrate_from: only gateways:// URLs are possible")
         if self.gateways and self.consul_urls:
             raise ValueError("url: Consul and gateways:// cannot be combined")
         if self.token is not None and self.token_file is not None:
@@ -118,7 +144,18 @@ class RegistrySettings(Section):
     @property
     def gateways(self) -> tuple[str, ...]:
         """`HOST:PORT` of the gateways that replicate the registry; a host may have many addresses."""
-        return tuple(url.partition("://")[2] for url in self.url if url.startswith(f"{GATEWAYS}:"))
+        return _gateways(self.url)
+
+    @property
+    def former_gateways(self) -> tuple[str, ...]:
+        """Like `gateways`, for `migrate_from`."""
+        return _gateways(self.migrate_from)
+
+    @property
+    def kubernetes(self) -> tuple[str, str] | None:
+        """The namespace and the cluster's name of a registry in Kubernetes, None for other registries."""
+        found = next(filter(None, map(_KUBERNETES_URL.fullmatch, self.url)), None)
+        return found and (found[1], found[2] or "nodegate")
 
     @property
     def base_urls(self) -> tuple[str, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nodegate import __version__
@@ -16,6 +16,7 @@ from nodegate.core.views.formats import iso
 from nodegate.gateway.cluster.bans import SharedBans
 from nodegate.gateway.cluster.exchange import Exchange, shared_secret
 from nodegate.gateway.cluster.lease import Lease
+from nodegate.gateway.cluster.lease_membership import LeaseMembership
 from nodegate.gateway.cluster.link import Link
 from nodegate.gateway.cluster.members import (
     Member,
@@ -27,6 +28,7 @@ from nodegate.gateway.cluster.members import (
     is_ip_and_port,
 )
 from nodegate.gateway.cluster.membership import KnownGateways, Membership
+from nodegate.gateway.cluster.migration import Migration
 from nodegate.gateway.cluster.policies import SharedPolicies
 from nodegate.gateway.cluster.records import ALERTS, CHAINS, USAGE, GatewayRecords, shared_usage, usage_json
 from nodegate.gateway.cluster.replication import Replication
@@ -35,6 +37,8 @@ from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
+from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
+from nodegate.nodes.registry.make import REPLICATED_FILE
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
 PARTITIONED_RANK = 15
@@ -49,7 +53,7 @@ class Cluster:
     gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of its pools."""
 
     context: GatewayContext
-    store: ConsulClient | ReplicatedKeys
+    store: ConsulClient | ReplicatedKeys | KubernetesKeys
     add_observation: Callable[[Observation], None]
     probe_soon: Callable[[str], None]
     own_usage: Callable[[], Mapping[str, Usage]]
@@ -61,13 +65,7 @@ class Cluster:
         self._settings = context.settings.cluster
         self.me = self._settings.name or default_name(socket.gethostname(), context.directory)
         self._started_at = context.clock.now()
-        self._gateways = KnownGateways(
-            context.directory / "cluster.json",
-            me=self.me,
-            forget_after=Seconds(self._settings.forget_after),
-            clock=context.clock,
-            changed=context.wake,
-        )
+        self._gateways = self._known_gateways("cluster.json")
         self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
         self.keys, self.membership = self._join(self.store)
         keys = self.keys
@@ -93,7 +91,9 @@ class Cluster:
             keys, CHAINS, me=self.me, own=self.chains.document, what="the chains of other gateways' pools"
         )
         self.chains.peers = lambda: self._chains.others if self._chains.tried else None
-        self._lease = None if self._settings.lease is None else Lease(self._settings.lease, self.me)
+        registry = context.settings.registry
+        lease = self._settings.lease or "/".join(registry.kubernetes or ())
+        self._lease = Lease(lease, self.me, str(registry.kubeconfig or "")) if lease else None
         self._assessments = NodeStatuses(context.snapshot)
         self.shared_probes: SharedProbes | None = None
         self._exchange: Exchange | None = None
@@ -194,18 +194,41 @@ class Cluster:
         skipped = None if self.shared_probes is None else self.shared_probes.skipped
         return GatewaysDocument(me=self.me, gateways=rows, faults=self.faults, probes_left_to_others=skipped)
 
-    def _join(self, store: ConsulClient | ReplicatedKeys) -> tuple[KeyValues, Membership | Replication]:
+    def _known_gateways(self, file: str) -> KnownGateways:
+        context = self.context
+        return KnownGateways(
+            context.directory / file, me=self.me, forget_after=Seconds(self._settings.forget_after),
+            clock=context.clock, changed=context.wake,
+        )  # fmt: skip
+
+    def _join(
+        self, store: ConsulClient | ReplicatedKeys | KubernetesKeys
+    ) -> tuple[KeyValues, Membership | Replication | LeaseMembership | Migration]:
         settings = self.context.settings
         if isinstance(store, ConsulClient):
             return ConsulKeys(store), Membership(
                 store, self._settings, check_targets(store.addresses[0], settings), describe=self._describe,
                 health=self._health, gateways=self._gateways,
             )  # fmt: skip
+        if isinstance(store, ReplicatedKeys):
+            return store, self._replication(store, settings.registry.gateways, self._gateways)
+        leases = LeaseMembership(
+            keys=store, describe=self._describe, health=self._health, gateways=self._gateways
+        )
+        if not (seeds := settings.registry.former_gateways):
+            return store, leases
+        replica = ReplicatedKeys(self.context.directory / REPLICATED_FILE, self.context.clock)
+        replication = self._replication(replica, seeds, self._known_gateways("former-cluster.json"))
+        return store, Migration(leases, replication, self.context.clock)
+
+    def _replication(
+        self, keys: ReplicatedKeys, seeds: Sequence[str], gateways: KnownGateways
+    ) -> Replication:
         if self._link is None:
             raise ValueError("gateways:// needs cluster.exchange")
-        return store, Replication(
-            store, self._link, seeds=settings.registry.gateways, exchange=self._settings.exchange or "",
-            describe=self._describe, health=self._health, gateways=self._gateways, clock=self.context.clock,
+        return Replication(
+            keys, self._link, seeds=seeds, exchange=self._settings.exchange or "",
+            describe=self._describe, health=self._health, gateways=gateways, clock=self.context.clock,
         )  # fmt: skip
 
     def _exchange_addresses(self) -> dict[str, str]:

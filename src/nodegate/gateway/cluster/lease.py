@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from nodegate.common.errors import Conflict, NodegateError, NotFound
+from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused
 from nodegate.common.model import Seconds
-from nodegate.nodes.sources.kubernetes.api import Api, connect
+from nodegate.nodes.kubernetes import Api, connect
 
 log = logging.getLogger("nodegate.cluster")
 
@@ -22,6 +22,16 @@ LEASE_DURATION = Seconds(15.0)
 """Seconds after which another gateway takes over an unrenewed lease."""
 RENEW_INTERVAL = Seconds(3.0)
 """Seconds between polls of the lease; the holder renews it each time."""
+LEASE_API = "coordination.k8s.io/v1"
+
+
+def leases_path(namespace: str) -> str:
+    return f"/apis/{LEASE_API}/namespaces/{namespace}/leases"
+
+
+def micro_time(utc: datetime) -> str:
+    """A time as Leases have it."""
+    return utc.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +51,7 @@ def desired_lease(
     free = not seen.holder or now - seen.at >= spec.get("leaseDurationSeconds", LEASE_DURATION)
     if seen.holder != me and not free:
         return None
-    timestamp = wall.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    timestamp = micro_time(wall)
     spec = {**spec, "holderIdentity": me, "leaseDurationSeconds": int(LEASE_DURATION), "renewTime": timestamp}
     if seen.holder != me:
         spec |= {"acquireTime": timestamp, "leaseTransitions": spec.get("leaseTransitions", 0) + 1}
@@ -49,9 +59,10 @@ def desired_lease(
 
 
 class Lease:
-    """This gateway's candidacy for the lease `NAMESPACE/NAME`."""
+    """This gateway's candidacy for the lease `NAMESPACE/NAME`. `kubeconfig` is empty for the default credentials."""
 
-    def __init__(self, qualified_name: str, me: str) -> None:
+    def __init__(self, qualified_name: str, me: str, kubeconfig: str = "") -> None:
+        self._kubeconfig = kubeconfig
         self._namespace, _, self._name = qualified_name.partition("/")
         self._me = me
         self._seen = ObservedLease("", "", 0.0)
@@ -65,7 +76,7 @@ class Lease:
     async def follow(self) -> None:
         while True:
             try:
-                async with connect() as api:
+                async with connect(self._kubeconfig) as api:
                     while True:
                         with suppress(Conflict):  # another gateway won; the next poll shows it
                             await self._poll(api)
@@ -81,14 +92,17 @@ class Lease:
 
     async def _poll(self, api: Api) -> None:
         now = asyncio.get_running_loop().time
-        leases = f"/apis/coordination.k8s.io/v1/namespaces/{self._namespace}/leases"
+        leases = leases_path(self._namespace)
         try:
             lease = await api.request("GET", f"{leases}/{self._name}")
         except NotFound:
             new = {"metadata": {"name": self._name}, "spec": {}}
             mine = desired_lease(new, ObservedLease("", "", now()), self._me, now(), datetime.now(UTC))
-            self._observe(await api.request("POST", leases, mine), now())
-            return
+            try:
+                self._observe(await api.request("POST", leases, mine), now())
+                return
+            except Refused:  # the Role allows only this name
+                lease = await api.create(f"{leases}/{self._name}", LEASE_API, "Lease", {})
         self._observe(lease, now())
         if mine := desired_lease(lease, self._seen, self._me, now(), datetime.now(UTC)):
             self._observe(await api.request("PUT", f"{leases}/{self._name}", mine), now())

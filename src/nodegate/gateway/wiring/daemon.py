@@ -43,6 +43,8 @@ from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.keys import KeyedRegistry
+from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
+from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.make import make_registry
 from nodegate.nodes.registry.records.node import declared_nodes
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
@@ -160,10 +162,10 @@ class Daemon:
 
     def _make_cluster(self) -> Cluster | None:
         """Create the cluster; None without a shared registry."""
-        store: ConsulClient | ReplicatedKeys | None = None
+        store: ConsulClient | ReplicatedKeys | KubernetesKeys | None = None
         if isinstance(self.inner, ConsulRegistry):
             store = self.inner.client
-        elif isinstance(self.inner, ReplicatedRegistry):
+        elif isinstance(self.inner, ReplicatedRegistry | KubernetesRegistry):
             store = self.inner.keys
         if not self.settings.cluster.enabled or store is None:
             return None
@@ -221,7 +223,7 @@ class Daemon:
     def _cached_inventory(self) -> Inventory | None:
         """The sources' current nodes, with the registry's as last read, perhaps in an earlier run."""
         known = self.sourced.last_read or (
-            self.inner.cached() if isinstance(self.inner, ConsulRegistry) else None
+            self.inner.cached() if isinstance(self.inner, ConsulRegistry | KubernetesRegistry) else None
         )
         return None if known is None else self.registry.with_keys(self.sourced.merge_into(known))
 

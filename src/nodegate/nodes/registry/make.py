@@ -17,17 +17,23 @@ from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
+from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
+from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 
 SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
 CACHE_FILE = "inventory.json"
+KUBERNETES_CACHE_FILE = "kubernetes-nodes.json"
 
 
 def make_registry(
     settings: Settings, directory: Path, clock: Clock, environ: Mapping[str, str]
-) -> RecoverableRegistry | ReplicatedRegistry | ConsulRegistry:
+) -> RecoverableRegistry | ReplicatedRegistry | ConsulRegistry | KubernetesRegistry:
     """Create the registry without contacting it. Raises Unavailable for unusable certificates."""
+    if settings.registry.kubernetes:
+        keys = KubernetesKeys(settings.registry, clock)
+        return KubernetesRegistry(keys, clock, cache_file=directory / KUBERNETES_CACHE_FILE)
     if settings.registry.gateways:
         return ReplicatedRegistry(ReplicatedKeys(directory / REPLICATED_FILE, clock), clock)
     if not settings.registry.consul_urls:

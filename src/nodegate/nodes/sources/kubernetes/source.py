@@ -11,7 +11,7 @@ from typing import Any
 
 from nodegate.common.errors import Malformed
 from nodegate.common.settings import SourceSettings
-from nodegate.nodes.sources.kubernetes.api import Api, connect
+from nodegate.nodes.kubernetes import Api, connect
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
 from nodegate.nodes.sources.workload import LABEL_PREFIX, checked_port
 

@@ -15,7 +15,7 @@ from aiohttp import web
 
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.settings import SourceSettings
-from nodegate.nodes.sources.kubernetes import api as client
+from nodegate.nodes import kubernetes as client
 from nodegate.nodes.sources.kubernetes import source as module
 from nodegate.nodes.sources.kubernetes.source import KubernetesSource
 from support import free_port

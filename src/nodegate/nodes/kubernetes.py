@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import base64
 import binascii
+import io
+import json
 import os
 import ssl
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,7 +20,7 @@ import aiohttp
 import yaml
 
 from nodegate.common.addresses import bracketed
-from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
+from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.nodes.consul.client import describe_error
 
 SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -129,68 +131,105 @@ REQUEST_TIMEOUT = 5.0
 
 
 class Api:
-    """The API of the cluster that `connect` found, at the URL `server`."""
+    """The API of the cluster that `connect` found, at the URL `server`. `timeout` replaces REQUEST_TIMEOUT."""
 
-    def __init__(self, client: aiohttp.ClientSession, access: Access) -> None:
-        self._client = client
+    def __init__(self, client: aiohttp.ClientSession, access: Access, timeout: float | None = None) -> None:
+        self._client, self._timeout = client, timeout or REQUEST_TIMEOUT
         self._access, self.server = access, access.server
 
     async def request(
-        self, method: str, path: str, document: object = None, params: Mapping[str, str] | None = None
-    ) -> Any:
+        self, method: str, path: str, document: object = None, params: Mapping[str, str] | None = None, *,
+        headers: Mapping[str, str] | None = None,
+    ) -> Any:  # fmt: skip
         """Send a request and return the response's JSON. Raises Unavailable, or with the API's message Refused for a
         missing permission, NotFound, and Conflict for a concurrent change."""
+        async with self._open(method, path, document, params, headers) as response:
+            return await _json(response)
+
+    async def create(self, path: str, api_version: str, kind: str, labels: Mapping[str, str]) -> Any:
+        """Return the object at `path`, after creating an empty one if there is none. This is a server-side apply, which
+        unlike a POST can be granted for single names. Raises Unavailable and Refused."""
+        metadata = {"name": path.rpartition("/")[2], "labels": labels}
         try:
-            async with self.open(method, path, document, params) as response:
-                try:
-                    body = await response.json(content_type=None)
-                except ValueError:
-                    body = None
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Unavailable(f"{self.server}: {describe_error(error)}") from error
-        if response.status in {200, 201}:
-            return body
-        message = body.get("message") if isinstance(body, dict) else None
-        if response.status == 401:
-            raise Refused("Kubernetes does not accept the token (401); a renewed one is used at once")
-        if response.status == 403:
-            raise Refused(f"missing permission, which a Role must grant (403): {message}")
-        error_types = {404: NotFound, 409: Conflict}
-        raise error_types.get(response.status, Unavailable)(
-            f"Kubernetes returned {response.status}: {message or response.reason}"
+            return await self.request(
+                "PATCH", path, {"apiVersion": api_version, "kind": kind, "metadata": metadata},
+                {"fieldManager": "nodegate", "force": "true"}, headers={"Content-Type": "application/apply-patch+yaml"},
+            )  # fmt: skip
+        except NotFound as error:  # the namespace
+            raise Unavailable(str(error)) from error
+
+    async def patch(self, path: str, patch: object) -> Any:
+        """Apply a merge patch; with a resourceVersion in it, this is a compare-and-set. Raises like `request`."""
+        return await self.request(
+            "PATCH", path, patch, headers={"Content-Type": "application/merge-patch+json"}
         )
+
+    async def events(
+        self, path: str, params: Mapping[str, str], seconds: int, *, headers: Mapping[str, str] | None = None
+    ) -> AsyncGenerator[list[bytes], None]:
+        """Watch for up to `seconds`, yielding the lines in batches as they arrive. Raises like `request`."""
+        params, partial_line = {**params, "watch": "1", "timeoutSeconds": str(seconds)}, b""
+        async with self._open("GET", path, None, params, headers, seconds) as response:
+            while chunk := await response.content.readany():
+                *lines, partial_line = (partial_line + chunk).split(b"\n")
+                if lines:
+                    yield lines
 
     async def watch(
         self, path: str, params: Mapping[str, str], seconds: int
     ) -> AsyncGenerator[list[bytes], None]:
-        """Watch for up to `seconds`, yielding the lines in batches as they arrive."""
-        params, partial_line = {**params, "watch": "1", "timeoutSeconds": str(seconds)}, b""
-        try:
-            async with self.open("GET", path, params=params, seconds=seconds) as response:
-                while response.status == 200 and (chunk := await response.content.readany()):
-                    *lines, partial_line = (partial_line + chunk).split(b"\n")
-                    if lines:
-                        yield lines
-        except (aiohttp.ClientError, TimeoutError, OSError):
-            return
+        """Like `events`, but an error only ends the watch."""
+        with suppress(NodegateError):
+            async with aclosing(self.events(path, params, seconds)) as events:
+                async for lines in events:
+                    yield lines
 
-    def open(
-        self, method: str, path: str, document: object = None, params: Mapping[str, str] | None = None,
-        seconds: float = 0.0,
-    ) -> Any:  # fmt: skip
-        """Start an aiohttp request, whose read timeout is extended by `seconds`."""
+    @asynccontextmanager
+    async def _open(
+        self, method: str, path: str, document: object, params: Mapping[str, str] | None,
+        headers: Mapping[str, str] | None, seconds: float = 0.0,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
+        """A successful response, whose read timeout is extended by `seconds`. Raises like `request`."""
         access = self._access
-        return self._client.request(
-            method, access.server + path, json=document, params=params, headers=access.headers(),
-            timeout=aiohttp.ClientTimeout(total=None, connect=REQUEST_TIMEOUT, sock_read=seconds + REQUEST_TIMEOUT),
-            server_hostname=access.tls_name, allow_redirects=False,
-        )  # fmt: skip
+        body = None if document is None else io.BytesIO(json.dumps(document).encode())
+        try:
+            async with self._client.request(
+                method, access.server + path, data=body, params=params, headers={"Content-Type": "application/json", **access.headers(), **(headers or {})},
+                timeout=aiohttp.ClientTimeout(total=None, connect=self._timeout, sock_read=seconds + self._timeout),
+                server_hostname=access.tls_name, allow_redirects=False,
+            ) as response:  # fmt: skip
+                if response.status not in {200, 201}:
+                    raise _error(response, await _json(response))
+                yield response
+        except (aiohttp.ClientError, TimeoutError, OSError) as error:
+            raise Unavailable(f"{self.server}: {describe_error(error)}") from error
+
+
+async def _json(response: aiohttp.ClientResponse) -> Any:
+    try:
+        return await response.json(content_type=None)
+    except ValueError:
+        return None
+
+
+def _error(response: aiohttp.ClientResponse, body: Any) -> NodegateError:
+    message = body.get("message") if isinstance(body, dict) else None
+    if response.status == 401:
+        return Refused("Kubernetes does not accept the token (401); a renewed one is used at once")
+    if response.status == 403:
+        return Refused(f"missing permission, which a Role must grant (403): {message}")
+    error_types = {404: NotFound, 409: Conflict}
+    return error_types.get(response.status, Unavailable)(
+        f"Kubernetes returned {response.status}: {message or response.reason}"
+    )
 
 
 @asynccontextmanager
-async def connect(kubeconfig: str = "", context: str = "") -> AsyncIterator[Api]:
+async def connect(
+    kubeconfig: str = "", context: str = "", *, request_timeout: float | None = None
+) -> AsyncIterator[Api]:
     """Connect to the API that `find_access` finds. Raises Unavailable."""
     access = await asyncio.to_thread(find_access, kubeconfig, context, os.environ)
     connector = aiohttp.TCPConnector(ssl=access.tls)
     async with aiohttp.ClientSession(connector=connector, trust_env=False) as client:
-        yield Api(client, access)
+        yield Api(client, access, request_timeout)

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from nodegate.common.errors import Unavailable
-from nodegate.nodes.sources.kubernetes import api
+from nodegate.nodes import kubernetes as api
 from support.certificates import Authority
 
 

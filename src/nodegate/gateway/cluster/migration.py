@@ -1,0 +1,180 @@
+"""A rolling migration from `gateways://` to the registry in Kubernetes (`registry.migrate_from`).
+
+While old gateways run, a new one also takes part in their replication, and copies changes between its replica and
+Kubernetes in both directions. When none is left, the migration is marked as done in Kubernetes. From then on nothing is
+imported, so the setting may stay, and a replica on an old volume cannot bring anything back."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from nodegate.common.addresses import host_port, split_host_port
+from nodegate.common.errors import NodegateError, Unavailable
+from nodegate.common.ports import Clock
+from nodegate.gateway.cluster.lease_membership import LeaseMembership
+from nodegate.gateway.cluster.members import Member
+from nodegate.gateway.cluster.replication import MAX_CHANGES, Replication
+from nodegate.nodes.probe.addresses import resolve
+from nodegate.nodes.registry.kubernetes.contents import Change, Contents
+from nodegate.nodes.registry.kubernetes.layout import GROUPS, KEY_USAGE, OTHER, shard_of
+from nodegate.nodes.registry.replicated.keys import KeyChange
+
+log = logging.getLogger("nodegate.cluster")
+
+SYNC_INTERVAL = 0.25
+"""Seconds between checks of the replica for new changes."""
+RETRY_INTERVAL = 1.0
+START_TIMEOUT = 60.0
+"""Seconds that a gateway without any state waits for an old gateway's."""
+SETTLE_TIME = 60.0
+"""Seconds without an old gateway after which the migration is done: longer than DNS caches an answer."""
+
+SHARDS = tuple(shard for group in GROUPS if group is not KEY_USAGE for shard in group.shards)
+"""The migrated shards; gateways share the usage of API keys again by themselves. The last one marks the whole state."""
+assert SHARDS[-1] == OTHER.name
+
+
+@dataclass(eq=False)
+class Migration:
+    """`leases`, plus the `replication` with old gateways until the migration is done."""
+
+    leases: LeaseMembership
+    replication: Replication
+    clock: Clock
+    _cursor: int = 0
+    """The replica's last change that is in Kubernetes."""
+    _exported: dict[str, Contents] = field(default_factory=dict)
+    _error: str | None = None
+
+    def __post_init__(self) -> None:
+        self._keys = self.leases.keys
+        self.leases.others = self._old_gateways
+
+    @property
+    def faults(self) -> tuple[str, ...]:
+        return (*self.leases.faults, *filter(None, [self._error]))
+
+    @property
+    def _state(self) -> str:
+        return self._keys.shards[OTHER.name].contents.migration
+
+    def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
+        return {**self.leases.jobs(), "migration": self.follow}
+
+    async def leave(self) -> None:
+        await self.leases.leave()
+
+    async def start(self) -> None:
+        """Import the old gateways' state before any local decision. Raises Unavailable if there may be old gateways, but
+        neither they, nor this gateway's replica, nor Kubernetes has the state."""
+        await self.leases.start()
+        try:
+            await self._keys.refresh([OTHER.name])
+        except NodegateError:
+            return  # only a gateway with a cached inventory starts now, and `follow` tries again
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + START_TIMEOUT
+        while self._state != "done":
+            await self.replication.start()
+            has_state = self._state or (await self.replication.keys.changes(0, 1))[0]
+            if has_state or not (unknown := await self._unaccounted()):
+                await self._import()
+                return
+            if loop.time() > deadline:
+                raise Unavailable(
+                    f"registry.migrate_from: cannot get the cluster's state from {', '.join(unknown)}; "
+                    "if there are no gateways to migrate from, remove the setting"
+                )
+            await asyncio.sleep(RETRY_INTERVAL)
+            await self.leases.sync()
+            await self._keys.refresh([OTHER.name])
+
+    async def follow(self) -> None:
+        if self._state != "done":
+            async with AsyncExitStack() as stack:
+                stack.push_async_callback(self.replication.keys.close)
+                tasks = await stack.enter_async_context(asyncio.TaskGroup())
+                jobs = [tasks.create_task(job()) for job in (self.replication.follow, self._copy_forever)]
+                await self._finish_when_settled()
+                for job in jobs:
+                    job.cancel()
+            self._error = None
+            log.info("the migration from gateways:// is done")
+        await asyncio.Event().wait()
+
+    def _old_gateways(self) -> list[Member]:
+        if self._state == "done":
+            return []
+        members = self.replication.gateways.members.values()
+        return [member for member in members if member.alive and member.id not in self.leases.listed]
+
+    async def _unaccounted(self) -> list[str]:
+        """The addresses in DNS at which an old gateway may run, and the names that do not resolve."""
+        new, found = {member.exchange for member in self.leases.listed.values()}, []
+        for seed in self.replication.seeds:
+            host, port = split_host_port(seed)
+            try:
+                found += [host_port(address, port) for address in await resolve(host)]
+            except (OSError, UnicodeError):
+                found.append(seed)
+        return [endpoint for endpoint in found if endpoint not in new]
+
+    async def _finish_when_settled(self) -> None:
+        loop = asyncio.get_running_loop()
+        last_seen = loop.time()
+        while self._state != "done":
+            await asyncio.sleep(RETRY_INTERVAL)
+            if self.faults or self._old_gateways() or await self._unaccounted():
+                last_seen = loop.time()
+            elif loop.time() - last_seen >= SETTLE_TIME:
+                with suppress(NodegateError):  # `_copy_forever` reports it
+                    for part in SHARDS:
+                        await self._keys.shards[part].change(
+                            partial(Contents.end_migration, now=self.clock.now())
+                        )
+
+    async def _copy_forever(self) -> None:
+        while True:
+            try:
+                await self._import()
+                index = self._keys.index(SHARDS)
+                await self._export()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(SYNC_INTERVAL):
+                        await self._keys.changed(SHARDS, index)
+                self._error = None
+            except NodegateError as error:
+                self._error = (
+                    f"changes cannot be exchanged with the gateways of registry.migrate_from: {error}"
+                )
+                await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _import(self) -> None:
+        """Copy the replica's new changes to Kubernetes, with at most one write per shard."""
+        by_shard: dict[str, list[Change]] = {}
+        cursor = self._cursor
+        while (batch := await self.replication.keys.changes(cursor, MAX_CHANGES))[0]:
+            changes, cursor = batch
+            for change in changes:
+                by_shard.setdefault(shard_of(change.key), []).append(
+                    (change.key, change.value, change.version)
+                )
+        for part in SHARDS:
+            shard = self._keys.shards[part]
+            merge = partial(Contents.merge, changes=by_shard.get(part, ()), now=self.clock.now())
+            if merge(shard.contents) is not shard.contents:
+                await shard.change(merge)
+        self._cursor = cursor
+
+    async def _export(self) -> None:
+        """Copy the changed shards to the replica, from which the old gateways get them."""
+        for part in SHARDS:
+            contents = self._keys.shards[part].contents
+            if contents is not self._exported.get(part):
+                await self.replication.keys.merge([KeyChange(*change) for change in contents.changes()])
+                self._exported[part] = contents

@@ -1,0 +1,144 @@
+"""The keys of one shard: changes to them, and their stored format, which is gzipped JSON. Pure."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import zlib
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Literal
+
+from nodegate.common.errors import Conflict, Malformed, NotFound
+from nodegate.common.model import Instant
+from nodegate.common.ports import Entry
+
+FORMAT = 1
+MAX_JSON_BYTES = 64 * 2**20
+"""Limit of a shard's size before compression."""
+
+Write = tuple[str, bytes, int | None]
+"""A key, its new value, and the version that it must have (0: it must not exist; None: any)."""
+Change = tuple[str, bytes | None, int]
+"""A key, its value (None: deleted), and the version of that change."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """`index` grows with every change and is no less than any version; 0 means that nothing was ever written.
+
+    While a `migration` from `gateways://` is running, `tombstones` has the versions of deletions, so that an old
+    gateway's copy cannot bring a key back."""
+
+    index: int = 0
+    entries: Mapping[str, Entry] = field(default_factory=dict)
+    migration: Literal["", "running", "done"] = ""
+    tombstones: Mapping[str, int] = field(default_factory=dict)
+
+    def put(self, writes: Sequence[Write], now: Instant) -> Contents:
+        """Write all keys, with the new index as their version. Raises Conflict."""
+        index, entries = self._next_index(now), dict(self.entries)
+        for key, value, expected in writes:
+            _check_version(key, entries.get(key), expected)
+            entries[key] = Entry(key, value, index)
+        tombstones = {key: version for key, version in self.tombstones.items() if key not in entries}
+        return replace(self, index=index, entries=entries, tombstones=tombstones) if writes else self
+
+    def delete(self, key: str, expected: int | None, now: Instant) -> Contents:
+        """Raises NotFound and Conflict."""
+        index, entries = self._next_index(now), dict(self.entries)
+        if key not in entries:
+            raise NotFound(f"there is no {key}")
+        _check_version(key, entries.pop(key), expected)
+        tombstones = {**self.tombstones, key: index} if self.migration == "running" else {}
+        return replace(self, index=index, entries=entries, tombstones=tombstones)
+
+    def merge(self, changes: Iterable[Change], now: Instant) -> Contents:
+        """Apply the changes of a `gateways://` registry by its rule: the higher version wins. Starts the migration, and
+        has no effect after it."""
+        if self.migration == "done":
+            return self
+        entries, tombstones, newest = dict(self.entries), dict(self.tombstones), 0
+        for key, value, version in changes:
+            if version <= (entries[key].version if key in entries else tombstones.get(key, 0)):
+                continue
+            newest = max(newest, version)
+            if value is None:
+                entries.pop(key, None)
+                tombstones[key] = version
+            else:
+                tombstones.pop(key, None)
+                entries[key] = Entry(key, value, version)
+        if self.migration and not newest:
+            return self
+        index = max(self._next_index(now), newest)
+        return Contents(index=index, entries=entries, migration="running", tombstones=tombstones)
+
+    def changes(self) -> list[Change]:
+        """The latest change of each key, for a `gateways://` registry."""
+        return [
+            *((key, entry.value, entry.version) for key, entry in self.entries.items()),
+            *((key, None, version) for key, version in self.tombstones.items()),
+        ]
+
+    def end_migration(self, now: Instant) -> Contents:
+        if self.migration == "done":
+            return self
+        return Contents(index=self._next_index(now), entries=self.entries, migration="done")
+
+    def _next_index(self, now: Instant) -> int:
+        # Microseconds, like the versions of `gateways://`. They are not reused even if the shard is lost.
+        return max(self.index + 1, int(now * 1000) * 1000)
+
+
+def _check_version(key: str, entry: Entry | None, expected: int | None) -> None:
+    found = 0 if entry is None else entry.version
+    if expected not in {None, found}:
+        raise Conflict(f"{key} was changed meanwhile (version {found}, not {expected}); read it again")
+
+
+def to_json(contents: Contents) -> bytes:
+    """Values that are text stay text, which compresses better and which an operator can read."""
+    keys = {}
+    for key, entry in sorted(contents.entries.items()):
+        try:
+            keys[key] = [entry.version, "text", entry.value.decode()]
+        except UnicodeDecodeError:
+            keys[key] = [entry.version, "base64", b64encode(entry.value).decode()]
+    document = {
+        "format": FORMAT, "index": contents.index, "keys": keys, "migration": contents.migration,
+        "tombstones": contents.tombstones,
+    }  # fmt: skip
+    return json.dumps(document, separators=(",", ":")).encode()
+
+
+def compress(text: bytes) -> bytes:
+    return gzip.compress(text, compresslevel=4, mtime=0)
+
+
+def decode(data: bytes) -> Contents:
+    """The inverse of `to_json` and `compress`. Raises Malformed."""
+    try:
+        document = json.loads(zlib.decompressobj(wbits=31).decompress(data, MAX_JSON_BYTES))
+        if document["format"] != FORMAT:
+            raise Malformed(f"it has format {document['format']!r}, and this nodegate knows {FORMAT}")
+        return Contents(
+            index=int(document["index"]),
+            entries={
+                key: Entry(key, value.encode() if encoding == "text" else b64decode(value), int(version))
+                for key, (version, encoding, value) in document["keys"].items()
+            },
+            migration=document["migration"],
+            tombstones={key: int(version) for key, version in document["tombstones"].items()},
+        )
+    except (
+        zlib.error,
+        ValueError,
+        KeyError,
+        TypeError,
+        AttributeError,
+        OverflowError,
+        RecursionError,
+    ) as error:
+        raise Malformed(f"it is damaged: {error!r}") from error

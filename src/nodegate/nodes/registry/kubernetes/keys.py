@@ -1,0 +1,147 @@
+"""The cluster's key-value store, in ConfigMaps and Secrets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Seconds
+from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing
+from nodegate.common.settings import RegistrySettings
+from nodegate.nodes.kubernetes import Api, connect
+from nodegate.nodes.registry.kubernetes.contents import Contents, Write
+from nodegate.nodes.registry.kubernetes.layout import GROUPS, shard_of, shards_below
+from nodegate.nodes.registry.kubernetes.shard import Shard
+
+
+class KubernetesKeys:
+    """`ports.KeyValues` in the namespace and under the name that `settings` gives. Connects on first use.
+
+    Reads go to the API server, except for blocking ones, which watches serve. All methods raise Unavailable, and Refused
+    for a missing permission or a full shard."""
+
+    def __init__(self, settings: RegistrySettings, clock: Clock) -> None:
+        assert settings.kubernetes is not None
+        self.namespace, self.cluster = settings.kubernetes
+        self._settings, self._clock = settings, clock
+        self.shards = {
+            part: Shard(
+                self.api, namespace=self.namespace, cluster=self.cluster, resource=group.resource, part=part,
+                changed=self._notify,
+            )
+            for group in GROUPS
+            for part in group.shards
+        }  # fmt: skip
+        self._api: Api | None = None
+        self._connecting, self._connection = asyncio.Lock(), AsyncExitStack()
+        self._watches: dict[str, asyncio.Task[None]] = {}
+        self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter wakes
+
+    async def api(self) -> Api:
+        """The connection to the API server."""
+        async with self._connecting:
+            if self._api is None:
+                settings = self._settings
+                connection = connect(str(settings.kubeconfig or ""), request_timeout=settings.timeout)
+                self._api = await self._connection.enter_async_context(connection)
+            return self._api
+
+    async def close(self) -> None:
+        watches, self._watches = self._watches.values(), {}
+        for watch in watches:
+            watch.cancel()
+        await asyncio.gather(*watches, return_exceptions=True)
+        self._api = None
+        await self._connection.aclose()
+
+    async def create_secrets(self) -> None:
+        """Create the missing Secrets. The right to create one could be abused to get a service account's token; it is
+        useless once they all exist, because a Secret's type cannot change."""
+        parts = (part for group in GROUPS if group.resource == "secrets" for part in group.shards)
+        await asyncio.gather(*(self.shards[part].create() for part in parts))
+
+    async def get(self, key: str) -> Entry | None:
+        """Read a key; None if it does not exist."""
+        shard = self.shards[shard_of(key)]
+        await shard.refresh()
+        return shard.contents.entries.get(key)
+
+    async def below(
+        self, prefix: str, *, index: int | None = None, wait: Seconds = MAX_BLOCKING_WAIT
+    ) -> Listing:
+        """List the keys with `prefix`; with an `index`, first wait up to `wait` seconds for a change."""
+        parts = shards_below(prefix)
+        if not index or not self._watches.keys() >= set(parts):
+            await self.refresh(parts)
+        if index:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait):
+                    await self.changed(parts, index)
+        return self.cached(prefix)
+
+    def cached(self, prefix: str) -> Listing:
+        """The keys with `prefix` as last seen."""
+        parts = shards_below(prefix)
+        entries = (pair for part in parts for pair in self.shards[part].contents.entries.items())
+        found = {key: entry for key, entry in entries if key.startswith(prefix)}
+        return Listing(entries=dict(sorted(found.items())), index=self.index(parts))
+
+    def index(self, parts: Iterable[str]) -> int:
+        """A number that grows with every change of these shards."""
+        return sum(self.shards[part].contents.index for part in parts) or 1
+
+    async def refresh(self, parts: Iterable[str]) -> None:
+        await asyncio.gather(*(self.shards[part].refresh() for part in parts))
+
+    async def changed(self, parts: Sequence[str], after: int) -> int:
+        """Watch these shards from now on. Wait until their index differs from `after`, then return it."""
+        for part in set(parts) - self._watches.keys():
+            self._watches[part] = asyncio.create_task(self.shards[part].follow(), name=f"watch of {part}")
+        while (index := self.index(parts)) == after:
+            for error in filter(None, (self.shards[part].error for part in parts)):
+                raise Unavailable(str(error))
+            await self._changed.wait()
+        return index
+
+    async def put(self, key: str, value: bytes, *, version: int | None = None) -> int:
+        """Write the key by compare-and-set on `version` (None: any); return the new version."""
+        return (await self.put_all([(key, value, version)]))[0]
+
+    async def put_all(self, writes: Sequence[Write]) -> tuple[int, ...]:
+        """Write all keys or none, and return their versions. They must belong to one shard, as all nodes do."""
+        if not writes:
+            return ()
+        (part,) = {shard_of(key) for key, _, _ in writes}
+        written = await self.shards[part].change(lambda contents: contents.put(writes, self._clock.now()))
+        return (written.index,) * len(writes)
+
+    async def put_missing(self, values: Mapping[str, bytes]) -> int:
+        """Create the keys that do not exist, with one write per shard, and return their number."""
+        created: dict[str, int] = {}
+
+        def add(part: str, contents: Contents) -> Contents:
+            missing = [
+                (key, value, 0)
+                for key, value in values.items()
+                if parts[key] == part and key not in contents.entries
+            ]
+            created[part] = len(missing)
+            return contents.put(missing, self._clock.now())
+
+        parts = {key: shard_of(key) for key in values}
+        for part in sorted(set(parts.values())):
+            await self.shards[part].change(partial(add, part))
+        return sum(created.values())
+
+    async def delete(self, key: str, *, version: int | None = None) -> None:
+        """Delete the key by compare-and-set on `version` (None: any). Raises NotFound or Conflict."""
+        await self.shards[shard_of(key)].change(
+            lambda contents: contents.delete(key, version, self._clock.now())
+        )
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()

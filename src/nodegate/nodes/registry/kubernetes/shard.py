@@ -1,0 +1,202 @@
+"""One ConfigMap or Secret of the registry: a cached copy, a watch, and writes by compare-and-set."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import random
+from base64 import b64decode, b64encode
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from typing import Any
+
+from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused, Unavailable
+from nodegate.nodes.kubernetes import Api
+from nodegate.nodes.registry.kubernetes.contents import MAX_JSON_BYTES, Contents, compress, decode, to_json
+from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL, Resource, object_name
+
+log = logging.getLogger("nodegate.registry")
+
+DATA_KEY = "keys.json.gz"
+MAX_BYTES = 2**20 - 1024
+"""Kubernetes allows 1 MiB of data in an object."""
+MAX_BYTES_FOR_NEW_KEYS = 900 * 1024
+"""The remainder is reserved, so that a node can be drained and an API key revoked even when the shard is full."""
+WRITE_BYTES_PER_SECOND = 2**20
+"""Limit for one gateway and shard. etcd keeps every version of an object for five to ten minutes."""
+MIN_WRITE_INTERVAL = 0.02
+CHANGE_TIMEOUT = 10.0
+"""Seconds for which a change waits for other writers."""
+WATCH_SECONDS = 30
+"""Seconds per watch, which limits how long a hung one goes unnoticed."""
+RETRY_INTERVAL = 0.5
+
+_METADATA_ONLY = {"Accept": "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json"}
+
+
+@dataclass(frozen=True, slots=True)
+class _Stored:
+    """The object as of a resourceVersion; that is empty if the object does not exist."""
+
+    version: str
+    contents: Contents
+
+
+class Shard:
+    """The shard `part` of a cluster. `changed` is called when `contents` or `error` has changed.
+
+    All methods raise Unavailable, and Refused for a missing permission."""
+
+    def __init__(
+        self, api: Callable[[], Awaitable[Api]], *, namespace: str, cluster: str, resource: Resource, part: str,
+        changed: Callable[[], None],
+    ) -> None:  # fmt: skip
+        self._api, self._changed = api, changed
+        self._name, self._labels = object_name(cluster, part), {CLUSTER_LABEL: cluster}
+        self._kind, self._field = ("Secret", "data") if resource == "secrets" else ("ConfigMap", "binaryData")
+        self._collection = f"/api/v1/namespaces/{namespace}/{resource}"
+        self._path = f"{self._collection}/{self._name}"
+        self._title = f"{self._kind} {namespace}/{self._name}"
+        self._stored = _Stored("", Contents())
+        self._lock = asyncio.Lock()
+        self._next_write_at = 0.0
+        self.error: NodegateError | None = None
+        """Why the watch has failed; None after any successful read."""
+
+    @property
+    def contents(self) -> Contents:
+        """The keys as last seen."""
+        return self._stored.contents
+
+    def remember(self, contents: Contents) -> None:
+        """Start from the copy of an earlier run."""
+        self._stored = _Stored("", contents)
+
+    async def create(self) -> None:
+        """Create the object if it is missing."""
+        await self.refresh()
+        if not self._stored.version:
+            await self._create()
+
+    async def refresh(self) -> None:
+        """Read the object, so that `contents` has every change that was acknowledged before this call. An object that
+        was deleted or emptied is restored from the copy: unknown is not empty."""
+        while True:
+            before = self._stored
+            found = await self._read(before)
+            if self._stored is not before and found.contents.index <= self.contents.index:
+                break  # a concurrent request has seen the same or more
+            if found.contents.index or not self.contents.index:
+                self._accept(found)
+                break
+            with suppress(Conflict):  # another gateway has restored it
+                await self._write(found.version, self.contents)
+                log.warning(
+                    "the %s was deleted or emptied; it is restored from this gateway's copy", self._title
+                )
+                break
+        self.error = None
+
+    async def change(self, edit: Callable[[Contents], Contents]) -> Contents:
+        """Replace the contents with `edit(contents)`, atomically, and return them. `edit` is called again after a
+        concurrent change. Raises what `edit` raises, and Refused if the result is too large."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + CHANGE_TIMEOUT
+        async with self._lock:
+            while loop.time() < deadline:
+                await asyncio.sleep(self._next_write_at - loop.time())
+                await self.refresh()
+                stored = self._stored
+                if (edited := edit(stored.contents)) is stored.contents:
+                    return edited
+                started = loop.time()
+                with suppress(Conflict):
+                    adds_keys = len(edited.entries) > len(stored.contents.entries)
+                    await self._write(stored.version, edited, adds_keys=adds_keys)
+                    return edited
+                await asyncio.sleep(random.random() * 2 * (loop.time() - started))
+        raise Unavailable(f"the {self._title} is not changed: no write succeeded within {CHANGE_TIMEOUT:g} s")
+
+    async def follow(self) -> None:
+        """Keep `contents` current until cancelled. A watch starts with the current state, so no change is missed."""
+        selector = {"fieldSelector": f"metadata.name={self._name}"}
+        while True:
+            try:
+                await self.refresh()
+                api = await self._api()
+                watch = api.events(self._collection, selector, WATCH_SECONDS, headers=_METADATA_ONLY)
+                async with aclosing(watch):
+                    async for lines in watch:
+                        if _version_in(lines[-1]) != self._stored.version:
+                            await self.refresh()
+            except NodegateError as error:
+                self.error = error
+                self._changed()
+            await asyncio.sleep(RETRY_INTERVAL)
+
+    def _accept(self, stored: _Stored) -> None:
+        before, self._stored = self._stored, stored
+        if stored.contents.index != before.contents.index:
+            self._changed()
+
+    async def _read(self, known: _Stored) -> _Stored:
+        api = await self._api()
+        try:
+            if known.version:
+                metadata = await api.request("GET", self._path, headers=_METADATA_ONLY)
+                if metadata["metadata"]["resourceVersion"] == known.version:
+                    return known
+            document = await api.request("GET", self._path)
+            data = (document.get(self._field) or {}).get(DATA_KEY)
+            contents = await asyncio.to_thread(decode, b64decode(data)) if data else Contents()
+            return _Stored(document["metadata"]["resourceVersion"], contents)
+        except NotFound:
+            return _Stored("", Contents())
+        except Malformed as error:
+            raise Unavailable(f"the {self._title} cannot be read: {error}") from error
+        except (KeyError, TypeError, AttributeError, ValueError) as error:
+            raise Unavailable(f"{api.server} did not return the {self._title}") from error
+
+    async def _create(self) -> Any:
+        return await (await self._api()).create(self._path, "v1", self._kind, self._labels)
+
+    async def _write(self, version: str, contents: Contents, *, adds_keys: bool = False) -> None:
+        """Write the object if it has that resourceVersion. Raises Conflict otherwise."""
+        text = await asyncio.to_thread(to_json, contents)
+        data = await asyncio.to_thread(compress, text)
+        limit = MAX_BYTES_FOR_NEW_KEYS if adds_keys else MAX_BYTES
+        if len(data) > limit or len(text) > MAX_JSON_BYTES:
+            raise Refused(
+                f"the {self._title} is full, so nothing was changed: {len(contents.entries)} records need "
+                f"{len(data) // 1024} KiB ({len(text) // 1024} KiB uncompressed), and the limit is {limit // 1024} KiB "
+                f"({MAX_JSON_BYTES // 1024} KiB); remove some, or use Consul"
+            )
+        if not version:
+            created = await self._create()
+            if (created.get(self._field) or {}).get(DATA_KEY):
+                raise Conflict("another gateway has created it")
+            version = created["metadata"]["resourceVersion"]
+        patch = {"metadata": {"resourceVersion": version}, self._field: {DATA_KEY: b64encode(data).decode()}}
+        pause = max(MIN_WRITE_INTERVAL, len(data) / WRITE_BYTES_PER_SECOND)
+        started = asyncio.get_running_loop().time()
+        try:
+            written = await (await self._api()).patch(self._path, patch)
+        except NotFound as error:
+            raise Conflict("it was deleted meanwhile") from error
+        except Unavailable as error:
+            raise Unavailable(
+                f"{error}; whether the {self._title} was changed is unknown: check before you retry"
+            ) from error
+        self._next_write_at = started + pause
+        if contents.index >= self.contents.index:
+            self._accept(_Stored(written["metadata"]["resourceVersion"], contents))
+
+
+def _version_in(event: bytes) -> str | None:
+    """The resourceVersion in a watch event; None for an error."""
+    try:
+        return str(json.loads(event)["object"]["metadata"]["resourceVersion"])
+    except (ValueError, KeyError, TypeError):
+        return None
