@@ -176,7 +176,7 @@ async def test_clusters_in_one_namespace_do_not_mix(store: KubernetesStore, othe
     keys = KubernetesKeys(misdirected, SteadyClock())
     with pytest.raises(Refused, match=f"{store.cluster.name}.nodes"):
         await keys.get("nodegate/nodes/n1")
-    await keys.close()
+    await keys.aclose()
 
 
 async def test_5000_nodes_with_keys_and_10000_api_keys_fit(store: KubernetesStore) -> None:

@@ -9,21 +9,25 @@ from aiohttp import ClientSession
 
 from support.consul import ConsulAgent
 from support.gateway import AFFINE, Gateway, quick_lab, run
+from support.kubernetes import ApiServer
 
 pytestmark = pytest.mark.scenario
 
 CALL = {"jsonrpc": "2.0", "id": 1, "method": "eth_gasPrice", "params": []}
 
 
-@pytest.mark.parametrize("registry", ["embedded", "consul"])
+@pytest.mark.parametrize("registry", ["embedded", "consul", "kubernetes"])
 async def test_nodes_keys_policies_and_bans_survive_the_loss_of_the_host(registry, tmp_path):
     file, policy = str(tmp_path / "backup.tar.gz"), tmp_path / "evm.toml"
     policy.write_text('kind = "evm"\n[methods.eth_gasPrice]\ncost = 7\n')
     with ExitStack() as agents:
+        server = agents.enter_context(ApiServer()) if registry == "kubernetes" else None
 
         def new_settings():
             if registry == "embedded":
                 return AFFINE
+            if server is not None:
+                return AFFINE + server.cluster().toml
             address = agents.enter_context(ConsulAgent()).url.removeprefix("http://")
             return f'{AFFINE}\n[registry]\nurl = "consul://{address}"\n'
 
@@ -42,9 +46,11 @@ async def test_nodes_keys_policies_and_bans_survive_the_loss_of_the_host(registr
                 assert (await run("restore", file, "--state", str(old.state), "--replace")).code == 7
 
             async with Gateway(toml=new_settings(), strict=True, start=False) as new:
-                consul = ("--consul", "--config", str(new.config)) if registry == "consul" else ()
-                restored = await run("restore", file, "--state", str(new.state), *consul)
+                flag = "--consul" if registry == "consul" else "--registry"
+                shared = () if registry == "embedded" else (flag, "--config", str(new.config))
+                restored = await run("restore", file, "--state", str(new.state), *shared)
                 assert restored.code == 0, restored.err
+                assert not shared or f"keys written to {registry.title()}" in restored.err
                 await new.start()
                 await new.until_serving("n")
                 async with session.post(f"{new.url}/{key}", json=CALL) as response:

@@ -8,6 +8,7 @@ import os
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -23,11 +24,13 @@ from nodegate.common.settings.load import relative_files
 from nodegate.common.systemfile.private import read_private
 from nodegate.core.views.formats import iso, plural
 from nodegate.gateway import backup as archive
+from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.nodes.consul.kv import KeyValues
+from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.make import make_client
 
-CONSUL_PREFIX = "nodegate/"
+KEY_PREFIX = "nodegate/"
 CONFIG_NAME = "nodegate.toml"
 
 Config = Annotated[
@@ -55,14 +58,14 @@ def backup(
         config = Path(recorded)
     extra = {} if config is None else _config_files(config)
     registry = load_settings(config, os.environ, try_files=False).registry
-    if registry.consul_urls:
-        extra[archive.CONSUL] = json.dumps(asyncio.run(_read_consul(registry))).encode()
+    if store := _store_name(registry):
+        extra[archive.SHARED_KEYS] = json.dumps(asyncio.run(_read_keys(registry))).encode()
     manifest = archive.create(directory, file, extra, created=iso(Instant(time.time())))
     JsonOptions(as_json=as_json).report(
         {"file": str(file), "at": manifest.created, "files": sorted(manifest.files)},
         f"{file}: {plural(len(manifest.files), 'file')} of {directory.path}"
         + ("" if config is None else f", with {config}")
-        + (" and the cluster's keys in Consul" if registry.consul_urls else ""),
+        + (f" and the cluster's keys in {store}" if store else ""),
     )
 
 
@@ -83,9 +86,13 @@ def restore(
     replace: Annotated[
         bool, Option("--replace", help="Move existing state aside, instead of refusing to restore.")
     ] = False,
-    consul: Annotated[
+    shared: Annotated[
         bool,
-        Option("--consul", help="Also write the cluster's keys that Consul lacks; it keeps those it has."),
+        Option(
+            "--registry",
+            "--consul",
+            help="Also write the cluster's keys that Consul or Kubernetes lacks; it keeps those it has.",
+        ),
     ] = False,
     config: Config = None,
     state: State = None,
@@ -99,19 +106,24 @@ def restore(
         if not replace:
             archive.check_vacant(directory)
         saved_config = root / archive.CONFIG / CONFIG_NAME
-        has_config, has_keys = saved_config.exists(), archive.CONSUL in manifest.files
-        if consul:
+        has_config, has_keys = saved_config.exists(), archive.SHARED_KEYS in manifest.files
+        if shared:
             registry = load_settings(
                 config or (saved_config if has_config else None), os.environ, try_files=False
             ).registry
-            if not has_keys or not registry.consul_urls:
+            if not has_keys or not _store_name(registry):
                 raise BadDocument.at(
-                    "--consul", "needs a backup of a gateway on Consul, and settings that name Consul"
+                    "--registry",
+                    "needs a backup of a gateway on Consul or Kubernetes, and settings that name one of them",
                 )
-            written = asyncio.run(_write_consul(registry, json.loads((root / archive.CONSUL).read_bytes())))
-            notes.append(f"{plural(written, 'key')} written to Consul")
+            written = asyncio.run(
+                _write_keys(registry, json.loads((root / archive.SHARED_KEYS).read_bytes()))
+            )
+            notes.append(f"{plural(written, 'key')} written to {_store_name(registry)}")
         elif has_keys:
-            notes.append("Consul is unchanged; if it has lost the cluster's keys, restore with --consul")
+            notes.append(
+                "the shared registry is unchanged; if it has lost the cluster's keys, restore with --registry"
+            )
         archive.install(root, directory, aside=aside)
     if has_config:
         notes.append(f"the configuration is in {directory.path / archive.RESTORED_CONFIG / CONFIG_NAME}")
@@ -122,22 +134,32 @@ def restore(
         note("\n".join([f"{directory.path}: restored to {manifest.created}", *notes]))
 
 
-async def _read_consul(registry: RegistrySettings) -> dict[str, str]:
-    """All of nodegate's keys as of one index, with their values in base64."""
-    async with make_client(registry, os.environ) as client:
-        listing = await KeyValues(client).below(CONSUL_PREFIX, consistent=True)
+def _store_name(registry: RegistrySettings) -> str:
+    """The external store of the cluster's keys; empty if they are in the state directory."""
+    return "Kubernetes" if registry.kubernetes else "Consul" if registry.consul_urls else ""
+
+
+async def _read_keys(registry: RegistrySettings) -> dict[str, str]:
+    """All of nodegate's keys, with their values in base64. Those in Consul are as of one index."""
+    if registry.kubernetes:
+        async with aclosing(KubernetesKeys(registry, SteadyClock())) as keys:
+            listing = await keys.below(KEY_PREFIX)
+    else:
+        async with make_client(registry, os.environ) as client:
+            listing = await KeyValues(client).below(KEY_PREFIX, consistent=True)
     return {key: b64encode(entry.value).decode() for key, entry in listing.entries.items()}
 
 
-async def _write_consul(registry: RegistrySettings, values: Mapping[str, str]) -> int:
+async def _write_keys(registry: RegistrySettings, encoded: Mapping[str, str]) -> int:
     """Create the keys that are missing, and return their number."""
+    values = {key: b64decode(value) for key, value in encoded.items()}
+    if registry.kubernetes:
+        async with aclosing(KubernetesKeys(registry, SteadyClock())) as keys:
+            return await keys.put_missing(values)
     written = 0
     async with make_client(registry, os.environ) as client:
-        keys = KeyValues(client)
         for key, value in values.items():
-            try:
-                await keys.put(key, b64decode(value), version=0)
-            except Conflict:
-                continue
-            written += 1
+            with suppress(Conflict):
+                await KeyValues(client).put(key, value, version=0)
+                written += 1
     return written

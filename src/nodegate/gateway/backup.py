@@ -2,7 +2,7 @@
 
 The file is a tar.gz archive. `manifest.json` comes last and lists the SHA-256 of every other member, so that a
 truncated or altered archive is detected before anything is restored. `state/` has the state directory's files,
-`config/` nodegate.toml with the files beside it, and `consul.json` a cluster's keys in Consul.
+`config/` nodegate.toml with the files beside it, and `consul.json` a cluster's keys in Consul or Kubernetes.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.config.paths import Paths
 
 FORMAT = 1
-MANIFEST, STATE, CONFIG, CONSUL = "manifest.json", "state", "config", "consul.json"
+MANIFEST, STATE, CONFIG, SHARED_KEYS = "manifest.json", "state", "config", "consul.json"
 
 RESTORED_CONFIG = "restored-config"
 """The folder of the state directory that receives the backup's configuration, which must not replace the host's."""

@@ -30,6 +30,7 @@ from nodegate.gateway.api_keys.store import KeyStore
 from nodegate.gateway.api_keys.usage import UsageStore
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime.key_files import KeyFiles
+from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 
 UPDATE_INTERVAL = 2.0
 """Seconds between two collections of the usage. The counters are in a file, so nothing is lost if the daemon dies."""
@@ -53,7 +54,10 @@ class ApiKeyService:
             changed=self._wake.set,
         )  # fmt: skip
         self._usage = UsageStore(context.directory / "key-usage.db")
-        self._shared_usage = None if shared is None else SharedUsage(self._usage, shared, self._clock)
+        days = USAGE_DAYS if context.settings.registry.kubernetes else None
+        self._shared_usage = (
+            None if shared is None else SharedUsage(self._usage, shared, self._clock, days=days)
+        )
         self._collecting, self._publishing = asyncio.Lock(), asyncio.Lock()
         self._others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when

@@ -37,7 +37,12 @@ _VALUE = TypeAdapter(tuple[Literal[1], list[UsageCount]])
 
 
 class SharedUsage:
-    def __init__(self, usage: UsageStore, shared: KeyValues, clock: Clock) -> None:
+    """With `days`, the store has only that many days, up to today; older usage stays on each gateway."""
+
+    def __init__(
+        self, usage: UsageStore, shared: KeyValues, clock: Clock, *, days: int | None = None
+    ) -> None:
+        self._days = days
         self._usage, self._shared, self._clock = usage, shared, clock
         self._known: dict[str, tuple[int, int]] = {}  # by key: the version last seen, and its sum
         self._lock = asyncio.Lock()
@@ -48,7 +53,7 @@ class SharedUsage:
         age, is_first_round = 2, True
         while True:
             today = day_of(self._clock.now())
-            oldest = (today - first_retained_day(today)).days + EXPIRED_DAYS
+            oldest = (today - self._first_day(today)).days + EXPIRED_DAYS
             older = range(age, min(oldest + 1, age + (100 if is_first_round else 1)))
             try:
                 for days in (0, 1, *older):
@@ -64,7 +69,7 @@ class SharedUsage:
         async with self._lock:
             prefix = f"{PREFIX}{day}/"
             entries = (await self._shared.below(prefix)).entries
-            if day < first_retained_day(day_of(self._clock.now())):
+            if day < self._first_day(day_of(self._clock.now())):
                 for key in entries:
                     with suppress(NotFound):
                         await self._shared.delete(key)
@@ -80,6 +85,9 @@ class SharedUsage:
                     value = await asyncio.to_thread(encode, await self._usage.part(day, source))
                     with suppress(Conflict):  # another gateway has just restored it
                         self._known[key] = await self._shared.put(key, value, version=version), calls
+
+    def _first_day(self, today: date) -> date:
+        return first_retained_day(today) if self._days is None else today - timedelta(self._days - 1)
 
     async def _copy(self, day: date, source: str, entry: Entry) -> None:
         counts = await asyncio.to_thread(decode, entry.value)

@@ -49,7 +49,7 @@ class KubernetesKeys:
                 self._api = await self._connection.enter_async_context(connection)
             return self._api
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
         watches, self._watches = self._watches.values(), {}
         for watch in watches:
             watch.cancel()

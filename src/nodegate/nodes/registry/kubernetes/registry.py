@@ -42,7 +42,7 @@ class KubernetesRegistry(Registry):
 
     async def close(self) -> None:
         await self._saver.finish()
-        await self.keys.close()
+        await self.keys.aclose()
 
     async def read(self) -> Inventory:
         """Read all nodes; invalid records are reported in `faults`."""
