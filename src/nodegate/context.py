@@ -32,9 +32,12 @@ from nodegate.core.views.scaling import ScalingDocument
 from nodegate.core.views.status import status_document
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.tables import Ban, Tables
+from nodegate.monitoring.alerting.bans import AuditedBans
 from nodegate.monitoring.alerting.condition import Condition, ConditionCache, condition_of, fault_rules
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.history import History
+from nodegate.monitoring.telemetry.audit import audit_event
+from nodegate.monitoring.telemetry.events import Kind
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.nodes.registry.embedded.losses import Recoverable
 
@@ -177,6 +180,15 @@ class GatewayContext:
     client_notes: Callable[[], tuple[str, ...]] = lambda: ()
     """Returns advice about clients' addresses."""
     conditions: ConditionCache = field(default_factory=ConditionCache)
+
+    @property
+    def bans(self) -> AuditedBans:
+        """For operators' bans and unbans."""
+        return AuditedBans(self.firewall, self.alerting, self.clock)
+
+    def audit(self, kind: Kind, subject: str, text: str, /, **data: object) -> None:
+        """Record a change by the current actor; `data` is as in `audit_event`."""
+        self.alerting.emit(audit_event(self.clock.now(), kind, subject, text, **data))
 
     def condition(self) -> Condition:
         rules, relay = fault_rules(self.settings.alerts), self.subscriptions.view()

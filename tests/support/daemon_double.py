@@ -256,6 +256,9 @@ class NoEvents:
     def emit(self, *happened: Event) -> None:
         self.emitted += happened
 
+    def claim(self, *_: Any) -> None:
+        pass
+
     def firing(self) -> list[Severity]:
         return []
 

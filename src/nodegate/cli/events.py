@@ -33,6 +33,13 @@ def events(
     ] = None,
     kind: Annotated[list[str] | None, Option(help="Only this kind. Repeatable.")] = None,
     node: Annotated[str | None, Option(metavar="ID", help="Only about this node.")] = None,
+    actor: Annotated[
+        str | None,
+        Option(
+            metavar="WHO",
+            help="Only changes by operator, owner, token, gateway, automatic, or a name; any: the whole audit log.",
+        ),
+    ] = None,
     limit: Annotated[
         int, Option("--limit", "-n", min=1, max=10_000, help="Show at most this many past events.")
     ] = 100,
@@ -41,14 +48,14 @@ def events(
     ] = False,
     options: DaemonOptions,
 ) -> None:
-    """Show events: nodes going up and down, bans, policies, alerts, withheld changes."""
+    """Show events: nodes going up and down, bans, policies, alerts, withheld changes, and who changed what."""
     begin = None if since is None else parse_since(since, time.time())
     known = [each.value for each in Kind]
     if unknown := [name for name in kind or () if name not in known]:
         hint = f"known: {', '.join(sorted(known))}{did_you_mean(unknown[0], known)}"
         raise BadDocument.at("--kind", f"{unknown[0]!r} is not a kind of event; {hint}")
     with options.client(timeout=LONG_POLL_TIMEOUT + 15) as daemon:
-        fetch = partial(daemon.call, EventsDocument, "GET", "events", kind=kind, node=node)
+        fetch = partial(daemon.call, EventsDocument, "GET", "events", kind=kind, node=node, actor=actor)
         document = fetch(since=begin, limit=limit)
         if as_json and not follow:
             output.print_json(document)
@@ -100,4 +107,6 @@ def _line(row: EventRow) -> Text:
     line.append(f"  {row.severity:8}", style=output.SEVERITIES.get(row.severity, ""))
     line.append(f"  {row.kind:18}  ")
     line.append(output.clean(row.text).replace("\n", " "))
+    if row.actor is not None:
+        line.append(f"  ({output.clean(str(row.actor))})", style="dim")
     return line

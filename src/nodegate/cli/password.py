@@ -10,10 +10,12 @@ from typing import Annotated
 import typer
 from typer import Option
 
+from nodegate.cli.common.audit import record_change
 from nodegate.cli.common.options import State
 from nodegate.common.errors import BadDocument, NotFound, Refused
 from nodegate.core.access import PASSWORD_ROLES, Role
 from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
+from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.dashboard.passwords import Passwords
 
 password = typer.Typer(no_args_is_help=True)
@@ -45,7 +47,9 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
         )
     else:
         text = sys.stdin.readline().rstrip("\r\n")
+    was_set = parsed_role in known.hashes()
     known.put(parsed_role, text)
+    _record(known, parsed_role, "replaced" if was_set else "set")
     print(f"the password of the {parsed_role.value} is set, in {known.path}")
 
 
@@ -55,6 +59,7 @@ def remove(*, role: RoleOption = "operator", state: State = None) -> None:
     parsed_role, known = _role(role), _passwords(state)
     if not known.remove(parsed_role):
         raise NotFound(f"the {parsed_role.value} has no password")
+    _record(known, parsed_role, "removed")
     print(f"the {parsed_role.value} has no password any more")
 
 
@@ -64,6 +69,11 @@ def list_(*, state: State = None) -> None:
     known = _passwords(state).hashes()
     for role in PASSWORD_ROLES:
         print(f"{role.value}: {'set' if role in known else 'not set'}")
+
+
+def _record(known: Passwords, role: Role, action: str) -> None:
+    text = f"the password of the {role.value} was {action}"
+    record_change(known.path.parent, Kind.PASSWORD_CHANGED, f"password/{role.value}", text, action=action)
 
 
 def _role(name: str) -> Role:

@@ -11,6 +11,7 @@ import typer
 from typer import Option
 
 from nodegate.cli.common import output
+from nodegate.cli.common.audit import record_change
 from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_file
 from nodegate.cli.common.fleet import pools_listing
 from nodegate.cli.common.options import JsonOptions, State
@@ -20,6 +21,7 @@ from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.formats import plural, span
 from nodegate.core.views.models import PlanDocument, StatusDocument
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
+from nodegate.monitoring.telemetry.events import Kind
 
 EXIT_UNHEALTHY = 1
 """Exit code when the gateway is starting or impaired."""
@@ -153,5 +155,8 @@ def token(
         if not has_daemon(state) and not path.exists():
             read_state_file(directory.admin, directory)  # raises the error for a missing gateway
         print(renew_token(path))
+        name = "metrics" if metrics else "admin"
+        text = f"the {name} token was rotated"
+        record_change(directory.path, Kind.TOKEN_CHANGED, f"token/{name}", text, action="rotated")
     else:
         print(read_state_file(path, directory) if metrics else find_daemon(state, None, None).token)

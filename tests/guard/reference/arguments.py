@@ -143,7 +143,7 @@ def _check(name: str, path: str, rule: ArgRule, value: Value) -> None:
         return
     if rule.forbidden:
         raise Refusal("arg-forbidden", about)
-    if value is ESCAPED and _looks_into_text(rule):
+    if value is ESCAPED and rule.one_of is None and _looks_into_text(rule):
         raise Refusal("arg-escape", argument)
     if rule.one_of is not None and not (
         isinstance(value, bytes) and value in {option.encode() for option in rule.one_of}
@@ -158,7 +158,7 @@ def _check(name: str, path: str, rule: ArgRule, value: Value) -> None:
 
 
 def _looks_into_text(rule: ArgRule) -> bool:
-    return rule.type in {"string", "quantity", "block", "duration"} or rule.one_of is not None or rule.single
+    return rule.type in {"string", "quantity", "block", "duration"} or rule.single
 
 
 def _value_fits(rule: ItemRule, value: Value) -> bool:

@@ -9,6 +9,7 @@ from urllib.parse import quote, urlsplit
 import httpx
 from pydantic import BaseModel, ValidationError
 
+from nodegate.cli.common.audit import user_name
 from nodegate.cli.common.connection import ADMIN_PORT, Target
 from nodegate.common.errors import (
     BadDocument,
@@ -21,6 +22,7 @@ from nodegate.common.errors import (
     Unavailable,
     Unsafe,
 )
+from nodegate.common.model.actor import USER_HEADER
 from nodegate.core.views.models import NodeDetail, NodesDocument, StatusDocument
 from nodegate.gateway.daemon.state import SERVICE_STATE
 
@@ -43,7 +45,10 @@ class AdminClient:
         self._timeout = timeout
         self._http = httpx.Client(
             base_url=target.url,
-            headers={"Authorization": f"Bearer {target.token}"},
+            headers={
+                "Authorization": f"Bearer {target.token}",
+                USER_HEADER: quote(user_name(), errors="replace"),
+            },
             trust_env=False,  # an HTTP proxy must not see the token, and could not reach the loopback
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Annotated
@@ -15,24 +16,30 @@ from typer import Argument, Option
 from nodegate.cli.common import output
 from nodegate.cli.common.options import AsJson, DaemonOptions, JsonOptions
 from nodegate.cli.policy import tables, trial
+from nodegate.cli.policy.confirmation import confirm_replacement
 from nodegate.cli.policy.sources import ResolvedPolicy, load_file, resolve_policy
-from nodegate.common.documents import load
-from nodegate.common.errors import BadDocument, NotFound
+from nodegate.common.documents import load, parse
+from nodegate.common.errors import BadDocument, Malformed, NotFound
 from nodegate.core.policy.active import PolicyApplied
 from nodegate.core.policy.check import Level, PolicyFinding, require_valid
 from nodegate.core.policy.check import check as find
-from nodegate.core.policy.controls import exposures, new_exposures
 from nodegate.core.policy.difference import differences
-from nodegate.core.policy.values import KEY_HEADER, MethodName, Policy, key_hash
+from nodegate.core.policy.values import KEY_HEADER, MethodName, key_hash
 from nodegate.core.views.formats import plural
-from nodegate.core.views.policy import PoliciesDocument
+from nodegate.core.views.policy import PoliciesDocument, PolicyDetail, PolicyHistory
 from nodegate.nodes.kinds import adapters
 
 policy = typer.Typer(no_args_is_help=True)
 
 PolicyFile = Annotated[Path, Argument(metavar="FILE", help="Policy document (TOML).")]
 Kind = Annotated[str | None, Option("--kind", "-k", help="Kind of node, if the file does not name it.")]
-Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask, even if clients get control over the nodes.")]
+OptionalKind = Annotated[str | None, Argument(metavar="[KIND]", help="Kind of node, if there are several.")]
+Yes = Annotated[
+    bool,
+    Option(
+        "--yes", "-y", help="Do not ask, even if rules are removed or clients get control over the nodes."
+    ),
+]
 KEY_BYTES = 32
 """Random bytes in an API key: too many to guess, so a plain hash is safe to store."""
 
@@ -115,26 +122,86 @@ def diff(
 def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: JsonOptions) -> None:
     """Check a document and apply it, as a whole or not at all. Changed numbers need no reload.
 
-    At a terminal it asks before it opens a method that controls a node.
+    At a terminal it shows the difference and asks before it removes something or opens a method that controls a node.
     """
     loaded = load_file(file, kind)
     require_valid(loaded)
     kind, document = loaded.policy.kind, load(file)
-    if not yes and output.is_interactive() and exposures(loaded.policy):
-        _confirm_exposures(resolve_policy(kind, None, options).policy, loaded.policy)
+    removed = confirm_replacement(kind, document, options, yes=yes)
     text = document.text if "kind" in document.data else f'kind = "{kind}"\n{document.text}'
     _print_applied(
         options,
         options.call(PolicyApplied, "PUT", "policies", kind, document={"toml": text, "file": str(file)}),
+        removed,
     )
 
 
 @policy.command("reset")
 def reset(
-    *, kind: Annotated[str, Argument(metavar="KIND", help="Kind of node.")], options: JsonOptions
+    *,
+    kind: Annotated[str, Argument(metavar="KIND", help="Kind of node.")],
+    yes: Yes = False,
+    options: JsonOptions,
 ) -> None:
-    """Go back to the shipped policy of a kind."""
+    """Go back to the shipped policy of a kind. At a terminal it asks before it removes your document."""
+    if output.is_interactive():
+        confirm_replacement(kind, None, options, yes=yes)
     _print_applied(options, options.call(PolicyApplied, "DELETE", "policies", kind))
+
+
+@policy.command("export")
+def export(
+    *,
+    kind: OptionalKind = None,
+    revision: Annotated[int | None, Option(min=1, metavar="N", help="An earlier revision.")] = None,
+    pool: Annotated[str | None, Option(help="The active document of this pool.")] = None,
+    options: DaemonOptions,
+) -> None:
+    """Print your own document as it was applied, to edit and apply again."""
+    if revision is not None and pool is not None:
+        raise BadDocument.at(
+            "--pool", "revisions belong to a kind, not to a pool; leave out one of the options"
+        )
+    kind = kind or _only_kind(options, pool)
+    if revision is None:
+        active = options.call(PolicyDetail, "GET", "policies", kind, pool=pool)
+        if active.toml is None and active.document is not None:
+            raise Malformed("the gateway is too old to return the document's text; upgrade it")
+        text = active.toml
+    else:
+        text = options.call(PolicyHistory, "GET", "policies", kind, "history").find(revision).toml
+    if text is None:
+        output.note(f"this is the shipped policy of {kind}, unchanged")
+    print(f'kind = "{kind}"\n' if text is None else text, end="")
+
+
+@policy.command("history")
+def history(*, kind: OptionalKind = None, options: JsonOptions) -> None:
+    """List the revisions of your document: when each was applied, and by whom."""
+    found = options.call(PolicyHistory, "GET", "policies", kind or _only_kind(options), "history")
+    if not options.printed(found):
+        output.show(tables.history_listing(found))
+
+
+@policy.command("rollback")
+def rollback(
+    *,
+    kind: OptionalKind = None,
+    to: Annotated[
+        int | None, Option(min=1, metavar="N", help="Revision (default: the previous one).")
+    ] = None,
+    yes: Yes = False,
+    options: JsonOptions,
+) -> None:
+    """Apply an earlier revision again, in a cluster on all gateways. It asks like `apply`."""
+    kind = kind or _only_kind(options)
+    found = options.call(PolicyHistory, "GET", "policies", kind, "history").find(to)
+    document = None if found.toml is None else parse(found.toml, file=found.source)
+    removed = confirm_replacement(kind, document, options, yes=yes)
+    body = {"revision": found.revision}
+    _print_applied(
+        options, options.call(PolicyApplied, "POST", "policies", kind, "rollback", document=body), removed
+    )
 
 
 @policy.command("keygen")
@@ -187,19 +254,25 @@ def _select_policies(
     raise NotFound(f"no pool {pool!r} has a policy")
 
 
-def _confirm_exposures(before: Policy, after: Policy) -> None:
-    """Confirm newly opened methods that control a node. Raises Unsafe."""
-    if opened := new_exposures(before, after):
-        for each in opened:
-            output.note(f"warning: {each}")
-        output.confirm()
+def _only_kind(options: DaemonOptions, pool: str | None = None) -> str:
+    """The kind to use if the command names none. Raises BadDocument unless there is exactly one."""
+    kinds = sorted({kind for kind, _ in _select_policies(None, pool, options)})
+    if len(kinds) != 1:
+        raise BadDocument.at(
+            "KIND", f"name the kind of node; policies exist for: {', '.join(kinds) or 'none'}"
+        )
+    return kinds[0]
 
 
 def _format_finding(finding: PolicyFinding) -> str:
     return str(replace(finding, key=": ".join(filter(None, (finding.level, finding.key)))))
 
 
-def _print_applied(options: JsonOptions, applied: PolicyApplied) -> None:
+def _print_applied(options: JsonOptions, applied: PolicyApplied, removed: Sequence[str] = ()) -> None:
+    if removed:
+        output.note(
+            f"warning: this removed {', '.join(removed)}; to undo: nodegate policy rollback {applied.kind}"
+        )
     if options.printed(applied):
         return
     tables.print_differences([asdict(row) for row in applied.differences])

@@ -8,7 +8,7 @@ from pathlib import Path
 from pydantic import ValidationError
 
 from nodegate.cli.common.options import DaemonOptions
-from nodegate.common.documents import load
+from nodegate.common.documents import Document, load
 from nodegate.common.errors import BadDocument, Malformed, NotFound
 from nodegate.common.kind_names import unknown_kind_message
 from nodegate.core.policy.document import LoadedPolicy, kind_of
@@ -28,6 +28,8 @@ class ResolvedPolicy:
     where: str
     version: str | None = None
     pools: tuple[str, ...] = ()
+    document: Document | None = None
+    """The operator's document of an active policy."""
 
 
 def resolve_policy(
@@ -56,7 +58,14 @@ def resolve_policy(
             message = "has policies in a form that this version does not know; use the nodegate that it runs"
             raise Malformed(f"the gateway at {daemon.url} {message}") from error
         where = f"the active policy at {daemon.url}, version {found.version}"
-        return ResolvedPolicy(policy=policy, where=where, version=found.version, pools=found.pools)
+        own = (
+            None
+            if found.document is None
+            else Document(file=found.source, data=dict(found.document), lines={})
+        )
+        return ResolvedPolicy(
+            policy=policy, where=where, version=found.version, pools=found.pools, document=own
+        )
 
 
 def shipped(kind: str, where: str) -> ResolvedPolicy:

@@ -12,6 +12,7 @@ from nodegate.cli.common.output import Listing, cell, console, note, number
 from nodegate.cli.policy.sources import ResolvedPolicy
 from nodegate.core.policy.difference import format_client_limits, format_price, format_rate, is_open
 from nodegate.core.policy.values import Method, Policy, Rate
+from nodegate.core.views.policy import PolicyHistory
 
 EFFECTS: Mapping[str, str] = {
     "opens": "yellow",
@@ -92,6 +93,20 @@ def print_differences(rows: Sequence[Mapping[str, str]]) -> None:
         effect = Text(row["effect"], style=EFFECTS.get(row["effect"], ""))
         table.add_row(cell(row["place"]), effect, cell(row["text"]))
     console().print(table)
+
+
+def history_listing(history: PolicyHistory) -> Listing:
+    rows = [
+        (
+            each.revision, (each.at or "-")[:19].replace("T", " "), each.version, each.source,
+            f"{each.actor or '-'}{each.gateway and f' on {each.gateway}'}",
+            "; ".join(filter(None, ("active" if each.revision == history.active else "", each.reason))),
+        )
+        for each in history.revisions
+    ]  # fmt: skip
+    return Listing(
+        ("REVISION", "APPLIED", "VERSION", "SOURCE", "BY", "NOTE"), rows, below=("BY",), spare=("VERSION",)
+    )
 
 
 def tallies_listing(title: str, tallies: Mapping[str, Mapping[str, Any]]) -> Listing:

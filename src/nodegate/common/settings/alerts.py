@@ -46,6 +46,7 @@ ALERT_EVENTS = (
     "banned", "unbanned", "block-refused",
     "key-changed", "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
+    "node-changed", "token-changed", "password-changed", "cache-purged", "silence", "registration-ban", "loss-resolved",
     "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted",
 )  # fmt: skip
 """One-off events: a rule on one of them fires at once and resolves after `clear` seconds."""
@@ -168,7 +169,7 @@ class AlertsSettings(Section):
     """`[alerts]`: the event log, and defaults for all alerts."""
 
     keep_events: int = Field(100_000, ge=100, le=10_000_000)
-    """Events kept; the oldest are deleted first. 100,000 take about 30 MB"""
+    """Events kept, and as many audit entries of each type of actor; the oldest are deleted first. 100,000 take about 30 MB"""
     keep_days: float = Field(90.0, gt=0, le=3650)
     """Days that events are kept"""
     default_rules: bool = True

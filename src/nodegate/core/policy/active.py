@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Literal, Protocol
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from nodegate.common.documents import Document
 from nodegate.common.errors import NotFound
+from nodegate.common.model.actor import Actor
 from nodegate.core.policy.check import PolicyFinding
 from nodegate.core.policy.difference import Difference
 from nodegate.core.policy.document import LoadedPolicy
@@ -26,6 +27,22 @@ class PolicyApplied(BaseModel):
     reload: str = Field(description="why HAProxy had to be reloaded; empty: no reload")
     differences: tuple[Difference, ...]
     warnings: tuple[PolicyFinding, ...]
+
+
+class PolicyRevision(BaseModel):
+    """One entry of a policy's history, as it is stored. The origin of a document that predates the history is unknown."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    format: Literal[1] = 1
+    revision: int = Field(ge=1, description="counts up from 1 for each kind, across the cluster")
+    version: str = Field(description="digest of the resulting policy")
+    source: str = Field(description="shipped, or the document's name")
+    toml: str | None = Field(description="the document; null: the shipped policy")
+    at: str | None = None
+    actor: Actor | None = None
+    gateway: str = Field("", description="the gateway of the cluster on which it was applied")
+    reason: str | None = Field(None, description="such as: rollback to revision 3")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +95,10 @@ class Policies(Protocol):
     def version(self, kind: str) -> str:
         """The digest of the active policy. Raises NotFound."""
         return of_kind(self.in_use(), kind).version
+
+    async def history(self, kind: str) -> Sequence[PolicyRevision]:
+        """The retained revisions of the kind's document, oldest first. Raises NotFound, Unavailable."""
+        return ()
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
         """Atomically activate a document (None: the shipped one) for the kind's pools that have none of their own.

@@ -1,19 +1,23 @@
 """Policy documents: the operator's document, merged over the kind's shipped default.
 
 Tables merge key by key at any depth; lists and scalars replace. So `deny = true` is enough to close a method.
+The list `unset` in any table removes keys of the shipped table first.
 Every error points to the document that has the key.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.kind_names import installed_name
+from nodegate.common.suggestions import did_you_mean
 from nodegate.core.policy.values import Policy
+
+UNSET = "unset"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,10 +52,72 @@ def kind_of(document: Document) -> str:
 
 
 def merge(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge `over` into a copy of `base`: tables key by key; all other values are replaced."""
-    merged = dict(base)
+    """Merge `over` into a copy of `base`, less the keys that it unsets: tables key by key; all other values are replaced."""
+    unset = _unset(over)
+    merged = {key: value for key, value in base.items() if key not in unset}
     for key, value in over.items():
         below = merged.get(key)
-        tables = isinstance(below, Mapping) and isinstance(value, Mapping)
-        merged[key] = merge(below or {}, value) if tables else value
+        if isinstance(value, Mapping):
+            merged[key] = merge(below if isinstance(below, Mapping) else {}, value)
+        elif key != UNSET or not isinstance(value, list):
+            merged[key] = value
     return merged
+
+
+def unset_faults(own: Document, base: Mapping[str, Any]) -> list[Fault]:
+    """An error for each key that `own` unsets and `base` lacks: a typo would leave the shipped rule active."""
+    faults = []
+    for path, table in _tables(own.data):
+        shipped = _at(base, path)
+        known = list(shipped) if isinstance(shipped, Mapping) else []
+        for name in _unset(table):
+            if name not in known:
+                message = f"the shipped policy has no {name!r} here{did_you_mean(str(name), known)}"
+                faults.append(own.fault((*path, UNSET), message))
+    return faults
+
+
+def removals(before: Document | None, after: Document | None) -> list[str]:
+    """What replacing one of the operator's documents with another removes: keys and list items that `after` leaves out, and
+    shipped keys that it newly unsets. One phrase each; None stands for no document."""
+    old, new = (each.data if each is not None else {} for each in (before, after))
+    found = []
+    for path, table in _tables(old):
+        kept = _at(new, path)
+        if not isinstance(kept, Mapping):
+            continue  # reported as a key of its parent
+        for key, value in table.items():
+            if key not in kept and (*path, key) != ("kind",):
+                found.append(_dotted(*path, key))
+            elif isinstance(value, list) and isinstance(kept.get(key), list):
+                found += [f"{item} from {_dotted(*path, key)}" for item in value if item not in kept[key]]
+    for path, table in _tables(new):
+        was = _at(old, (*path, UNSET))
+        fresh = [name for name in _unset(table) if not isinstance(was, list) or name not in was]
+        found += [f"the shipped {_dotted(*path, str(name))}" for name in fresh]
+    return found
+
+
+def _unset(table: Mapping[str, Any]) -> list[Any]:
+    """A method, argument or key that happens to be named `unset` is a table, not a list."""
+    names = table.get(UNSET)
+    return names if isinstance(names, list) else []
+
+
+def _tables(
+    data: Mapping[str, Any], path: tuple[str, ...] = ()
+) -> Iterator[tuple[tuple[str, ...], Mapping[str, Any]]]:
+    yield path, data
+    for key, value in data.items():
+        if isinstance(value, Mapping):
+            yield from _tables(value, (*path, key))
+
+
+def _at(data: object, path: Sequence[str]) -> object:
+    for key in path:
+        data = data.get(key) if isinstance(data, Mapping) else None
+    return data
+
+
+def _dotted(*path: str) -> str:
+    return ".".join(f'"{key}"' if "." in key else key for key in path)

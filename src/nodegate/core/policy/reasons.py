@@ -197,8 +197,9 @@ def format_arg_path(path: str) -> str:
 
 
 def describe_arg(name: str, rule: ArgRule) -> str:
+    hint = f"; {rule.hint}" if rule.hint else ""
     if rule.forbidden:
-        return f"{name} is not accepted"
+        return f"{name} is not accepted{hint}"
     parts = [_describe_value(rule)]
     if rule.one_of is not None:
         parts = ["one of " + ", ".join(rule.one_of)]
@@ -211,7 +212,7 @@ def describe_arg(name: str, rule: ArgRule) -> str:
     parts += [f"with {phrase} items" for phrase in _bounds("", rule.min_items, rule.max_items)]
     if rule.items is not None:
         parts.append(f"each {_describe_value(rule.items)}")
-    return f"{name} must be {' '.join(parts)}"
+    return f"{name} must be {' '.join(parts)}{hint}"
 
 
 def _describe_value(rule: ItemRule) -> str:

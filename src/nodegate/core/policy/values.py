@@ -128,7 +128,8 @@ class ItemRule(Section):
 
 class ArgRule(ItemRule):
     """Constraints on one argument. `min` and `max` limit an integer, quantity or duration (seconds); the lengths limit
-    a string (bytes). `single` accepts a bare item as a list of one. `fields` are the only keys allowed in an object."""
+    a string (bytes). `single` accepts a bare item as a list of one. `fields` are the only keys allowed in an object.
+    `hint` ends the message of a refusal."""
 
     required: bool = False
     forbidden: bool = False
@@ -140,6 +141,9 @@ class ArgRule(ItemRule):
     max_items: int | None = Field(None, ge=0)
     items: ItemRule | None = None
     single: bool = False
+    hint: Annotated[str, Field(max_length=200), _matching(_PRINTABLE, "a text of printable ASCII")] | None = (
+        None
+    )
 
 
 class BlockRange(Section):

@@ -7,6 +7,7 @@ from typing import Any, Literal
 
 from pydantic import Field
 
+from nodegate.common.model.actor import Actor
 from nodegate.core.views.models import View
 
 SeverityWord = Literal["info", "warning", "critical"]
@@ -22,6 +23,9 @@ class EventRow(View):
     subject: str = Field(description="such as node/ID, pool/NAME, client/ADDRESS")
     text: str
     data: Mapping[str, Any]
+    actor: Actor | None = Field(
+        None, description="who made the change; null: this event is not an audit entry"
+    )
 
 
 class EventsDocument(View):

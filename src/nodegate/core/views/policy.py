@@ -7,6 +7,8 @@ from typing import Any
 
 from pydantic import Field
 
+from nodegate.common.errors import NotFound
+from nodegate.core.policy.active import PolicyRevision
 from nodegate.core.policy.check import PolicyFinding
 from nodegate.core.policy.difference import Difference
 from nodegate.core.views.models import OpenCounts, View
@@ -39,7 +41,29 @@ class PolicyDetail(PolicyRow):
     document: Mapping[str, Any] | None = Field(
         description="the operator's document; null while the shipped policy is active unchanged"
     )
+    toml: str | None = Field(None, description="the same as text, with its comments")
     effective: Mapping[str, Any] = Field(description="all effective values, by the document's keys")
+
+
+class PolicyHistory(View):
+    """The retained revisions of a kind's document, oldest first."""
+
+    kind: str
+    active: int | None = Field(description="the active revision; null: nodegate.toml names the active file")
+    revisions: tuple[PolicyRevision, ...]
+
+    def find(self, revision: int | None) -> PolicyRevision:
+        """That revision, or with None the one before the active one. Raises NotFound."""
+        if revision is None:
+            found = [each for each in self.revisions if each.revision < (self.active or 0)]
+        else:
+            found = [each for each in self.revisions if each.revision == revision]
+        if not found:
+            wanted = "earlier revision" if revision is None else f"revision {revision}"
+            raise NotFound(
+                f"the policy of {self.kind} has no {wanted}; see `nodegate policy history {self.kind}`"
+            )
+        return found[-1]
 
 
 class DifferentClient(View):

@@ -15,11 +15,13 @@ from pydantic import ValidationError
 
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound
 from nodegate.common.model import Seconds
+from nodegate.common.model.actor import peer
 from nodegate.common.model.api_keys import CallTotals
 from nodegate.common.ports import Clock, Entry, KeyValues
 from nodegate.core.api_keys import KeyRecord, day_of
 from nodegate.core.views.api_keys import key_row
-from nodegate.monitoring.telemetry.events import Event, Kind, event
+from nodegate.monitoring.telemetry.audit import acting, audit_event
+from nodegate.monitoring.telemetry.events import Event, Kind
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
 PREFIX = "nodegate/api-keys/"
@@ -50,6 +52,7 @@ class KeyStore:
         self._parsed: dict[str, tuple[bytes, KeyRecord]] = {}
         self._copied: dict[str, KeyRecord] = {}
         self._lock = asyncio.Lock()
+        self._started_at = clock.now()
         self.records: dict[str, KeyRecord] = {}
         self.loaded = False
         """False while the keys are unknown, which is not the same as having none."""
@@ -81,15 +84,20 @@ class KeyStore:
             self.records[name] = new
             if self._shared is not None:
                 await self._copy({name: new})
-        now = self._clock.now()
+        self._record(action, old, new)
+        self._changed()
+        return new
+
+    def _record(self, action: str, old: KeyRecord | None, new: KeyRecord) -> None:
+        now, name = self._clock.now(), new.name
         before, after = (
             each and key_row(each, CallTotals(), now).model_dump(mode="json", exclude=_DERIVED_FIELDS)
             for each in (old, new)
         )
         text = f"the API key {name} was {action}"
-        self._emit(event(now, Kind.KEY_CHANGED, f"key/{name}", text, action=action, old=before, new=after))
-        self._changed()
-        return new
+        self._emit(
+            audit_event(now, Kind.KEY_CHANGED, f"key/{name}", text, action=action, old=before, new=after)
+        )
 
     async def follow(self) -> None:
         """Apply the changes of other gateways. Runs until cancelled."""
@@ -131,6 +139,12 @@ class KeyStore:
             newest = {
                 name: _newest(self.records.get(name), record) or record for name, record in theirs.items()
             }
+            with acting(peer()):
+                for name, new in newest.items():
+                    old = self.records.get(name)
+                    # The keys that a gateway finds when it joins are not changes.
+                    if old is not new and old != new and (old or new.created_at >= self._started_at):
+                        self._record(_action(old, new), old, new)
             self.records, self.loaded = self.records | newest, True
             self._changed()
             await self._copy(self.records)
@@ -184,6 +198,14 @@ class KeyStore:
 
 def _newest(own: KeyRecord | None, stored: KeyRecord | None) -> KeyRecord | None:
     return own if own is not None and (stored is None or own.supersedes(stored)) else stored
+
+
+def _action(old: KeyRecord | None, new: KeyRecord) -> str:
+    if old is None:
+        return "added"
+    if new.revoked_at not in {None, old.revoked_at}:
+        return "revoked"
+    return "changed" if new.hash == old.hash else "rotated"
 
 
 def _json(record: KeyRecord) -> bytes:

@@ -13,11 +13,14 @@ from urllib.parse import quote, unquote
 
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
+from nodegate.common.model.actor import peer
 from nodegate.common.ports import Clock, Entry, KeyValues
 from nodegate.context import Firewall
 from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
 from nodegate.gateway.cluster.shared_probes import owner
 from nodegate.haproxy.runtime.tables import Ban, Tables
+from nodegate.monitoring.alerting.bans import AuditedBans
+from nodegate.monitoring.telemetry.audit import acting, current_reason
 
 log = logging.getLogger("nodegate.cluster")
 
@@ -33,7 +36,8 @@ UNBAN_TTL = 600.0
 class SharedBans:
     """The admin API's firewall, with cluster-wide bans.
 
-    `living` returns the live gateways. `incarnation` changes when HAProxy may have lost its tables."""
+    `living` returns the live gateways. `incarnation` changes when HAProxy may have lost its tables. `audited`
+    is `local` for the changes of other gateways' operators."""
 
     local: Firewall
     keys: KeyValues
@@ -41,8 +45,10 @@ class SharedBans:
     living: Callable[[], Collection[str]]
     incarnation: Callable[[], object]
     clock: Clock
+    audited: AuditedBans | None = None
     _applied: dict[str, int] = field(default_factory=dict)
     _applied_to: object = None
+    _listed: bool = False
     _pending: dict[str, BanRecord] = field(default_factory=dict)
     _read_error: str | None = None
 
@@ -96,7 +102,9 @@ class SharedBans:
 
     async def _publish(self, client: str, until: Instant, node: str | None = None) -> None:
         """Write the ban or unban to Consul; a failed write is retried later."""
-        self._pending[client] = BanRecord(until=until, by=self.me, at=self.clock.now(), node=node)
+        self._pending[client] = BanRecord(
+            until=until, by=self.me, at=self.clock.now(), node=node, reason=current_reason()
+        )
         try:
             await self._write_pending()
         except NodegateError as error:
@@ -118,15 +126,19 @@ class SharedBans:
                 continue
             try:
                 record = read_record(BanRecord, key, entry.value)
-                if record.until > now:
-                    await self.local.ban(client, record.until - now, node=record.node)
-                elif not known and record.until <= 0 and now - record.at < UNBAN_TTL:
-                    await self.local.unban(client)
+                # A ban that is restored after a restart is not a change.
+                is_news = self._listed and not known and record.node is None
+                bans = self.audited if self.audited is not None and is_news else self.local
+                with acting(peer(record.by), record.reason):
+                    if record.until > now:
+                        await bans.ban(client, record.until - now, node=record.node)
+                    elif not known and record.until <= 0 and now - record.at < UNBAN_TTL:
+                        await bans.unban(client)
             except (Malformed, Refused) as error:
                 log.warning("cannot apply the ban in shared key %s: %s", key, error)
             self._applied[key] = entry.version
         self._applied = {key: version for key, version in self._applied.items() if key in entries}
-        self._applied_to = incarnation
+        self._applied_to, self._listed = incarnation, True
 
     async def _delete_expired(self, entries: Mapping[str, Entry]) -> None:
         """Delete long-expired bans; each key is deleted by one gateway only."""

@@ -79,6 +79,7 @@ class Cluster:
             living=self.live_gateways,
             incarnation=lambda: (running := context.snapshot().running) and running.pid,
             clock=context.clock,
+            audited=context.bans,
         )
         self._usage = GatewayRecords(
             keys, USAGE, me=self.me, own=lambda: usage_json(self.own_usage()),

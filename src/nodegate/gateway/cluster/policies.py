@@ -14,10 +14,12 @@ from typing import NamedTuple
 from nodegate.common.documents import Document, parse
 from nodegate.common.errors import BadDocument, Conflict, Malformed, NodegateError, NotFound
 from nodegate.common.model import Seconds
+from nodegate.common.model.actor import peer
 from nodegate.common.ports import Clock, Entry, KeyValues
 from nodegate.core.policy.active import ActivePolicy, Policies, PolicyApplied
 from nodegate.core.policy.document import kind_of
 from nodegate.gateway.cluster.records import POLICIES, PolicyRecord, read_record, record_json
+from nodegate.monitoring.telemetry.audit import acting
 
 log = logging.getLogger("nodegate.cluster")
 
@@ -142,7 +144,8 @@ class SharedPolicies(Policies):
             raise Malformed(f"shared key {key}: the document is for {kind_of(document)!r}")
         own = self.local.operator(kind)
         if (own and own.text) != record.toml or kind not in self.local.kinds():
-            applied = await self.local.put(kind, document)
+            with acting(peer(record.by)):
+                applied = await self.local.put(kind, document)
             log.info(
                 "the policy of %s from gateway %s is active: version %s", kind, record.by, applied.version
             )

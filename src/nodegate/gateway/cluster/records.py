@@ -47,6 +47,7 @@ class BanRecord:
     by: str = ""
     at: Time = _EPOCH
     node: str | None = None
+    reason: str | None = None
 
 
 R = TypeVar("R", PolicyRecord, BanRecord)

@@ -17,6 +17,9 @@ from nodegate.context import GatewayContext
 from nodegate.core.access import Role, role_of
 from nodegate.core.views.nodes import status_of
 from nodegate.gateway.api_keys.service import ApiKeyService
+from nodegate.gateway.audit.policies import AuditedPolicies
+from nodegate.gateway.audit.registry import AuditedRegistry
+from nodegate.gateway.audit.spool import collect_forever
 from nodegate.gateway.cluster.cluster import Cluster
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
@@ -24,6 +27,7 @@ from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
 from nodegate.gateway.daemon.outliers import Outliers, canary_sender
 from nodegate.gateway.daemon.policies import Policies
+from nodegate.gateway.daemon.policy_history import VersionedPolicies
 from nodegate.gateway.daemon.quotas import Quotas
 from nodegate.gateway.daemon.reconciler import Reconciler
 from nodegate.gateway.daemon.scaler import Scaler
@@ -99,6 +103,9 @@ class Daemon:
             else None
         )
         self.cluster = self._make_cluster()
+        self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
+        keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
+        self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock, me)
         self.api_keys = ApiKeyService(self.context, self.driver.paths, self.cluster and self.cluster.keys)
         self.context.api_keys = self.api_keys
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
@@ -116,6 +123,7 @@ class Daemon:
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self.inner.close)
             stack.push_async_callback(self.api_keys.close)
+            stack.push_async_callback(self._revisions.close)
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
             portal = await stack.enter_async_context(portal_jobs(self.context))
@@ -151,11 +159,13 @@ class Daemon:
 
     def _make_context(self) -> GatewayContext:
         return GatewayContext(
-            settings=self.settings, clock=self.clock, directory=self.directory.path, registry=self.registry,
+            settings=self.settings, clock=self.clock, directory=self.directory.path,
+            registry=AuditedRegistry(self.registry, self.alerting, self.clock),
             snapshot=lambda: self.reconciler.snapshot,
             wake=lambda: self.reconciler.wake(),  # noqa: PLW0108 -- it is made later
             telemetry=self.telemetry, alerting=self.alerting,
-            history=self.history, role_of=self._role_of, policies=self.policies, firewall=self.driver.firewall,
+            history=self.history, role_of=self._role_of,
+            policies=AuditedPolicies(self.policies, self.alerting, self.clock), firewall=self.driver.firewall,
             answers=self.driver.cache, haproxy_metrics=self.driver.metrics, subscriptions=self.relay_monitor,
             persistent_cache=self.cache, lost_lines=self.driver.access_log.lost_lines,
         )  # fmt: skip
@@ -297,6 +307,7 @@ class Daemon:
             "outliers": self.outliers.run,
             "history": self.watch.run,
             "events": self.alerting.run,
+            "audit spool": lambda: collect_forever(self.directory.path, self.alerting),
             "alerts": self.alerting.outboxes.run,
             "certificate": lambda: watch_certificate(self.driver, self.alerting, self.clock),
             "HAProxy watchdog": lambda: watch(

@@ -18,6 +18,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NodegateError, Refused, Unavailable, Unsafe
+from nodegate.common.model.actor import AUTOMATIC, Actor, ActorType
 from nodegate.common.settings import Settings
 from nodegate.common.settings.changes import reloadable, setting_changes
 from nodegate.context import Reloader
@@ -27,6 +28,7 @@ from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.wiring.daemon import Announce, Daemon
 from nodegate.gateway.wiring.jobs import Run, banner, run_all
 from nodegate.haproxy.runtime.alive import until
+from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.nodes.kinds import faults as kind_faults
 from nodegate.web.api.app import create_app
@@ -61,6 +63,7 @@ class Supervisor(Reloader):
         self._ended_by: signal.Signals | None = None
         self._pending: tuple[LoadedConfig, asyncio.Future[ReloadDocument]] | None = None
         self._reloading = asyncio.Lock()
+        self._reloaded_by = AUTOMATIC  # the switch runs in another task than `reload`
         self._last_error = ""
 
     async def serve(self, announce: Announce) -> None:
@@ -93,6 +96,7 @@ class Supervisor(Reloader):
         if self._source is None:
             return await super().reload()
         async with self._reloading:
+            self._reloaded_by = current_actor()
             kinds = {node.pool: node.kind for node in self._context.snapshot().nodes}
             try:
                 loaded = await asyncio.to_thread(self._source.load, kinds)
@@ -170,7 +174,8 @@ class Supervisor(Reloader):
             await self._hangup.wait()
             self._hangup.clear()
             try:
-                await self.reload()
+                with acting(Actor(ActorType.OPERATOR, via="SIGHUP")):
+                    await self.reload()
             except Refused as error:
                 log.warning("SIGHUP: %s", error)
             except Unsafe:
@@ -275,9 +280,8 @@ class Supervisor(Reloader):
 
     def _report(self, kind: Kind, text: str, **data: list[str]) -> None:
         log.log(logging.INFO if kind is Kind.RELOADED else logging.ERROR, "%s", text)
-        self._context.alerting.emit(
-            event(self._context.clock.now(), kind, "gateway", text, severity=None, **data)
-        )
+        with acting(self._reloaded_by):
+            self._context.audit(kind, "gateway", text, **data)
 
 
 @contextmanager

@@ -17,9 +17,10 @@ fn checkArg(self: *Validator, method: *const Method, rule: *const policies.Arg, 
     if (rule.forbidden) return self.refuse("arg-forbidden", rule.say);
     const inspects_string = switch (rule.item.type) {
         .string, .quantity, .block, .duration => true,
-        else => rule.one_of != null or rule.single,
+        else => rule.single,
     };
-    if (value.kind == .escaped and inspects_string) return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
+    // An escaped string matches no option, and the rule's own message says more.
+    if (value.kind == .escaped and inspects_string and rule.one_of == null) return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
     if (rule.one_of) |options| {
         for (options) |option| {
             if (value.is(option)) break;

@@ -6,11 +6,20 @@ of events, and changes that happened while nodegate was stopped are reported aft
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from itertools import chain
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Intent, Snapshot
-from nodegate.core.views.formats import iso, plural
+from nodegate.common.model import Instant, Snapshot
+from nodegate.common.model.actor import AUTOMATIC, Actor, ActorType, peer
+from nodegate.core.views.formats import plural
+from nodegate.monitoring.alerting.changes import (
+    added_event,
+    attributed,
+    ban_event,
+    intent_event,
+    removed_event,
+)
 from nodegate.monitoring.alerting.facts import AlertFacts, is_unprobed, nodes_with_health
 from nodegate.monitoring.alerting.states import State, parts, pools, services
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
@@ -64,7 +73,6 @@ _END_MESSAGES = {
     Kind.UNBANNED: "{name} is no longer banned",
 }
 """Event messages for the end of states that are only visible while they last."""
-_INTENT_PHRASES = {Intent.SERVE: "back in service", Intent.DRAIN: "draining", Intent.REMOVE: "being removed"}
 
 
 class _ChangeDetector(NamedTuple):
@@ -87,6 +95,8 @@ class _ChangeDetector(NamedTuple):
         """Report the topic's states that are no longer present as `kind`, and forget them."""
         for subject in self._others(kind.topic, present):
             new = event(self.now, kind, subject, _END_MESSAGES[kind].format(name=subject.partition("/")[2]))
+            if kind is Kind.UNBANNED:
+                new = replace(new, actor=AUTOMATIC)
             # Earlier releases also stored the end of a state.
             was_reported = self.reported[kind.topic, subject] == kind.value
             yield StateChange(kind.topic, subject, GONE, None if was_reported else new)
@@ -119,16 +129,17 @@ class _ChangeDetector(NamedTuple):
         first = ("declared", "registry") not in self.reported
         if first:
             yield StateChange("declared", "registry", "yes", None)
+        clustered = self.facts.gateways is not None
         for node in inventory.nodes:
             subject, pool = f"node/{node.id}", node.pool
             if self.reported.get(("declared", subject)) != pool:
-                text = f"{node.id} was declared in pool {pool}"
-                new = event(self.now, Kind.NODE_ADDED, subject, text, pool=pool, kind=node.kind, url=node.url)
-                yield StateChange("declared", subject, pool, None if first else new)
+                new = None if first else added_event(node, self.now)
+                if new is not None and ("declared", subject) not in self.reported:  # not just moved
+                    new = attributed(new, node, clustered=clustered)
+                yield StateChange("declared", subject, pool, new)
             intent = node.intent.value
-            if self.reported.get(("intent", subject), "serve") != intent:
-                text = f"{node.id} is {_INTENT_PHRASES[node.intent]}"
-                new = event(self.now, Kind.INTENT, subject, text, pool=pool, intent=intent)
+            if (was := self.reported.get(("intent", subject), "serve")) != intent:
+                new = attributed(intent_event(node, was, self.now), node, clustered=clustered)
                 yield StateChange("intent", subject, intent, new)
         if not inventory.faults:  # an unreadable record does not mean that its node was removed
             yield from self._removed({f"node/{node.id}" for node in inventory.nodes} | {"registry"})
@@ -136,8 +147,7 @@ class _ChangeDetector(NamedTuple):
     def _removed(self, present: Collection[str]) -> Iterator[StateChange]:
         for subject in self._others("declared", present):
             pool = self.reported["declared", subject]
-            text = f"{subject.removeprefix('node/')} is no longer declared in pool {pool}"
-            new = event(self.now, Kind.NODE_REMOVED, subject, text, pool=pool)
+            new = removed_event(subject.removeprefix("node/"), pool, self.now)
             yield StateChange("declared", subject, GONE, new)
             for other in ("status", "intent", "neighbours"):
                 if (other, subject) in self.reported:
@@ -175,11 +185,12 @@ class _ChangeDetector(NamedTuple):
         for ban in self.facts.bans:
             subject = f"client/{ban.client}"
             if ("ban", subject) not in self.reported:
-                by = "node" if ban.node is not None else "policy" if ban.automatic else "operator"
-                who, until = f"{by}{f' {ban.node}' if ban.node else ''}", iso(ban.until)
-                text = f"{ban.client} is banned by the {who} until {until}"
-                new = event(self.now, Kind.BANNED, subject, text, by=by, node=ban.node, until=until)
-                yield StateChange("ban", subject, "banned", new)
+                actor = peer() if self.facts.gateways else None
+                if ban.node is not None:
+                    actor = Actor(ActorType.AUTOMATIC, ban.node, via="remote firewall")
+                elif ban.automatic:
+                    actor = Actor(ActorType.AUTOMATIC, via="policy")
+                yield StateChange("ban", subject, "banned", replace(ban_event(ban, self.now), actor=actor))
         yield from self._ended(Kind.UNBANNED, {f"client/{ban.client}" for ban in self.facts.bans})
 
     def policies(self) -> Iterator[StateChange]:

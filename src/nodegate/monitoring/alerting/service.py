@@ -15,12 +15,14 @@ from pathlib import Path
 from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Instant, Seconds, Snapshot, Status
+from nodegate.common.model.actor import ActorType
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.common.settings.alerts import ALERT_EVENTS
 from nodegate.core.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
 from nodegate.monitoring.alerting import api_documents, notices, sharing
 from nodegate.monitoring.alerting.channels import Channel, channels_of, try_channel
+from nodegate.monitoring.alerting.claims import Claims
 from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.monitoring.alerting.evaluation import EvaluationState, evaluate
 from nodegate.monitoring.alerting.events import StateChange, apply_changes, detect_changes
@@ -32,7 +34,7 @@ from nodegate.monitoring.alerting.signals import signal_of, signals, unknown, un
 from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.alerting.store import EventStore, Query
 from nodegate.monitoring.alerting.summaries import RequestCounts, pool_states
-from nodegate.monitoring.telemetry.events import Event, Severity
+from nodegate.monitoring.telemetry.events import Event, Kind, Severity
 
 log = logging.getLogger("nodegate.alerts")
 
@@ -41,7 +43,7 @@ EVALUATION_INTERVAL = 1.0
 IDLE_FACTOR = 30.0
 """After an evaluation, wait at least this many times its duration: 10,000 nodes must not cost a tenth of a core."""
 MAX_PENDING_EVENTS = 10_000
-"""Maximum events buffered while the event log is unwritable; the oldest are dropped first."""
+"""Maximum events buffered while the event log is unwritable; see `_most_important`."""
 
 
 class Alerting:
@@ -82,6 +84,7 @@ class Alerting:
         self._pending: list[Event] = []
         self._changed: dict[tuple[str, str], StateChange] = {}
         self._occurred: list[Signal] = []
+        self._claims = Claims()
         self._wake = asyncio.Event()
         self._next_detection = 0.0
 
@@ -96,6 +99,10 @@ class Alerting:
         self._occurred += [signal_of(one) for one in events if one.kind.value in ALERT_EVENTS]
         del self._occurred[:-MAX_PENDING_EVENTS]
         self._wake.set()
+
+    def claim(self, kind: Kind, subject: str) -> None:
+        """Call before making a change that the caller will `emit` itself, so that detection does not report it too."""
+        self._claims.add(kind, subject, self._clock.now())
 
     def update_facts(self, facts: AlertFacts) -> None:
         if facts != self.facts:
@@ -117,7 +124,7 @@ class Alerting:
         if changes:
             self._reported = apply_changes(self._reported, changes)
             self._changed.update({(item.topic, item.subject): item for item in changes})
-            self.emit(*(item.event for item in changes if item.event is not None))
+            self.emit(*(item.event for item in changes if item.event and not self._claims.use(item.event)))
         self._next_detection = time.monotonic() + IDLE_FACTOR * (time.thread_time() - began)
 
     # Work
@@ -181,7 +188,7 @@ class Alerting:
             if self.fault is None:
                 log.error("alerting continues, but no events are stored: %s", error)
             self.fault = f"no events are stored: {error}"
-            del self._pending[:-MAX_PENDING_EVENTS]
+            self._pending = _most_important(self._pending)
             self._reported = self._reported or {}
         else:
             self.fault = None
@@ -259,10 +266,15 @@ class Alerting:
         return api_documents.events_document(found, last=max(newest, found[-1].id if found else query.after))
 
     async def recent(
-        self, limit: int, *, since: Instant | None = None, until: Instant | None = None
+        self,
+        limit: int,
+        *,
+        since: Instant | None = None,
+        until: Instant | None = None,
+        actor: str | None = None,
     ) -> tuple[Event, ...]:
         """The newest events from `since` up to `until`, oldest first. Raises Unavailable."""
-        return await self._store.events(Query(limit=limit, since=since, until=until))
+        return await self._store.events(Query(limit=limit, since=since, until=until, actor=actor))
 
     async def last_statuses(self) -> dict[str, tuple[Status, Instant]]:
         """Each node's last status and its start time, by id. Raises Unavailable."""
@@ -297,13 +309,15 @@ class Alerting:
         until = Instant(self._clock.now() + seconds)
         return api_documents.silence_row(await self._store.silence(Silence(rule, subject, until, reason)))
 
-    async def unsilence(self, silence_id: int) -> None:
-        """End a silence. Raises NotFound, Unavailable."""
+    async def unsilence(self, silence_id: int) -> SilenceRow | None:
+        """End a silence and return it; None if it had expired. Raises NotFound, Unavailable."""
+        active = [one for one in await self._store.silences(self._clock.now()) if one.id == silence_id]
         if not await self._store.unsilence(silence_id):
             for name, silences in self.others().silences.items():
                 if any(one.id == silence_id for one in silences):
                     raise NotFound(f"silence {silence_id} was made on gateway {name}: end it there")
             raise NotFound(f"there is no silence {silence_id}; `nodegate alerts list` shows the active ones")
+        return api_documents.silence_row(active[0]) if active else None
 
     async def test(self, channel: str | None) -> TestsDocument:
         """Send a test alert through one channel or all. Raises NotFound for an unknown channel."""
@@ -314,6 +328,15 @@ class Alerting:
         now = self._clock.now()
         tests = (try_channel(name, self._channels[name], self._gateway, now) for name in names)
         return TestsDocument(results=tuple(await asyncio.gather(*tests)))
+
+
+def _most_important(events: list[Event]) -> list[Event]:
+    """At most `MAX_PENDING_EVENTS`, in order. The oldest are dropped first, but audit entries that are not automatic last."""
+    if len(events) <= MAX_PENDING_EVENTS:
+        return events
+    manual = [each.actor is not None and each.actor.type is not ActorType.AUTOMATIC for each in events]
+    kept = sorted(range(len(events)), key=manual.__getitem__)[-MAX_PENDING_EVENTS:]
+    return [events[index] for index in sorted(kept)]
 
 
 _stored = attrgetter(*({field.name for field in fields(Alert)} - {"text", "signal", "value", "seen_at"}))

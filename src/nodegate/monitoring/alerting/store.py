@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from nodegate.common.model import Instant, Seconds, Status
+from nodegate.common.model.actor import Actor, ActorType
 from nodegate.common.systemfile.private import set_aside
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
 from nodegate.core.views.formats import readable
@@ -53,6 +54,24 @@ _FORM = DatabaseSpec(
     name="event log", application=0x6E6F6465, schema=1, tables=_TABLES, synchronous="NORMAL"
 )  # fmt: skip
 
+# Additions to schema 1. They leave its number alone, because older versions can still use the file after a downgrade.
+_ACTOR_COLUMNS = ("actor", "actor_name", "actor_via", "actor_address")
+_ACTOR_INDEX = "CREATE INDEX events_by_actor ON events (actor, id);"
+ANY_ACTOR = "any"
+"""The `Query.actor` that matches every audit entry."""
+
+
+def _migrate(db: sqlite3.Connection) -> sqlite3.Connection:
+    """Add the actor's columns atomically, unless the file has them. Closes `db` on failure."""
+    try:
+        if all(column[1] != "actor" for column in db.execute("PRAGMA table_info(events)").fetchall()):
+            columns = "".join(f"ALTER TABLE events ADD COLUMN {name} TEXT;" for name in _ACTOR_COLUMNS)
+            db.executescript(f"BEGIN IMMEDIATE; {columns} {_ACTOR_INDEX} COMMIT;")
+    except BaseException:
+        db.close()
+        raise
+    return db
+
 
 class EventFile(SqliteFile):
     """The database at `path`. All methods raise Unavailable."""
@@ -64,12 +83,12 @@ class EventFile(SqliteFile):
 
     def _connect(self) -> sqlite3.Connection:
         try:
-            return super()._connect()
+            return _migrate(super()._connect())
         except sqlite3.DatabaseError as error:
             if isinstance(error, sqlite3.OperationalError):  # locked, full, not permitted: no damage
                 raise
             self._set_aside(str(error))
-            return super()._connect()
+            return _migrate(super()._connect())
 
     def _set_aside(self, why: str) -> None:
         aside = set_aside(self._path)
@@ -81,17 +100,18 @@ class EventFile(SqliteFile):
 
 
 _KNOWN = frozenset(kind.value for kind in Kind)
+_ACTOR_TYPES = frozenset(each.value for each in ActorType)
 _ALERT = TypeAdapter(Alert)
 
 
 def read_event(row: Sequence[Any]) -> Event | None:
-    """Parse (id, at, kind, severity, subject, text, data); None for a kind from another nodegate version."""
-    number, at, kind, severity, subject, text, data = row
+    """Parse a row of `EVENT_COLUMNS`; None for a kind from another nodegate version."""
+    number, at, kind, severity, subject, text, data, actor, *details = row
     if kind not in _KNOWN:
         return None
     return Event(
         id=number, at=Instant(at), kind=Kind(kind), severity=Severity(severity), subject=subject, text=text,
-        data=json.loads(data),
+        data=json.loads(data), actor=Actor(ActorType(actor), *details) if actor in _ACTOR_TYPES else None,
     )  # fmt: skip
 
 
@@ -112,7 +132,7 @@ V = TypeVar("V")
 
 EVENTS_PER_TRIM = 500
 """Events between two removals of those that are too many or too old."""
-EVENT_COLUMNS = "id, at, kind, severity, subject, text, data"
+EVENT_COLUMNS = f"id, at, kind, severity, subject, text, data, {', '.join(_ACTOR_COLUMNS)}"
 DELIVERY_COLUMNS = "id, channel, made_at, payload, next_at, tries, error"
 MAX_ROWS = 10_000
 """Maximum events per response."""
@@ -121,13 +141,14 @@ MAX_ROWS = 10_000
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
     """An event filter: ids greater than `after`, at or after `since` and before `until`, of these kinds and this subject;
-    the newest `limit` of them, or with `first` the oldest."""
+    the newest `limit` of them, or with `first` the oldest. `actor` is a type of actor, `ANY_ACTOR`, or else an actor's name."""
 
     after: int = 0
     since: Instant | None = None
     until: Instant | None = None
     kinds: tuple[str, ...] = ()
     subject: str | None = None
+    actor: str | None = None
     limit: int = 100
     first: bool = False
 
@@ -287,7 +308,13 @@ class EventStore(SqliteStore):
         return await self.transact(lambda db: db.execute(text, values).fetchall(), write=False)
 
     def _trim(self, db: sqlite3.Connection, now: Instant) -> None:
-        db.execute("DELETE FROM events WHERE id <= ?", (_newest(db) - self._keep_events,))
+        # Each type of actor has its own limit, so that no flood of events or automatic bans evicts an operator's changes.
+        for actor in (None, *_ACTOR_TYPES):
+            db.execute(
+                "DELETE FROM events WHERE actor IS :actor AND id <= "
+                "(SELECT id FROM events WHERE actor IS :actor ORDER BY id DESC LIMIT 1 OFFSET :keep)",
+                {"actor": actor, "keep": self._keep_events},
+            )
         db.execute("DELETE FROM events WHERE at < ?", (now - self._keep,))
         db.execute("DELETE FROM silences WHERE until <= ?", (now,))
 
@@ -305,9 +332,10 @@ def _newest(db: sqlite3.Connection) -> int:
 def _insert(db: sqlite3.Connection, event: Event) -> Event:
     text, subject = readable(event.text), readable(event.subject)  # a node may send half a surrogate pair
     data = json.dumps(dict(event.data), default=str)
+    actor = [None] * len(_ACTOR_COLUMNS) if event.actor is None else map(readable, astuple(event.actor))
     done = db.execute(
-        "INSERT INTO events (at, kind, severity, subject, text, data) VALUES (?, ?, ?, ?, ?, ?)",
-        (event.at, event.kind.value, event.severity.value, subject, text, data),
+        f"INSERT INTO events ({EVENT_COLUMNS}) VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",  # noqa: S608 -- constant
+        (event.at, event.kind.value, event.severity.value, subject, text, data, *actor),
     )
     return replace(event, id=done.lastrowid or 0, text=text, subject=subject)
 
@@ -316,6 +344,10 @@ def _select(query: Query) -> tuple[str, list[object]]:
     conditions: dict[str, object] = {
         "id > ?": query.after, "at >= ?": query.since, "at < ?": query.until, "subject = ?": query.subject,
     }  # fmt: skip
+    if query.actor == ANY_ACTOR:
+        conditions["actor IS NOT NULL AND ?"] = True
+    else:
+        conditions["actor = ?" if query.actor in _ACTOR_TYPES else "actor_name = ?"] = query.actor
     conditions = {text: value for text, value in conditions.items() if value is not None}
     values = [*conditions.values(), *query.kinds, min(query.limit, MAX_ROWS)]
     where = " AND ".join(conditions)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from nodegate.common.model import Instant
+from nodegate.common.model.actor import Actor
 
 
 class Severity(StrEnum):
@@ -47,6 +48,7 @@ class Kind(StrEnum):
     NODE_UNKNOWN = "node-unknown", _W, "status"  # nothing recent is known of a node
     NODE_ADDED = "node-added"  # a node was declared
     NODE_REMOVED = "node-removed"  # a node's record is gone
+    NODE_CHANGED = "node-changed"  # a field of a node other than its intent was changed
     INTENT = "intent", _I, "intent"  # an operator set a node to serve, drain or be removed
     NEIGHBOURS_LOST = "neighbours-lost", _W, "neighbours"  # a node has fewer than two neighbours
     NEIGHBOURS_BACK = "neighbours-back", _I, "neighbours"  # it has two or more again
@@ -66,6 +68,7 @@ class Kind(StrEnum):
     REGISTRY_FAULT = "registry-fault", _W  # a registry record is malformed
     NODES_LOST = "nodes-lost", _C, "loss"  # the registry has lost nodes; they are kept until somebody decides
     NODES_SETTLED = "nodes-settled", _I, "loss"  # no node that the registry has lost waits for a decision
+    LOSS_RESOLVED = "loss-resolved"  # an operator restored the lost nodes, or confirmed their removal
     HAPROXY_LOST = "haproxy-lost", _C, "link"  # HAProxy does not respond
     HAPROXY_BACK = "haproxy-back", _I, "link"  # HAProxy responds again
     HAPROXY_RESTARTED = "haproxy-restarted", _W  # HAProxy was restarted: its counters are reset
@@ -76,6 +79,9 @@ class Kind(StrEnum):
     POLICY_APPLIED = "policy-applied", _I, "policy"  # another version of a policy is active
     POLICY_FAULT = "policy-fault", _W  # a policy document could not be applied
     KEY_CHANGED = "key-changed"  # an API key was added, changed, rotated or revoked
+    TOKEN_CHANGED = "token-changed"  # noqa: S105 -- the admin token or the metrics token was rotated
+    PASSWORD_CHANGED = "password-changed"  # noqa: S105 -- a password of the dashboard was set or removed
+    CACHE_PURGED = "cache-purged"  # cached responses were purged
     CERTIFICATE_ENDING = "certificate-ending", _W, "certificate"  # the listener's certificate expires soon
     CERTIFICATE_GOOD = "certificate-good", _I, "certificate"  # it no longer expires soon
     CERTIFICATE_REFUSED = "certificate-refused", _W  # a changed certificate file cannot be used
@@ -92,6 +98,8 @@ class Kind(StrEnum):
     SCALING_FAILED = "scaling-failed", _W  # the provider could not start or stop a node
     REGISTERED = "registered"  # an owner registered a node and confirmed it
     REGISTRATION = "registration"  # a registration was approved, or ended: rejected, banned, left, removed
+    REGISTRATION_BAN = "registration-ban"  # a ban from registering was added or lifted
+    SILENCE = "silence"  # alerts were silenced, or a silence was ended early
     ALERT_FIRING = "alert-firing", _W  # an alert fires
     ALERT_RESOLVED = "alert-resolved"  # an alert is resolved
     CHANNEL_FAILED = "channel-failed", _W, "channel"  # a channel fails; its alerts wait and are tried again
@@ -104,7 +112,7 @@ class Event:
 
     `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `key/NAME`, `channel/NAME`, `registration/ID`,
     `gateway`, `registry` or `haproxy`. `text` is one sentence, and `data` holds JSON-serialisable values. `id` is the
-    sequence number in the log, 0 until it is stored."""
+    sequence number in the log, 0 until it is stored. An event with an `actor` is an audit entry."""
 
     at: Instant
     kind: Kind
@@ -112,6 +120,7 @@ class Event:
     text: str
     severity: Severity
     data: Mapping[str, object] = field(default_factory=dict)
+    actor: Actor | None = None
     id: int = 0
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from nodegate.common.documents import Document, load, parse, validate
 from nodegate.common.errors import BadDocument
 from nodegate.common.kind_names import package_of
-from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge
+from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import conventions_of
 
@@ -57,6 +57,8 @@ def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPol
     if "kind" in own.data and kind_of(own) != kind:
         message = f"this policy is for {own.data['kind']!r}, not for {kind!r}"
         raise BadDocument([own.fault(("kind",), message)])
+    if faults := unset_faults(own, base.data):
+        raise BadDocument(faults)
     merged = {**merge(base.data, own.data), "kind": kind}
     budget = BUDGETS.get(kind if conventions_of(kind).policy else "http", DEFAULT_BUDGET)
     document = Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)

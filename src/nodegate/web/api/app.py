@@ -58,6 +58,10 @@ def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None 
     app.include_router(system.open_router)
     app.add_route("/api/docs", lambda request: HTMLResponse(page(app.openapi())), include_in_schema=False)
     app.add_middleware(
-        AdminMiddleware, role_of=context.role_of, admin=context.settings.gateway.admin, mounts=mounts
+        AdminMiddleware,
+        role_of=context.role_of,
+        admin=context.settings.gateway.admin,
+        mounts=mounts,
+        proxies=context.settings.dashboard.trusted_proxies,
     )
     return app

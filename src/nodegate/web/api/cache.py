@@ -17,6 +17,7 @@ from nodegate.core.views.cache import (
     method_rows,
     summary,
 )
+from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent
@@ -61,7 +62,9 @@ async def purge_cache(
     if context.persistent_cache is not None:
         count += await context.persistent_cache.purge(method, address)
     scope = " ".join(part for part in (method, address) if part) or "everything"
-    log_intent(f"{count} cached responses were purged: {scope}")
+    text = f"{count} cached responses were purged: {scope}"
+    log_intent(text)
+    context.audit(Kind.CACHE_PURGED, "gateway", text, purged=count, method=method, address=address)
     return CachePurged(purged=count)
 
 

@@ -20,6 +20,7 @@ from nodegate.core.views.policy import BanRow, BansDocument, BansLifted, ClientR
 from nodegate.core.views.requests import KEY_PREFIX, Account, RecentUse, recent_use
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_key
 from nodegate.monitoring.telemetry.access_log import newest
+from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
@@ -43,7 +44,7 @@ class NewBan(Body):
 
     client: str = Field(max_length=64, description="an IP address; IPv6 clients are banned by their /64")
     seconds: Annotated[float, Field(strict=False)] = Field(600.0, ge=1, le=86_400 * 24)
-    reason: str | None = Field(None, max_length=200, description="for the log")
+    reason: str | None = Field(None, max_length=200, description="for the audit log")
 
 
 router = APIRouter(prefix="/api/v1", tags=["firewall"], route_class=StrictRoute)
@@ -153,7 +154,8 @@ async def list_bans(context: Context) -> BansDocument:
 @router.post("/bans", summary="Ban a client", status_code=201, responses=_responses(403, 422, 503))
 async def ban(context: Context, new: NewBan) -> BanRow:
     """Refuse all requests of a client for a while. Trusted networks are exempt from bans."""
-    found = await context.firewall.ban(_table_key(new.client), new.seconds)
+    with acting(current_actor(), new.reason):
+        found = await context.bans.ban(_table_key(new.client), new.seconds)
     log_intent(f"{found.client} is banned for {new.seconds:g} s", client=found.client, reason=new.reason)
     return ban_row(found)
 
@@ -162,7 +164,7 @@ async def ban(context: Context, new: NewBan) -> BanRow:
 async def unban(context: Context, client: str) -> BansLifted:
     """Unban a client immediately."""
     client = _table_key(client)
-    if not await context.firewall.unban(client):
+    if not await context.bans.unban(client):
         raise NotFound(f"{client} is not banned; `nodegate clients` lists the bans")
     log_intent(f"{client} is no longer banned", client=client)
     return BansLifted(lifted=(client,))
@@ -172,7 +174,7 @@ async def unban(context: Context, client: str) -> BansLifted:
 async def unban_all(context: Context) -> BansLifted:
     """Unban all clients immediately."""
     bans = (await context.firewall.tables()).bans
-    lifted = tuple([ban.client for ban in bans if await context.firewall.unban(ban.client)])
+    lifted = tuple([ban.client for ban in bans if await context.bans.unban(ban.client)])
     log_intent(f"bans lifted: {len(lifted)}")
     return BansLifted(lifted=lifted)
 

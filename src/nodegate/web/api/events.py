@@ -67,6 +67,10 @@ async def list_events(
     kind: Annotated[list[Kind] | None, Query(description="only these kinds; repeatable")] = None,
     node: Annotated[str | None, Query(max_length=128, description="only about this node")] = None,
     subject: Annotated[str | None, Query(max_length=256, description="only about this subject")] = None,
+    actor: Annotated[
+        str | None,
+        Query(max_length=128, description="only changes by this type or name of actor; `any`: by all"),
+    ] = None,
     limit: Annotated[int, Query(ge=1, le=store.MAX_ROWS)] = 100,
 ) -> EventsDocument:
     """Events, oldest first: the newest `limit` that match the filters, or with `after` the next ones.
@@ -77,6 +81,7 @@ async def list_events(
         since=None if since is None else Instant(since),
         kinds=tuple(one.value for one in kind or ()),
         subject=f"node/{node}" if node is not None else subject,
+        actor=actor,
         limit=limit,
     )
     return await context.alerting.events(query, Seconds(wait))
@@ -117,9 +122,9 @@ async def test_channels(context: Context, new: NewTest) -> TestsDocument:
 async def add_silence(context: Context, new: NewSilence) -> SilenceRow:
     """Alerts whose rule and subject match the patterns are not sent until then. They stay listed."""
     row = await context.alerting.silence(new.rule, new.subject, new.seconds, new.reason)
-    log_intent(
-        f"alerts {row.rule} of {row.subject} are silenced until {row.until}", reason=new.reason or None
-    )
+    text, reason = f"alerts {row.rule} of {row.subject} are silenced until {row.until}", new.reason or None
+    log_intent(text, reason=reason)
+    context.audit(Kind.SILENCE, f"silence/{row.id}", text, reason=reason, new=row.model_dump())
     return row
 
 
@@ -128,5 +133,6 @@ async def add_silence(context: Context, new: NewSilence) -> SilenceRow:
 )
 async def end_silence(context: Context, id: int) -> None:
     """Alerts are sent again."""
-    await context.alerting.unsilence(id)
-    log_intent(f"silence {id} was ended")
+    row, text = await context.alerting.unsilence(id), f"silence {id} was ended"
+    log_intent(text)
+    context.audit(Kind.SILENCE, f"silence/{id}", text, old=row and row.model_dump())

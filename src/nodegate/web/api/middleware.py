@@ -5,6 +5,7 @@ No framework code runs for an unauthorized caller. CORS headers are omitted on p
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from urllib.parse import unquote
 
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import Response
@@ -12,8 +13,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nodegate.common.addresses import is_address, is_loopback, split_host_port, within
 from nodegate.common.errors import Unsafe
+from nodegate.common.model.actor import USER_HEADER, Actor, ActorType
 from nodegate.context import RoleOf
 from nodegate.core.access import Role, api_right
+from nodegate.monitoring.telemetry.audit import acting
 from nodegate.web.api.errors import SECURITY_HEADERS, error_response
 
 MAX_BODY_BYTES = 65_536
@@ -21,6 +24,8 @@ MAX_BODY_BYTES = 65_536
 
 MAX_BODY_BYTES_BY_PATH = {"/api/v1/nodes/import": 32_000_000}
 """Higher limits by path, for lists of up to 100,000 nodes."""
+
+MAX_USER_LENGTH = 64
 
 PUBLIC_PATHS = frozenset({"/healthz", "/readyz", "/api/docs", "/api/openapi.json"})
 """Paths without a token: health checks, and the documentation, which reveals nothing about the fleet."""
@@ -30,12 +35,18 @@ class AdminMiddleware:
     """Refuses requests with 421, 401, 403, 415 or 413, and adds the security headers to every response.
 
     `mounts` are applications with their own login, such as the dashboard, by first path segment. Only the Host is
-    checked for them, and only they accept WebSockets."""
+    checked for them, and only they accept WebSockets. `proxies` may forward the client's address, for the audit log."""
 
     def __init__(
-        self, app: ASGIApp, *, role_of: RoleOf, admin: str, mounts: Mapping[str, ASGIApp] | None = None
+        self,
+        app: ASGIApp,
+        *,
+        role_of: RoleOf,
+        admin: str,
+        mounts: Mapping[str, ASGIApp] | None = None,
+        proxies: Sequence[str] = (),
     ) -> None:
-        self._app = app
+        self._app, self._proxies = app, proxies
         self._role_of = role_of
         self._listener = _host_of(admin)
         self._mounts = dict(mounts or {})
@@ -60,7 +71,8 @@ class AdminMiddleware:
             buffered = await buffer_body(receive, limit)
             refusal = body_too_large(limit) if buffered is None else None
             receive = buffered or receive
-        await (refusal or self._app)(scope, receive, send)
+        with acting(_actor(scope, self._proxies)):
+            await (refusal or self._app)(scope, receive, send)
 
     def _refusal(self, scope: Scope, headers: Headers) -> Response | None:
         if not self._is_own_host(headers.get("host", "")):
@@ -93,6 +105,15 @@ class AdminMiddleware:
         machines can reach, any name may be legitimate, and the token is the protection."""
         name = _host_of(host)
         return name in {"localhost", self._listener} or is_address(name) or not is_loopback(self._listener)
+
+
+def _actor(scope: Scope, proxies: Sequence[str]) -> Actor:
+    """An operator if the CLI names its user, otherwise whoever holds the admin token."""
+    address = (as_forwarded(scope, proxies).get("client") or ("", 0))[0]
+    user = unquote(Headers(scope=scope).get(USER_HEADER, ""))[:MAX_USER_LENGTH]
+    if user and user.isprintable():
+        return Actor(ActorType.OPERATOR, user, via="cli", address=address)
+    return Actor(ActorType.TOKEN, "admin", via="api", address=address)
 
 
 def with_headers(send: Send, defaults: Mapping[str, str], fixed: Mapping[str, str] | None = None) -> Send:

@@ -21,6 +21,7 @@ from nodegate.context import GatewayContext
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.models import LossSettled, NodeDetail, NodesDocument
 from nodegate.core.views.nodes import ImportDocument, ImportRow, detail_of, node_detail, node_rows
+from nodegate.monitoring.telemetry.events import Kind
 from nodegate.nodes.registry.records.importing import ImportStep, import_steps
 from nodegate.nodes.registry.records.node import NodeDocument, document_of
 from nodegate.web.api import intents
@@ -237,6 +238,7 @@ async def resolve_loss(context: GatewayContext, *, restore: bool, wait: float) -
     if nodes:
         message = f"{len(nodes)} nodes that the registry had lost were {'restored' if restore else 'removed'}"
         intents.log_intent(message, nodes=list(nodes))
+        context.audit(Kind.LOSS_RESOLVED, "registry", message, nodes=list(nodes), restored=restore)
     done = set(nodes)
     await intents.wait_for_inventory(
         context, lambda now: now.loss is None or done.isdisjoint(now.loss.nodes), within=wait if nodes else 0

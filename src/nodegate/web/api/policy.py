@@ -23,12 +23,14 @@ from nodegate.core.policy.values import Policy
 from nodegate.core.views.policy import (
     PoliciesDocument,
     PolicyDetail,
+    PolicyHistory,
     PolicyPreview,
     PolicyRow,
 )
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.enforcement.replay import Replay
 from nodegate.monitoring.telemetry.access_log import CHUNK_BYTES, newest
+from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.nodes.kinds import conventions_of, typical_request
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.bodies import Body, StrictRoute
@@ -39,7 +41,7 @@ from nodegate.web.api.intents import log_intent
 _responses = documented(
     {
         403: "HAProxy rejected it; the previous policy was restored",
-        404: "no pool of that kind has a policy",
+        404: "no pool of that kind has a policy, or there is no such revision",
         409: "nodegate.toml names the file for this kind: change it there",
         422: "the document has errors; each is named by its key",
         503: "HAProxy cannot be reached; nothing was changed",
@@ -52,6 +54,12 @@ class NewPolicy(Body):
 
     toml: str = Field(description="the full text of the document")
     file: str = Field("document", max_length=200, description="its name, for messages")
+
+
+class Rollback(Body):
+    """The revision to apply again."""
+
+    revision: int | None = Field(None, ge=1, description="null: the one before the active one")
 
 
 router = APIRouter(prefix="/api/v1/policies", tags=["firewall"], route_class=StrictRoute)
@@ -76,6 +84,7 @@ async def show_policy(context: Context, kind: str, pool: str | None = None) -> P
     return PolicyDetail(
         **_row(found).model_dump(),
         document=found.operator.data if found.operator is not None else None,
+        toml=found.operator.text if found.operator is not None else None,
         effective=found.loaded.policy.model_dump(mode="json", by_alias=True),
     )
 
@@ -96,6 +105,25 @@ async def preview_policy(context: Context, kind: str, new: NewPolicy) -> PolicyP
 async def withdraw_policy(context: Context, kind: str) -> PolicyApplied:
     """Drop the operator's document of that kind."""
     return await put_policy(context, kind, None)
+
+
+@router.get("/{kind}/history", summary="Earlier revisions of a policy", responses=_responses(404, 503))
+async def policy_history(context: Context, kind: str) -> PolicyHistory:
+    """The latest documents of that kind, with who applied them and when. All gateways of a cluster have the same list."""
+    revisions = tuple(await context.policies.history(kind))
+    policy = of_kind(context.policies.in_use(), kind)
+    text = None if policy.operator is None else policy.operator.text
+    matching = (each.revision for each in revisions if each.toml == text and not policy.own)
+    return PolicyHistory(kind=kind, active=max(matching, default=None), revisions=revisions)
+
+
+@router.post("/{kind}/rollback", summary="Roll back a policy", responses=_responses(403, 404, 409, 422, 503))
+async def roll_back_policy(context: Context, kind: str, rollback: Rollback) -> PolicyApplied:
+    """Apply an earlier document again, over today's shipped policy. It becomes a new revision."""
+    found = (await policy_history(context, kind)).find(rollback.revision)
+    document = None if found.toml is None else parse(found.toml, file=found.source)
+    with acting(current_actor(), f"rollback to revision {found.revision}"):
+        return await put_policy(context, kind, document)
 
 
 async def put_policy(context: GatewayContext, kind: str, document: Document | None) -> PolicyApplied:

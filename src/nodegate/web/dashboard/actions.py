@@ -10,10 +10,12 @@ from typing import Concatenate, ParamSpec, TypeVar
 from nodegate.common.documents import parse
 from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Intent
+from nodegate.common.model.actor import Actor, ActorType
 from nodegate.context import GatewayContext
 from nodegate.core.access import Right
 from nodegate.core.views.formats import plural, span
 from nodegate.haproxy.runtime.tables import client_key
+from nodegate.monitoring.telemetry.audit import acting
 from nodegate.nodes.registry.records.node import document_of
 from nodegate.web.api import events, intents, registrations
 from nodegate.web.api.events import NewSilence
@@ -21,6 +23,7 @@ from nodegate.web.api.nodes import resolve_loss
 from nodegate.web.api.policy import put_policy
 from nodegate.web.api.registrations import Rejection
 from nodegate.web.dashboard.hub import WAITING, Hub
+from nodegate.web.dashboard.sessions import Session
 
 log = logging.getLogger("nodegate.dashboard")
 P = ParamSpec("P")
@@ -51,18 +54,20 @@ async def perform(
     hub: Hub, session: str, action: Callable[Concatenate[GatewayContext, P], Awaitable[T]], *args: P.args, **named: P.kwargs
 ) -> T:  # fmt: skip
     """Run an action for a session. Raises Refused if the session has ended or is a viewer's, and the action's errors."""
-    require_operator(hub, session)
-    return await action(hub.context, *args, **named)
+    address = require_operator(hub, session).address
+    with acting(Actor(ActorType.OPERATOR, via="dashboard", address=address)):
+        return await action(hub.context, *args, **named)
 
 
-def require_operator(hub: Hub, session: str) -> None:
-    """Raises Refused when the session has ended or belongs to a viewer."""
+def require_operator(hub: Hub, session: str) -> Session:
+    """The session. Raises Refused when it has ended or belongs to a viewer."""
     known = hub.sessions.get(session, hub.now())
     if known is None:
         raise Refused("your session has ended; log in again")
     if not known.role.may(Right.CHANGE):
         raise Refused("your session is read-only")
     hub.sessions.change(session, used=hub.now())
+    return known
 
 
 async def change_node(context: GatewayContext, node_id: str, changes: Mapping[str, object]) -> ActionResult:
@@ -91,7 +96,7 @@ async def change_node(context: GatewayContext, node_id: str, changes: Mapping[st
 async def ban(context: GatewayContext, client: str, seconds: float) -> ActionResult:
     """Ban a client. Raises Refused without a policy, Malformed, Unavailable."""
     earlier = {ban.client: ban for ban in (await context.firewall.refusals()).bans}
-    found = await context.firewall.ban(client_key(client), seconds)
+    found = await context.bans.ban(client_key(client), seconds)
     intents.log_intent(f"{found.client} is banned for {seconds:g} s", log=log, client=found.client)
 
     async def undo(context: GatewayContext) -> ActionResult:
@@ -99,7 +104,7 @@ async def ban(context: GatewayContext, client: str, seconds: float) -> ActionRes
         left = 0.0 if previous is None else previous.until - context.clock.now()
         if previous is None or left < 1:
             return await unban(context, found.client)
-        await context.firewall.ban(found.client, left, node=previous.node)
+        await context.bans.ban(found.client, left, node=previous.node)
         intents.log_intent(f"{found.client} is banned as before", log=log, client=found.client)
         return ActionResult(text=f"{found.client} is banned as before, for another {span(left)}")
 
@@ -110,7 +115,7 @@ async def ban(context: GatewayContext, client: str, seconds: float) -> ActionRes
 
 async def unban(context: GatewayContext, client: str) -> ActionResult:
     """Lift a ban. Raises NotFound, Unavailable."""
-    if not await context.firewall.unban(client):
+    if not await context.bans.unban(client):
         raise NotFound(f"{client} is no longer banned")
     intents.log_intent(f"{client} is no longer banned", log=log, client=client)
     return ActionResult(text=f"the ban of {client} is lifted")

@@ -198,12 +198,12 @@ class DashboardAuth:
     def _start_session(self, request: Request, role: Role, proof: str, next_path: str) -> Response:
         if (previous := self._session(request)) is not None:
             self.sessions.end(previous.id)
+        client = request.client.host if request.client is not None else "unknown"
         response = RedirectResponse(local_path(next_path), 303)
         response.set_cookie(
-            _cookie_name(request), self.sessions.begin(role, proof, self.now()), path=PREFIX, httponly=True,
+            _cookie_name(request), self.sessions.begin(role, proof, self.now(), client), path=PREFIX, httponly=True,
             samesite="strict", secure=request.url.scheme == "https", max_age=int(self.max_age),
         )  # fmt: skip
-        client = request.client.host if request.client is not None else "unknown"
         log.info("%s logged in to the dashboard, from %s", role.value, client)
         return response
 

@@ -19,13 +19,14 @@ MAX_SESSIONS = 1000
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Session:
     """One login. `proof` is the hash of the password used, or the token: when that changes, the session ends. `theme` is
-    light, dark, or auto for the device's setting; `zone` is the time zone for display."""
+    light, dark, or auto for the device's setting; `zone` is the time zone for display. `address` is the client's at login."""
 
     id: str
     role: Role
     proof: str
     began: float
     used: float
+    address: str = ""
     theme: str = "auto"
     zone: Zone = UTC_ZONE
 
@@ -42,12 +43,14 @@ class Sessions:
         self._is_current = is_current
         self._by_id: dict[str, Session] = {}
 
-    def begin(self, role: Role, proof: str, now: float) -> str:
+    def begin(self, role: Role, proof: str, now: float, address: str = "") -> str:
         """Log somebody in; returns the session's id."""
         self._by_id = {known.id: known for known in self._by_id.values() if self._is_valid(known, now)}
         if len(self._by_id) >= MAX_SESSIONS:
             del self._by_id[min(self._by_id.values(), key=lambda known: known.used).id]
-        session = Session(id=secrets.token_urlsafe(24), role=role, proof=proof, began=now, used=now)
+        session = Session(
+            id=secrets.token_urlsafe(24), role=role, proof=proof, began=now, used=now, address=address
+        )
         self._by_id[session.id] = session
         return session.id
 

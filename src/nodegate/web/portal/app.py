@@ -13,6 +13,8 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from nodegate.common.errors import NodegateError, NotFound, Refused
+from nodegate.common.model.actor import Actor, ActorType
+from nodegate.monitoring.telemetry.audit import acting
 from nodegate.nodes.kinds import conventions_of
 from nodegate.web.api.bodies import read_form
 from nodegate.web.portal.badges import show_badge
@@ -118,7 +120,8 @@ class Portal:
         purpose, text = _token_of(request)
         await self._pages.fields(request)
         if purpose is Purpose.CONFIRM:
-            registration = await self._registrar.confirm(text)
+            with acting(_owner(request)):
+                registration = await self._registrar.confirm(text)
             session = self._owners.session(registration)
             note = "?done=confirmed" if registration.state in OPEN else ""
         else:
@@ -169,7 +172,8 @@ class Portal:
     async def act(self, request: Request) -> Response:
         await self._pages.fields(request)
         action = request.path_params["action"]
-        await self._owners.act(request.cookies.get(SESSION_COOKIE, ""), request.path_params["id"], action)
+        with acting(_owner(request)):
+            await self._owners.act(request.cookies.get(SESSION_COOKIE, ""), request.path_params["id"], action)
         return RedirectResponse(f"{self._pages.base}/mine?done={_DONE.get(action, '')}", 303)
 
     async def sign_out(self, request: Request) -> Response:
@@ -183,6 +187,11 @@ class Portal:
 
 def _client_of(request: Request) -> str:
     return request.client.host if request.client is not None else "127.0.0.1"
+
+
+def _owner(request: Request) -> Actor:
+    """Owners are not named: viewers may read events, but not e-mail addresses. The entry's subject identifies them."""
+    return Actor(ActorType.OWNER, via="portal", address=_client_of(request))
 
 
 def _token_of(request: Request) -> tuple[Purpose, str]:

@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from nodegate.common.model import Instant, Intent, Node, NodeHealth, Seconds, Status
 from nodegate.common.settings.sections import PortalSettings
 from nodegate.core.views.formats import readable
-from nodegate.monitoring.telemetry.events import Event, Kind, event
+from nodegate.monitoring.telemetry.audit import audit_event
+from nodegate.monitoring.telemetry.events import Event, Kind
 from nodegate.web.portal.records import Mail, MailKind, Registration, State, mail_to
 
 MAX_CREDITED_SECONDS = Seconds(30.0)
@@ -101,13 +102,16 @@ _MESSAGES = {
 }
 
 
-def registration_event(registration: Registration, now: Instant, kind: Kind = Kind.REGISTRATION) -> Event:
+def registration_event(
+    registration: Registration, now: Instant, kind: Kind = Kind.REGISTRATION, *, was: State | None = None
+) -> Event:
     """The event for an approved or ended registration or, with REGISTERED, for the owner's confirmation."""
     reason = registration.reason or "no reason given"
     text = _MESSAGES[kind][registration.state].format(
         url=registration.url, pool=registration.pool, reason=reason
     )
-    return event(
+    return audit_event(
         now, kind, f"registration/{registration.id}", text, state=registration.state.value,
         url=registration.url, pool=registration.pool, node=registration.node_id,
+        old=was and {"state": was.value}, new={"state": registration.state.value},
     )  # fmt: skip

@@ -17,6 +17,7 @@ from nodegate.core.views.registrations import (
     RegistrationsDocument,
     RegistrationsEnded,
 )
+from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.portal import queries
 from nodegate.web.portal.lifecycle import registration_event
 from nodegate.web.portal.parts import PortalParts
@@ -55,7 +56,7 @@ class Operator:
 
         approved, is_new = await self._store.transact(work)
         if is_new:
-            self._context.alerting.emit(registration_event(approved, self._clock.now()))
+            self._context.alerting.emit(registration_event(approved, self._clock.now(), was=State.WAITING))
         return self._row(await self._registrar.admit(approved))
 
     async def reject(self, registration_id: str, reason: str) -> RegistrationRow:
@@ -74,6 +75,7 @@ class Operator:
         ban, registrations = await self._store.transact(
             lambda db: (queries.save_ban(db, normalised, reason, now), queries.listed(db, NOT_ENDED))
         )
+        self._record_ban(normalised, "is banned from registering", reason=reason or None)
         matching = [one for one in registrations if queries.matches(normalised, one)]
         ended = [await self._registrar.end(one, State.BANNED, reason) for one in matching]
         names = tuple(one.id for one in ended if one is not None)
@@ -85,7 +87,14 @@ class Operator:
         removed = await self._store.transact(lambda db: queries.remove_ban(db, wanted))
         if removed is None:
             raise NotFound(f"{wanted} is not banned; `nodegate registrations bans` lists the bans")
+        self._record_ban(wanted, "may register again")
         return removed
+
+    def _record_ban(self, subject: str, what: str, reason: str | None = None) -> None:
+        """An e-mail address is cut to its first letter and domain, because viewers may read events."""
+        name, at, domain = subject.rpartition("@")
+        shown = f"{name[0]}…{at}{domain}" if name else subject
+        self._context.audit(Kind.REGISTRATION_BAN, "gateway", f"{shown} {what}", banned=shown, reason=reason)
 
     def _row(self, registration: Registration) -> RegistrationRow:
         nodes = self._context.snapshot().nodes if registration.state is State.ACTIVE else ()

@@ -124,7 +124,9 @@ class Registrar:
         confirmed, is_new = await self._store.transact(work)
         if is_new:
             log.info("registration %s of %s is confirmed: %s", confirmed.id, confirmed.url, confirmed.state)
-            self._context.alerting.emit(registration_event(confirmed, now, Kind.REGISTERED))
+            self._context.alerting.emit(
+                registration_event(confirmed, now, Kind.REGISTERED, was=State.UNCONFIRMED)
+            )
             self.wake_outbox()
         return await self.admit(confirmed)
 
@@ -185,7 +187,7 @@ class Registrar:
         if ended.node_id != registration.node_id:  # it joined in the meantime
             await self._nodes.remove(ended.node_id, by_owner=by_owner)
         if ended.confirmed_at is not None:
-            self._context.alerting.emit(registration_event(ended, now))
+            self._context.alerting.emit(registration_event(ended, now, was=registration.state))
         log.info("registration %s of %s is %s: %s", ended.id, ended.url, state, reason or "no reason given")
         self.wake_outbox()
         return ended

@@ -144,7 +144,7 @@ class Watch:
         except NotFound:
             return
         if done and after.state is State.REMOVED:
-            self._context.alerting.emit(registration_event(after, self._clock.now()))
+            self._context.alerting.emit(registration_event(after, self._clock.now(), was=stored.state))
         if done and mail is not None:
             log.info("the owner of %s gets a mail: %s", stored.node_id, mail.kind)
             self._registrar.wake_outbox()

@@ -1,0 +1,33 @@
+"""The CLI's part of the audit log."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import time
+from pathlib import Path
+
+from nodegate.cli.common import output
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Instant
+from nodegate.common.model.actor import Actor, ActorType
+from nodegate.gateway.audit.spool import spool
+from nodegate.monitoring.telemetry.audit import acting, audit_event
+from nodegate.monitoring.telemetry.events import Kind
+
+
+def user_name() -> str:
+    """The login name of the command's user, also under sudo."""
+    try:
+        return os.environ.get("SUDO_USER") or pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:  # containers may run under any id
+        return f"uid-{os.getuid()}"
+
+
+def record_change(directory: Path, kind: Kind, subject: str, text: str, **data: str) -> None:
+    """Record a change that a command has made in the state directory. A failure is a warning: the change is made."""
+    with acting(Actor(ActorType.OPERATOR, user_name(), via="cli")):
+        try:
+            spool(directory, audit_event(Instant(time.time()), kind, subject, text, **data))
+        except Unavailable as error:
+            output.note(f"warning: this change is missing from the audit log: {error}")

@@ -1,0 +1,53 @@
+"""Bans and unbans with an audit entry by the current actor. Automatic bans and expiry are found by event detection."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from nodegate.common.ports import Clock
+from nodegate.core.views.formats import iso
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_key
+from nodegate.monitoring.alerting.changes import ban_event
+from nodegate.monitoring.alerting.service import Alerting
+from nodegate.monitoring.telemetry.audit import audit_event, current_actor, current_reason
+from nodegate.monitoring.telemetry.events import Kind
+
+
+class Bans(Protocol):
+    """The part of `nodegate.context.Firewall` that bans."""
+
+    async def refusals(self) -> Tables: ...
+    async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban: ...
+    async def unban(self, client: str) -> bool: ...
+
+
+@dataclass(frozen=True, slots=True)
+class AuditedBans:
+    """Methods are as in `inner`."""
+
+    inner: Bans
+    alerting: Alerting
+    clock: Clock
+
+    async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
+        previous = await self._current(client)
+        if previous is None:
+            self.alerting.claim(Kind.BANNED, f"client/{client_key(client)}")
+        ban = await self.inner.ban(client, seconds, node=node)
+        entry = ban_event(ban, self.clock.now(), previous=previous, reason=current_reason())
+        self.alerting.emit(replace(entry, actor=current_actor()))
+        return ban
+
+    async def unban(self, client: str) -> bool:
+        previous, key = await self._current(client), client_key(client)
+        if previous is not None:
+            self.alerting.claim(Kind.UNBANNED, f"client/{key}")
+        if lifted := await self.inner.unban(client):
+            text, old = f"{key} is no longer banned", previous and {"until": iso(previous.until)}
+            self.alerting.emit(audit_event(self.clock.now(), Kind.UNBANNED, f"client/{key}", text, old=old))
+        return lifted
+
+    async def _current(self, client: str) -> Ban | None:
+        key = client_key(client)
+        return next((ban for ban in (await self.inner.refusals()).bans if ban.client == key), None)
