@@ -19,8 +19,16 @@ config: ""
 # Policies by pool, as TOML strings.
 policies: {}
 
-# Registry URL; empty: the gateways replicate the registry among themselves, without an external service.
+# Registry URL; empty: the Kubernetes API. For a kubernetes:// URL of your own, create its Role yourself.
 registry: ""
+
+# A Secret with the keys cluster, token and metrics-token. Empty: the first pod generates them.
+existingSecret: ""
+
+# Replaces "nodegate" in the objects' names and labels. Set these two only at installation.
+nameOverride: ""
+# Replaces the objects' whole name.
+fullnameOverride: ""
 
 replicas: 2
 
@@ -35,8 +43,12 @@ image:
   repository: nodegate
   # Empty: the chart's appVersion.
   tag: ""
+  # Such as sha256:…; takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
+  # Added to imagePullSecrets.
   pullSecrets: []
+imagePullSecrets: []
 
 # The Service for clients.
 service:
@@ -44,7 +56,57 @@ service:
   # For NodePort and LoadBalancer. With Cluster, all clients have the address of a machine, and share its limits.
   externalTrafficPolicy: Local
   port: 14267
+  # Used with tls.secretName.
+  httpsPort: 443
+  # For NodePort and LoadBalancer; 0: Kubernetes chooses.
+  nodePort: 0
+  httpsNodePort: 0
+  # For LoadBalancer.
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
   annotations: {}
+
+# HTTPS, served by the gateways themselves.
+tls:
+  # A Secret with tls.crt and tls.key, such as cert-manager's. Renewals need no restart.
+  secretName: ""
+  # Removes the HTTP port from the Service.
+  httpsOnly: false
+
+# An Ingress for clients. Set trustedProxies too.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  # Such as [{host: rpc.example.org, paths: [{path: /, pathType: Prefix}]}]. Empty: all hosts, or all paths.
+  hosts: []
+  # Such as [{secretName: rpc-tls, hosts: [rpc.example.org]}].
+  tls: []
+
+# An HTTPRoute (Gateway API) for clients. Set trustedProxies too.
+httpRoute:
+  enabled: false
+  annotations: {}
+  # The Gateways, such as [{name: public, namespace: infra}].
+  parentRefs: []
+  hostnames: []
+
+# Networks of the HTTP proxies in front, such as the Ingress controller's pods.
+trustedProxies: []
+# The header in which they name the client; empty: X-Forwarded-For.
+clientHeader: ""
+# Networks of the load balancers that send the PROXY protocol.
+proxyProtocol: []
+
+# The persistent cache of finalized data.
+cache:
+  enabled: true
+  # A Valkey or Redis server that the gateways share, such as redis://valkey:6379. Empty: each uses its volume.
+  url: ""
+  # A Secret with that URL in its key `url`, for one with a password.
+  existingSecret: ""
+  # Size limit in MiB. 0: half of persistence.size, or 1024 on a server.
+  maxSizeMb: 0
 
 # Seconds for which a terminating pod still accepts connections, while its removal propagates. Requests in flight
 # get ten more seconds.
@@ -52,6 +114,7 @@ drainDelay: 10
 
 persistence:
   enabled: true
+  # Kubernetes does not let an upgrade change it.
   size: 1Gi
   storageClass: ""
 
@@ -91,8 +154,54 @@ metrics:
 networkPolicy:
   enabled: true
 
-# Environment variables, such as providers' API keys: [{name: KEY, valueFrom: {secretKeyRef: …}}].
+serviceAccount:
+  create: true
+  # Empty: the name of the other objects.
+  name: ""
+  annotations: {}
+
+rbac:
+  # False: you create the Roles of templates/rbac.yaml yourself.
+  create: true
+
+# Of the pods. Set a key to null to remove it, such as runAsUser, runAsGroup and fsGroup on OpenShift.
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 14267
+  runAsGroup: 14267
+  fsGroup: 14267
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# The same under the name that `helm create` uses; its keys take precedence.
+podSecurityContext: {}
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# Environment variables, such as providers' API keys: [{name: KEY, valueFrom: {secretKeyRef: …}}]. Both lists apply.
 env: []
+extraEnv: []
+# Whole Secrets or ConfigMaps as variables: [{secretRef: {name: keys}}]. Both lists apply.
+envFrom: []
+extraEnvFrom: []
+# Variables that the chart puts into a Secret: {KEY: value}.
+secretEnv: {}
+
+# Files that `config` refers to, such as a CA bundle.
+extraVolumes: []
+extraVolumeMounts: []
+initContainers: []
+extraContainers: []
+
+# minAvailable or maxUnavailable; empty: maxUnavailable 1.
+podDisruptionBudget: {}
+updateStrategy: {}
+# A constraint's missing keys are those of the default: spread the gateways across machines where possible.
+topologySpreadConstraints: []
+priorityClassName: ""
+# Of the StatefulSet.
+annotations: {}
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

@@ -19,7 +19,7 @@ spec:
       path: {{ . }}
       interval: {{ $.Values.metrics.serviceMonitor.interval }}
       authorization:
-        credentials: {name: {{ $name }}, key: metrics-token}
+        credentials: {name: {{ include "nodegate.secretName" $ }}, key: metrics-token}
     {{- end }}
 {{- end }}
 {{- end }}

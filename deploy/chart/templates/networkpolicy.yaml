@@ -10,7 +10,7 @@ spec:
     matchLabels: {{- include "nodegate.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: clients}, {port: admin}]
+    - ports: [{port: clients}, {port: https}, {port: admin}]
     - ports: [{port: peers}, {port: exchange}]
       from:
         - podSelector:

@@ -5,6 +5,6 @@ metadata:
   name: {{ $name }}
   labels: {{- include "nodegate.labels" . | nindent 4 }}
 spec:
-  maxUnavailable: 1
+  {{- .Values.podDisruptionBudget | default (dict "maxUnavailable" 1) | toYaml | nindent 2 }}
   selector:
     matchLabels: {{- include "nodegate.selector" . | nindent 6 }}

@@ -1,19 +1,19 @@
+{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name }}
-  labels: {{- include "nodegate.labels" . | nindent 4 }}
----
-# The gateways' only write access: the Lease that elects which of them sends alerts.
+{{- $account := include "nodegate.serviceAccountName" . }}
+{{- if .Values.rbac.create }}
+# The gateways' only write access: the objects that hold their shared state.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $name }}
   labels: {{- include "nodegate.labels" . | nindent 4 }}
 rules:
-  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
-  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, update]}
+  {{- include "nodegate.registryRules" . | nindent 2 }}
+  {{- if not .Values.existingSecret }}
+  # For the init container.
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}], verbs: [get, patch]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -22,7 +22,7 @@ metadata:
   labels: {{- include "nodegate.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $account }}, namespace: {{ .Release.Namespace }}}
 {{- range .Values.nodes.namespaces | default (list .Release.Namespace) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -42,5 +42,6 @@ metadata:
   labels: {{- include "nodegate.labels" $ | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-{{ $.Release.Namespace }}-nodes}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $account }}, namespace: {{ $.Release.Namespace }}}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
 apiVersion: v1
 kind: Service
@@ -12,9 +13,35 @@ spec:
   {{- if ne .Values.service.type "ClusterIP" }}
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}
+  {{- if eq .Values.service.type "LoadBalancer" }}
+  {{- with .Values.service.loadBalancerClass }}
+  loadBalancerClass: {{ . }}
+  {{- end }}
+  {{- with .Values.service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- end }}
   selector: {{- include "nodegate.selector" . | nindent 4 }}
   ports:
-    - {name: http, port: {{ .Values.service.port }}, targetPort: clients}
+    {{- $external := ne .Values.service.type "ClusterIP" }}
+    {{- if not .Values.tls.httpsOnly }}
+    - name: http
+      port: {{ .Values.service.port }}
+      targetPort: clients
+      {{- with and $external .Values.service.nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+    {{- else if not .Values.tls.secretName }}
+    {{- fail "tls.httpsOnly needs tls.secretName" }}
+    {{- end }}
+    {{- if .Values.tls.secretName }}
+    - name: https
+      port: {{ .Values.service.httpsPort }}
+      targetPort: https
+      {{- with and $external .Values.service.httpsNodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+    {{- end }}
 ---
 # Headless Service by which the gateways discover each other, including those that are not ready yet.
 apiVersion: v1

@@ -1,15 +1,23 @@
+{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
+{{- $secretEnv := include "nodegate.secretEnv" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "nodegate.labels" . | nindent 4 }}
+  {{- with .Values.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   {{- if not .Values.autoscaling.enabled }}
   replicas: {{ .Values.replicas }}
   {{- end }}
   serviceName: {{ $name }}-gateways
   podManagementPolicy: Parallel
+  {{- with .Values.updateStrategy }}
+  updateStrategy: {{- toYaml . | nindent 4 }}
+  {{- end }}
   selector:
     matchLabels: {{- include "nodegate.selector" . | nindent 6 }}
   template:
@@ -19,37 +27,47 @@ spec:
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         checksum/config: {{ include (print $.Template.BasePath "/configmap.yaml") . | sha256sum }}
+        {{- with $secretEnv }}
+        checksum/env: {{ sha256sum . }}
+        {{- end }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ include "nodegate.serviceAccountName" . }}
+      automountServiceAccountToken: true
       # Service link variables are not needed, and could be mistaken for settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .Values.drainDelay 30 }}
-      securityContext: {{- include "nodegate.pod" . | nindent 8 }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
+      {{- include "nodegate.pod" . | nindent 6 }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
       {{- end }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "nodegate.selector" . | nindent 14 }}
+        {{- $spread := dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "ScheduleAnyway" }}
+        {{- $_ := set $spread "labelSelector" (dict "matchLabels" (include "nodegate.selector" . | fromYaml)) }}
+        {{- range .Values.topologySpreadConstraints | default (list dict) }}
+        {{- $constraint := deepCopy $spread }}
+        {{- range $key, $value := . }}{{ $_ := set $constraint $key $value }}{{ end }}
+        - {{ toYaml $constraint | indent 10 | trim }}
+        {{- end }}
+      {{- if or .Values.initContainers (not .Values.existingSecret) }}
+      initContainers:
+        {{- if not .Values.existingSecret }}
+        - name: init-secrets
+          {{- include "nodegate.container" . | nindent 10 }}
+          command: [python3, -c, {{ .Files.Get "files/init_secrets.py" | toJson }}]
+          args: [{{ $name }}, /var/run/secrets/kubernetes.io/serviceaccount, /etc/nodegate-secret]
+          volumeMounts:
+            - {name: secret, mountPath: /etc/nodegate-secret}
+        {{- end }}
+        {{- with .Values.initContainers }}{{ toYaml . | nindent 8 }}{{ end }}
+      {{- end }}
       containers:
         - name: nodegate
-          image: {{ include "nodegate.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "nodegate.container" . | nindent 10 }}
           args: [up, --config, /etc/nodegate/nodegate.toml, --listen, "*:14267", --admin, "*:9780"]
-          securityContext: {{- include "nodegate.restricted" . | nindent 12 }}
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: NODEGATE_CLUSTER__NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -58,17 +76,50 @@ spec:
             - {name: NODEGATE_CLUSTER__EXCHANGE, value: "*:14269"}
             - {name: NODEGATE_CLUSTER__SECRET_FILE, value: /etc/nodegate-secret/cluster}
             - {name: NODEGATE_CLUSTER__LEASE, value: {{ .Release.Namespace }}/{{ $name }}}
-            - name: NODEGATE_REGISTRY__URL
-              value: {{ .Values.registry | default (printf "gateways://%s-gateways.%s.svc:14269" $name .Release.Namespace) | quote }}
+            {{- include "nodegate.registryEnv" . | nindent 12 }}
             {{- with .Values.nodes.kind }}
             - {name: NODEGATE_POOLS__{{ $.Values.nodes.pool }}__KIND, value: {{ . | quote }}}
             {{- end }}
             {{- range $pool, $_ := .Values.policies }}
             - {name: NODEGATE_POOLS__{{ $pool }}__POLICY, value: /etc/nodegate/policy-{{ $pool }}.toml}
             {{- end }}
-            {{- with .Values.env }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- with .Values.trustedProxies }}
+            - {name: NODEGATE_GATEWAY__TRUSTED_PROXIES, value: {{ join "," . | quote }}}
+            {{- end }}
+            {{- with .Values.clientHeader }}
+            - {name: NODEGATE_GATEWAY__CLIENT_HEADER, value: {{ quote . }}}
+            {{- end }}
+            {{- with .Values.proxyProtocol }}
+            - {name: NODEGATE_GATEWAY__PROXY_PROTOCOL, value: {{ join "," . | quote }}}
+            {{- end }}
+            {{- if .Values.tls.secretName }}
+            - {name: NODEGATE_GATEWAY__TLS_LISTEN, value: "*:14443"}
+            - {name: NODEGATE_GATEWAY__TLS_CERTIFICATE, value: /etc/nodegate-tls/tls.crt}
+            - {name: NODEGATE_GATEWAY__TLS_KEY, value: /etc/nodegate-tls/tls.key}
+            {{- end }}
+            {{- if not .Values.cache.enabled }}
+            - {name: NODEGATE_CACHE__ENABLED, value: "false"}
+            {{- end }}
+            {{- with include "nodegate.cacheSize" . }}
+            - {name: NODEGATE_CACHE__MAX_SIZE_MB, value: {{ quote . }}}
+            {{- end }}
+            {{- with .Values.cache.existingSecret }}
+            - {name: NODEGATE_CACHE__URL, valueFrom: {secretKeyRef: {name: {{ . }}, key: url}}}
+            {{- end }}
+            {{- with concat .Values.env .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- $envFrom := concat .Values.envFrom .Values.extraEnvFrom }}
+          {{- if or $envFrom $secretEnv }}
+          envFrom:
+            {{- with $envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- if $secretEnv }}
+            - secretRef: {name: {{ $name }}-env}
+            {{- end }}
+          {{- end }}
           ports:
             - {name: clients, containerPort: 14267}
+            {{- if .Values.tls.secretName }}
+            - {name: https, containerPort: 14443}
+            {{- end }}
             - {name: admin, containerPort: 9780}
             - {name: peers, containerPort: 14268}
             - {name: exchange, containerPort: 14269}
@@ -90,7 +141,6 @@ spec:
             # Accept connections until the pod's termination has propagated. Then the image's stop signal, SIGINT, drains it.
             preStop:
               exec: {command: [sleep, "{{ .Values.drainDelay }}"]}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: state, mountPath: /var/lib/nodegate}
             - {name: secret, mountPath: /var/lib/nodegate/token, subPath: token, readOnly: true}
@@ -98,17 +148,36 @@ spec:
             - {name: secret, mountPath: /etc/nodegate-secret, readOnly: true}
             - {name: config, mountPath: /etc/nodegate, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- if .Values.tls.secretName }}
+            # Without subPath, so that a renewed certificate reaches the pod.
+            - {name: nodegate-tls, mountPath: /etc/nodegate-tls, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+        {{- with .Values.extraContainers }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
         - name: secret
-          secret: {secretName: {{ $name }}, defaultMode: 0440}
+          {{- with .Values.existingSecret }}
+          secret:
+            secretName: {{ . }}
+            defaultMode: 0440
+            # Listed, so that the pod's events name a missing key.
+            items: [{key: cluster, path: cluster}, {key: token, path: token}, {key: metrics-token, path: metrics-token}]
+          {{- else }}
+          emptyDir: {medium: Memory}
+          {{- end }}
+        {{- with .Values.tls.secretName }}
+        - name: nodegate-tls
+          secret: {secretName: {{ . }}, defaultMode: 0440}
+        {{- end }}
         - name: tmp
           emptyDir: {}
         {{- if not .Values.persistence.enabled }}
         - name: state
           emptyDir: {}
         {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   {{- if .Values.persistence.enabled }}
   volumeClaimTemplates:
     - metadata:
