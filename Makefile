@@ -6,7 +6,7 @@ VENV := .venv/bin
 INPUTS := pyproject.toml constraints.txt scripts/setup tests/js/package.json
 
 LIBRARY := src/nodegate/haproxy/guard/libguard-$(shell uname -m).so
-SOURCES := scripts/build_guard.py $(wildcard src/nodegate/haproxy/guard/*.zig src/nodegate/haproxy/guard/cache/*.zig src/nodegate/haproxy/guard/*.c)
+SOURCES := scripts/build_guard.py $(wildcard src/nodegate/haproxy/guard/*.zig src/nodegate/haproxy/guard/*/*.zig src/nodegate/haproxy/guard/*.c)
 
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench

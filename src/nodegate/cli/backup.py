@@ -18,11 +18,10 @@ from nodegate.cli.common.options import AsJson, JsonOptions, State
 from nodegate.cli.common.output import note
 from nodegate.common.documents import load
 from nodegate.common.errors import BadDocument, Conflict, Unavailable
-from nodegate.common.model import Instant
 from nodegate.common.settings import RegistrySettings, load_settings
 from nodegate.common.settings.load import relative_files
 from nodegate.common.systemfile.private import read_private
-from nodegate.core.views.formats import iso, plural
+from nodegate.core.views.formats import plural
 from nodegate.gateway import backup as archive
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
@@ -60,7 +59,9 @@ def backup(
     registry = load_settings(config, os.environ, try_files=False).registry
     if store := _store_name(registry):
         extra[archive.SHARED_KEYS] = json.dumps(asyncio.run(_read_keys(registry))).encode()
-    manifest = archive.create(directory, file, extra, created=iso(Instant(time.time())))
+    manifest = archive.create(
+        directory, file, extra, created=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    )
     JsonOptions(as_json=as_json).report(
         {"file": str(file), "at": manifest.created, "files": sorted(manifest.files)},
         f"{file}: {plural(len(manifest.files), 'file')} of {directory.path}"

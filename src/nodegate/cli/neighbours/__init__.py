@@ -23,7 +23,7 @@ from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.kinds import conventions_of
 from nodegate.tools.host.neighbours import store
 from nodegate.tools.host.neighbours.files import KEYS, Edit, apply_edit
-from nodegate.tools.host.neighbours.nodes import Node, node
+from nodegate.tools.host.neighbours.nodes import Node, NotApplied, node
 from nodegate.tools.host.neighbours.tracks import list_document
 from nodegate.tools.host.neighbours.values import NodeKind, validate_uris
 from nodegate.tools.host.neighbours.watch import WatchOptions
@@ -236,7 +236,14 @@ def _change(
         if path is None
         else store.prepare(path, lambda text: apply_edit(str(path), text, edit, keys=keys))
     )
-    count = None if file.only_file else node.do(act)
+    try:
+        count = None if file.only_file else node.do(act)
+    except NotApplied as error:
+        if pending is None:
+            raise
+        # A neighbour that cannot be removed now must at least not return after a restart.
+        outcome = "is changed" if edit.remove and store.commit(pending) else "is unchanged"
+        raise NotApplied(f"{error}. {pending.path} {outcome}") from error
     backup = None
     if pending is not None:
         try:

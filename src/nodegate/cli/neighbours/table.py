@@ -20,11 +20,17 @@ STYLES: Mapping[State, str] = {State.LIVE: "green", State.QUIET: "yellow", State
 def list_table(found: Sequence[Neighbour]) -> Table:
     names = _present(COUNTERS, [one.counters for one in found])
     labels = {None: None, True: "yes", False: "no"}
+    relation = ("RELATION",) if any(one.relation for one in found) else ()
     rows = (
-        (one.uri if "://" in one.uri else f"{one.name} {one.uri}", labels[one.connected], *_numbers(one.counters, names))
+        (
+            one.uri if "://" in one.uri else f"{one.name} {one.uri}",
+            *(one.relation for _ in relation),
+            labels[one.connected] if one.resolved else "no: its name does not resolve",
+            *_numbers(one.counters, names),
+        )
         for one in found
-    )  # fmt: skip
-    return table(("NEIGHBOUR", "CONNECTED", *names), rows, right=names)
+    )
+    return table(("NEIGHBOUR", *relation, "CONNECTED", *names), rows, right=names)
 
 
 def watch_view(

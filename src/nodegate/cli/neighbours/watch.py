@@ -16,7 +16,7 @@ from nodegate.cli.common import output
 from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.connection import Target
 from nodegate.cli.neighbours import table
-from nodegate.common.errors import NodegateError, NotFound
+from nodegate.common.errors import NodegateError, NotFound, Unavailable
 from nodegate.common.model import Instant
 from nodegate.tools.host.exporter import serving
 from nodegate.tools.host.neighbours.exporter import NeighbourCollector
@@ -75,6 +75,11 @@ class GatewayReporter:
             self._queue.popleft()
         return True
 
+    async def finish(self) -> None:
+        """Send the remaining reports. Raises Unavailable if that fails."""
+        if not await self.flush():
+            raise Unavailable("the gateway has not received all reports")
+
     def _send(self, report: dict[str, Any]) -> None:
         with AdminClient(self._target) as gateway:
             gateway.send("POST", "events", "neighbours", document={"node": self._node, **report})
@@ -112,7 +117,7 @@ def run(
             if reporting is not None and reporter is not None:
                 reporting.cancel()
                 await asyncio.wait({reporting})
-                await reporter.flush()
+                await reporter.finish()
         return any_dead(watched.rows)
 
     with suppress(KeyboardInterrupt):

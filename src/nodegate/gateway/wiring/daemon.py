@@ -106,7 +106,9 @@ class Daemon:
         self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
         keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
         self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock, me)
-        self.api_keys = ApiKeyService(self.context, self.driver.paths, self.cluster and self.cluster.keys)
+        self.api_keys = ApiKeyService(
+            self.context, self.driver.paths, self.cluster.keys if self.cluster else None
+        )
         self.context.api_keys = self.api_keys
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
         log = self.driver.paths.access_log if settings.gateway.access_log else None

@@ -29,6 +29,7 @@ class Peer:
     alias: str
     since: float
     silent_at: float | None = None
+    relation: str = "known"
 
     @property
     def id(self) -> str:
@@ -62,6 +63,11 @@ class HornetNode(LoopbackServer):
         for peer_id in peer_ids:
             self._peers[peer_id].silent_at = time.monotonic()
 
+    def accept(self, address: str) -> None:
+        """A peer connects that the node was not told about."""
+        peer = Peer(address, "", time.monotonic(), relation="unknown")
+        self._peers.setdefault(peer.id, peer)
+
     def _runner(self) -> web.AppRunner:
         app = web.Application(middlewares=[self._authenticate])
         path = PATHS[self._generation]
@@ -73,6 +79,10 @@ class HornetNode(LoopbackServer):
     @web.middleware
     async def _authenticate(self, request: web.Request, handler: Any) -> web.StreamResponse:
         sent = request.headers.get("Authorization", "")
+        if self._jwt is not None and not sent.startswith("Bearer "):
+            return _failure(
+                400, "missing or malformed jwt, error: code=400, message=missing or malformed jwt"
+            )
         if self._jwt is not None and not hmac.compare_digest(sent.encode(), f"Bearer {self._jwt}".encode()):
             return _failure(401, "unauthorized")
         response: web.StreamResponse = await handler(request)
@@ -92,7 +102,8 @@ class HornetNode(LoopbackServer):
         if not valid:
             return _failure(400, "invalid multiAddress")
         peer = Peer(address, str(body.get("alias", "")), time.monotonic())
-        self._peers.setdefault(peer.id, peer)
+        if peer.id not in self._peers or self._peers[peer.id].relation != "known":
+            self._peers[peer.id] = peer
         return self._respond(self._document(self._peers[peer.id]))
 
     async def _remove(self, request: web.Request) -> web.Response:
@@ -123,7 +134,7 @@ class HornetNode(LoopbackServer):
             "id": peer.id,
             "multiAddresses": [peer.address.rpartition("/p2p/")[0]],
             "alias": peer.alias,
-            "relation": "known",
+            "relation": peer.relation,
             "connected": True,
             "gossip": {"heartbeat": None, "metrics": metrics},
         }

@@ -67,10 +67,10 @@ def _get_node_api_configuration(node: IriNode, params: Params, now: Instant) -> 
 
 def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
     scheme, _, address = uri.partition("://")
-    seen = node.neighbor_height(uri, now)
+    seen = node.neighbor_height(uri, now) if _resolves(uri) else 0
     share = 2 + crc32(uri.encode()) % 7  # vary the traffic between neighbours
     return {
-        "address": address,
+        "address": address if _resolves(uri) else "",
         "domain": address.rpartition(":")[0],
         "numberOfAllTransactions": seen * share * 3,
         "numberOfRandomTransactionRequests": seen // 3,
@@ -80,22 +80,27 @@ def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
         "numberOfSentTransactions": (node.tangle.height(now) - node.joined.get(uri, 0)) * 6,
         "numberOfDroppedSentPackets": 0,
         "connectionType": scheme,
-        "connected": True,
+        "connected": _resolves(uri),
     }
 
 
+def _resolves(uri: str) -> bool:
+    return not uri.rpartition(":")[0].endswith(".invalid")
+
+
 def _add_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
-    before = len(node.neighbors)
-    for uri in strings(node, params, "uris"):
-        if _is_uri(uri) and uri not in node.neighbors and len(node.neighbors) < iri.MAX_NEIGHBORS:
+    """Like IRI 1.8: it takes only TCP, says nothing about a refusal, and counts a neighbour that it has as added."""
+    uris = [uri for uri in strings(node, params, "uris") if _is_uri(uri) and uri.startswith("tcp://")]
+    for uri in uris:
+        if uri not in node.neighbors and len(node.neighbors) < iri.MAX_NEIGHBORS:
             node.neighbors.append(uri)
             node.joined[uri] = node.tangle.height(now)
-    return {"addedNeighbors": len(node.neighbors) - before}
+    return {"addedNeighbors": sum(uri in node.neighbors for uri in uris)}
 
 
 def _remove_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
     uris, before = strings(node, params, "uris"), len(node.neighbors)
-    node.neighbors = [uri for uri in node.neighbors if uri not in uris]
+    node.neighbors = [uri for uri in node.neighbors if uri not in uris or not _resolves(uri)]
     return {"removedNeighbors": before - len(node.neighbors)}
 
 

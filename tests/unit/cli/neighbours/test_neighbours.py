@@ -157,3 +157,45 @@ async def test_watch_ends_with_1_when_one_is_dead_and_removes_it_when_asked(neig
     assert removed.code == 0
     gone = [uri for line in removed.out.splitlines() for uri in json.loads(line)["removed"]]
     assert gone == ["tcp://192.0.2.3:15600"]
+
+
+@pytest.mark.parametrize("uris", [["udp://192.0.2.9:14600"], [f"tcp://192.0.2.{n}:1" for n in range(10, 13)]])
+async def test_a_neighbour_that_iri_refuses_is_an_error_and_stays_out_of_the_file(neighbours, tmp_path, uris):
+    file = tmp_path / "iri"
+    file.write_text("IRI_NEIGHBORS=\n")
+    async with lab() as running:
+        (node,) = await running.start(1)
+        done = await neighbours("add", *uris, "--node", node.url, "--file", str(file))
+    assert (done.code, file.read_text()) == (5, "IRI_NEIGHBORS=\n")
+    assert f"did not add {uris[-1]}: IRI takes at most MAX_NEIGHBORS" in done.err
+
+
+async def test_an_unresolvable_neighbour_hides_no_other_and_leaves_only_the_file(neighbours, tmp_path):
+    gone, file = "tcp://gone.invalid:15600", tmp_path / "iri"
+    file.write_text("IRI_NEIGHBORS=\n")
+    async with lab() as running:
+        (node,) = await running.start(1)
+        assert (await neighbours("add", gone, "--node", node.url, "--file", str(file))).code == 0
+        listed = json.loads((await neighbours("list", "--node", node.url, "--json")).out)["neighbours"]
+        removed = await neighbours("remove", gone, "--node", node.url, "--file", str(file))
+    assert [(one["name"], one["connected"]) for one in listed[2:]] == [
+        ("192.0.2.3:15600", True),
+        ("gone.invalid", False),
+    ]
+    assert (removed.code, file.read_text()) == (5, "IRI_NEIGHBORS=\n")
+    assert "it stays until the node restarts" in removed.err
+
+
+async def test_a_watch_that_never_saw_the_neighbours_fails(neighbours):
+    done = await neighbours(
+        "watch", "--node", f"http://127.0.0.1:{free_port()}", "-i", "0.1", "--for", "0.2s"
+    )
+    assert done.code == 4
+
+
+async def test_a_peer_that_has_only_connected_to_hornet_is_added(neighbours):
+    async with HornetNode(0, generation=2) as node:
+        node.accept(address_of(7))
+        assert "unknown" in (await neighbours("list", "--kind", "hornet", "--node", node.url)).out
+        done = await neighbours("add", address_of(7), "--alias", "a", "--kind", "hornet", "--node", node.url)
+        assert (done.code, [(peer.relation, peer.alias) for peer in node.peers]) == (0, [("known", "a")])

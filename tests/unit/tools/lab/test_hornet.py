@@ -38,7 +38,7 @@ async def test_the_command_serves_peers_some_of_them_silent_and_ends_in_order() 
         async with asyncio.timeout(PATIENCE):
             url = json.loads(await process.stdout.readline())["url"]
         async with httpx.AsyncClient(base_url=url, trust_env=False) as client:
-            assert (await client.get(PATHS[1])).status_code == 401
+            assert (await client.get(PATHS[1])).status_code == 400
 
             async def new() -> list[int]:
                 found = (await client.get(PATHS[1], headers={"Authorization": "Bearer w"})).json()["data"]

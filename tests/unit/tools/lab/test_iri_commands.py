@@ -95,7 +95,7 @@ def test_limits_are_told(asked: Ask) -> None:
 def test_neighbours_are_added_removed_and_listed(asked: Ask) -> None:
     ask = asked(remote_limited=frozenset())
     uris = ["tcp://192.0.2.9:15600", "nonsense", "tcp://192.0.2.1:15600"]
-    assert ask(command="addNeighbors", uris=uris) == (200, {"addedNeighbors": 1})
+    assert ask(command="addNeighbors", uris=uris) == (200, {"addedNeighbors": 2})
     listed = ask(command="getNeighbors")[1]["neighbors"]
     assert [each["address"] for each in listed] == ["192.0.2.1:15600", "192.0.2.9:15600"]
     assert set(listed[0]) == {
@@ -105,7 +105,7 @@ def test_neighbours_are_added_removed_and_listed(asked: Ask) -> None:
     }  # fmt: skip
     assert ask(command="removeNeighbors", uris=uris) == (200, {"removedNeighbors": 2})
     assert ask(command="getNodeInfo")[1]["neighbors"] == 0
-    many = [f"udp://192.0.2.{place}:14600" for place in range(9)]
+    many = [f"tcp://192.0.2.{place}:14600" for place in range(9)]
     assert ask(command="addNeighbors", uris=many) == (200, {"addedNeighbors": 5})
 
 

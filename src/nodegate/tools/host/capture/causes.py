@@ -81,23 +81,35 @@ UNANSWERED = Cause(
     name="unanswered",
     advice="the node takes the request and never answers it: look at its threads and its database",
 )
+CLOSED = Cause(
+    name="node-closed",
+    summary="the node closed the connection",
+    advice="it has probably ended or restarted: look at its log, and for the OOM killer in `journalctl -k`",
+)
+
+MIN_HANG_SECONDS = 5.0
+"""A request that waited this long before the node closed its connection was hanging anyway."""
 
 
 def findings_of(groups: list[UnansweredGroup], commands: Collection[str] = ()) -> tuple[CaptureFinding, ...]:
     """One finding per unanswered command, most frequent first. `commands` (all seen) identify the node's kind."""
-    stalled = any(group.command == APPROVE and group.reference for group in groups)
+    stalled = any(_cause(group, False, ()) is STALL for group in groups)
     found = [_finding(group, _cause(group, stalled, commands)) for group in groups]
     return tuple(sorted(found, key=lambda finding: (finding.cause != STALL.name, -finding.count)))
 
 
 def _cause(group: UnansweredGroup, stalled: bool, commands: Collection[str]) -> Cause:
+    if group.closed_by_node == group.count and group.longest < MIN_HANG_SECONDS:
+        return CLOSED
     if group.command == APPROVE:
         return STALL if group.reference else TIP_SELECTION
     if stalled and group.command in LOCKED:
         return BEHIND
     if group.command == "attachToTangle":
         return PROOF_OF_WORK
-    return _by_policy(group.command, commands) or UNANSWERED
+    return _by_policy(group.command, commands) or (
+        CLOSED if group.closed_by_node == group.count else UNANSWERED
+    )
 
 
 def _finding(group: UnansweredGroup, cause: Cause) -> CaptureFinding:

@@ -14,7 +14,7 @@ from nodegate.tools.host.capture.commands import MAX_EXCERPT, commands_of, has_r
 from nodegate.tools.host.capture.http import Parser, RequestParser, ResponseParser
 from nodegate.tools.host.capture.packets import ACK, FIN, RST, SYN
 from nodegate.tools.host.capture.streams import Stream
-from nodegate.tools.host.capture.tally import CaptureStats, Request
+from nodegate.tools.host.capture.tally import CLOSED_BY_NODE, CaptureStats, Request
 
 MAX_OPEN = 1000
 """Pending requests per connection; older ones are forgotten."""
@@ -91,7 +91,7 @@ class Conversation:
         if not self.fins:
             return "it waits", now
         side, when = next(iter(self.fins.items()))  # who ended it first
-        return "the client gave up" if side == "client" else "the node closed the connection", when
+        return "the client gave up" if side == "client" else CLOSED_BY_NODE, when
 
     def _stream(self, side: Side, start: int, *, synchronised: bool) -> Stream:
         if side not in self._streams:

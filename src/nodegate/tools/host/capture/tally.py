@@ -16,6 +16,7 @@ MAX_CLIENTS = 20_000
 """Clients tracked individually."""
 MAX_SENDERS = 200_000
 """Tracked (client, command) pairs."""
+CLOSED_BY_NODE = "the node closed the connection"
 OTHERS = "(others)"
 STEPS = 32
 """Latency histogram buckets per doubling, which makes percentiles accurate to 1.1 %."""
@@ -88,6 +89,7 @@ class UnansweredGroup:
     """The unanswered requests of one command: their count, and the shortest and longest wait in seconds."""
 
     command: str
+    closed_by_node: int = 0
     reference: bool
     count: int = 0
     shortest: float = math.inf
@@ -178,7 +180,9 @@ class CaptureStats:
         key = (request.commands[0], request.reference)
         if key not in self.silent and len(self.silent) >= MAX_COMMANDS:
             key = (OTHERS, False)
-        self.silent.setdefault(key, UnansweredGroup(command=key[0], reference=key[1])).add(seconds)
+        group = self.silent.setdefault(key, UnansweredGroup(command=key[0], reference=key[1]))
+        group.add(seconds)
+        group.closed_by_node += outcome == CLOSED_BY_NODE
         self._keep(self.given_up, seconds, request, outcome)
 
     def record_pending(self, request: Request, seconds: float, after: float) -> None:

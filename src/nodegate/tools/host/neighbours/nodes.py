@@ -2,28 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 import httpx
 
-from nodegate.common.addresses import bracketed
+from nodegate.common.addresses import bracketed, host_port
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
+from nodegate.nodes.probe.addresses import resolve
 from nodegate.tools.host.neighbours.values import Counters, Neighbour, NodeKind, peer_identity
 
 TIMEOUT = 10.0
 MAX_RESPONSE_BYTES = 8 * 1024 * 1024
 """A thousand HORNET peers need less than one megabyte."""
+VERIFY_ATTEMPTS, VERIFY_INTERVAL = 10, 0.2
+"""Reads of the list after a change, and the seconds between them: nodes disconnect a neighbour asynchronously."""
+
+
+class NotApplied(Refused):
+    """The node has accepted a request, but its list of neighbours does not show the change."""
 
 
 class Node(ABC):
     """A neighbour API client; close it after use. Methods raise Unavailable, Refused (with advice) or Malformed."""
 
     refusal: str
-    """Advice shown on status 401 or 403."""
+    """Advice shown when the node refuses access."""
+    why_not_added = why_not_removed = "see its log"
 
     def __init__(self, url: str, *, headers: Mapping[str, str], timeout: float) -> None:
         self.url = url.rstrip("/")
@@ -35,13 +45,42 @@ class Node(ABC):
     async def neighbours(self) -> tuple[Neighbour, ...]:
         """List the current neighbours."""
 
-    @abstractmethod
     async def add(self, uris: Sequence[str], alias: str = "") -> int:
-        """Add neighbours and return how many were new. Only HORNET supports an alias."""
+        """Add neighbours and return how many were new. Only HORNET supports an alias. Also raises NotApplied."""
+        present = await self._configured(uris)
+        if new := [uri for uri in uris if uri not in present]:
+            await self._add(new, alias)
+        if missing := await self._verify(new, present=True):
+            others = f"; it added the other {len(new) - len(missing)}" if len(missing) < len(new) else ""
+            raise NotApplied(f"{self.url} did not add {', '.join(missing)}: {self.why_not_added}{others}")
+        return len(new)
+
+    async def remove(self, uris: Sequence[str]) -> int:
+        """Remove neighbours and return how many existed. Also raises NotApplied."""
+        count = await self._remove(uris)
+        if left := await self._verify(uris, present=False):
+            raise NotApplied(f"{self.url} still lists {', '.join(left)}: {self.why_not_removed}")
+        return count
+
+    async def _verify(self, uris: Sequence[str], *, present: bool) -> list[str]:
+        """Those of `uris` that the node's list does not show as expected."""
+        wrong = list(uris)
+        for attempt in range(VERIFY_ATTEMPTS):
+            if wrong:
+                await asyncio.sleep(VERIFY_INTERVAL if attempt else 0)
+                configured = await self._configured(wrong)
+                wrong = [uri for uri in wrong if (uri in configured) != present]
+        return wrong
 
     @abstractmethod
-    async def remove(self, uris: Sequence[str]) -> int:
-        """Remove neighbours and return how many existed."""
+    async def _configured(self, uris: Sequence[str]) -> set[str]:
+        """Those of `uris` that are among the node's own neighbours."""
+
+    @abstractmethod
+    async def _add(self, uris: Sequence[str], alias: str) -> None: ...
+
+    @abstractmethod
+    async def _remove(self, uris: Sequence[str]) -> int: ...
 
     async def close(self) -> None:
         await self._http.aclose()
@@ -49,7 +88,7 @@ class Node(ABC):
     async def _request(self, method: str, path: str, document: object = None) -> Any:
         """Send a request and return the parsed response, or None if it is empty. Also raises NotFound."""
         status, body = await self._exchange(method, path, document)
-        if status in {401, 403}:
+        if status in {401, 403} or (status == 400 and b"malformed jwt" in body):  # HORNET, without a token
             raise Refused(f"{self.url} refuses ({status}{_error_suffix(body)}): {self.refusal}")
         if status == 404:
             raise NotFound(f"{self.url}{path} is not there (404{_error_suffix(body)})")
@@ -126,6 +165,12 @@ class Iri(Node):
         "nobody. Run this on the node's own machine against its own port, or name this machine in "
         "REMOTE_TRUSTED_API_HOSTS (REMOTE_LIMIT_API lists what is limited)"
     )
+    why_not_added = (
+        "IRI takes at most MAX_NEIGHBORS (default 5), and since 1.7 only tcp://; its log has the reason"
+    )
+    why_not_removed = (
+        "IRI cannot remove a neighbour whose name does not resolve; it stays until the node restarts"
+    )
 
     def __init__(self, url: str, *, timeout: float = TIMEOUT) -> None:
         super().__init__(url, headers={"X-IOTA-API-Version": "1"}, timeout=timeout)
@@ -137,10 +182,17 @@ class Iri(Node):
             raise Malformed(f"{self.url} {message}")
         return tuple(self._neighbour(one) for one in found)
 
-    async def add(self, uris: Sequence[str], alias: str = "") -> int:
-        return self._count(await self._command("addNeighbors", uris=list(uris)), "addedNeighbors")
+    async def _configured(self, uris: Sequence[str]) -> set[str]:
+        neighbours = await self.neighbours()
+        listed = {one.uri.lower() for one in neighbours}
+        listed |= {f"{urlsplit(one.uri).scheme}://{one.address}" for one in neighbours}
+        return {uri for uri in uris if uri.lower() in listed or listed & await _iri_aliases(uri)}
 
-    async def remove(self, uris: Sequence[str]) -> int:
+    async def _add(self, uris: Sequence[str], alias: str) -> None:
+        # The count includes neighbours that were there already.
+        self._count(await self._command("addNeighbors", uris=list(uris)), "addedNeighbors")
+
+    async def _remove(self, uris: Sequence[str]) -> int:
         return self._count(await self._command("removeNeighbors", uris=list(uris)), "removedNeighbors")
 
     async def _command(self, command: str, **parameters: object) -> dict[str, Any]:
@@ -156,11 +208,11 @@ class Iri(Node):
         return value
 
     def _neighbour(self, found: Any) -> Neighbour:
-        if not isinstance(found, dict) or not (address := _text(found, "address")):
+        if not isinstance(found, dict) or not (_text(found, "address") or _text(found, "domain")):
             raise Malformed(f"{self.url} lists a neighbour without an address")
+        address, domain, connected = _text(found, "address"), _text(found, "domain"), found.get("connected")
         _, colon, port = address.rpartition(":")
-        domain, connected = _text(found, "domain"), found.get("connected")
-        name = f"{bracketed(domain)}:{port}" if domain and colon else address
+        name = f"{bracketed(domain)}:{port}" if domain and colon else address or domain
         return Neighbour(
             uri=f"{_text(found, 'connectionType') or 'tcp'}://{name}",
             name=name,
@@ -168,7 +220,17 @@ class Iri(Node):
             connected=connected if isinstance(connected, bool) else None,
             relation="",
             counters=_counters(found, _IRI_COUNTERS),
+            resolved=bool(address),
         )
+
+
+async def _iri_aliases(uri: str) -> set[str]:
+    """The other ways in which IRI may list `uri`: by an address of its host, or without a port if it has none."""
+    parts = urlsplit(uri)
+    aliases = {parts.hostname or ""}
+    with suppress(OSError, UnicodeError):
+        aliases |= {host_port(address, parts.port or 0) for address in await resolve(parts.hostname or "")}
+    return {f"{parts.scheme}://{alias}" for alias in aliases}
 
 
 class Hornet(Node):
@@ -198,16 +260,18 @@ class Hornet(Node):
         self._path = path
         return neighbours
 
-    async def add(self, uris: Sequence[str], alias: str = "") -> int:
-        have = {one.uri for one in await self.neighbours()}
-        new = [uri for uri in uris if peer_identity(uri) not in have]
-        for uri in new:
+    async def _configured(self, uris: Sequence[str]) -> set[str]:
+        # Other relations are peers that connected to it, or that it discovered. It forgets those when it restarts.
+        known = {one.uri for one in await self.neighbours() if one.relation == "known"}
+        return {uri for uri in uris if peer_identity(uri) in known}
+
+    async def _add(self, uris: Sequence[str], alias: str) -> None:
+        for uri in uris:
             await self._request(
                 "POST", self._path, {"multiAddress": uri} | ({"alias": alias} if alias else {})
             )
-        return len(new)
 
-    async def remove(self, uris: Sequence[str]) -> int:
+    async def _remove(self, uris: Sequence[str]) -> int:
         have = {one.uri for one in await self.neighbours()}
         present = [identity for identity in map(peer_identity, uris) if identity in have]
         for identity in present:

@@ -31,7 +31,8 @@ Counters = Mapping[str, int]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Neighbour:
     """One neighbour. `uri` identifies it for adding and removing: `tcp://HOST:PORT` for IRI, the peer identity for
-    HORNET. `name` is for display. `connected` is None if the software does not report it."""
+    HORNET. `name` is for display. `connected` is None if the software does not report it. Unless its name is
+    `resolved`, IRI reports no port for it, and cannot remove it."""
 
     uri: str
     name: str
@@ -39,6 +40,7 @@ class Neighbour:
     connected: bool | None
     relation: str
     counters: Counters
+    resolved: bool = True
 
 
 SCHEMES = ("tcp", "udp")

@@ -72,18 +72,20 @@ class Watch:
 
     async def run(self, until: Instant | None = None) -> None:
         """Poll until `until` (None: until cancelled). Refused and NotFound are raised on the first poll, because the
-        operator must fix them; later errors are only reported."""
+        operator must fix them; later errors are only reported. Raises Unavailable if the last poll failed."""
         first = True
         while True:
             began = self._now()
-            await self.poll(first=first)
+            trouble = await self.poll(first=first)
             first = False
             if until is not None and self._now() >= until:
+                if not self.up:
+                    raise Unavailable(f"the neighbours' state is unknown: {trouble}")
                 return
             await asyncio.sleep(max(0.0, began + self._options.interval - self._now()))
 
-    async def poll(self, *, first: bool = False) -> None:
-        """Poll once. Raises like `run`."""
+    async def poll(self, *, first: bool = False) -> str:
+        """Poll once, and return `PollResult.trouble`. Raises Refused and NotFound like `run`."""
         try:
             found = await self._node.neighbours()
         except (Unavailable, Malformed, Refused, NotFound) as error:
@@ -91,19 +93,20 @@ class Watch:
             if first and isinstance(error, Refused | NotFound):
                 raise
             self._report(PollResult(rows=self.rows, turned=(), removed=(), trouble=str(error)))
-            return
+            return str(error)
         self.up, self._answered, before = True, self._now(), self.rows
         max_gap = Seconds(MAX_GAP_INTERVALS * self._options.interval)
         self.rows = tracks.observed(before, found, self._answered, max_gap=max_gap, grace=self._options.grace)
         turned = tracks.turned(before, self.rows)
         removed, trouble = await self._remove() if self._options.remove_dead else ((), "")
         self._report(PollResult(rows=self.rows, turned=turned, removed=removed, trouble=trouble))
+        return trouble
 
     async def _remove(self) -> tuple[tuple[str, ...], str]:
         """Remove dead neighbours from the node and the file. Returns their URIs and any error message."""
         dead = tracks.removable(self.rows, grace=self._options.grace, keep=self._options.keep)
         file, pending = self._options.file, None
-        uris = tuple(row.neighbour.uri for row in dead)
+        uris = tuple(row.neighbour.uri for row in dead if row.neighbour.resolved)
         if not uris:
             return (), ""
         try:

@@ -108,6 +108,7 @@ def add_node(build: Build) -> None:
 def _node_variables(node: Node, host: Host) -> dict[str, Any]:
     neighbours = node.neighbours if host.neighbours is None else host.neighbours
     start = start_line(node, neighbours or ())
+    peers = list(neighbours) if node.kind == "hornet" and neighbours is not None else None
     if node.kind == "hornet":
         # HORNET gets them on its command line, and stores peers added on the host in its own file.
         neighbours = None
@@ -123,6 +124,7 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
         "unit": f"{node.name}.service",
         "environment": [environment_line(name, value) for name, value in sorted(environment.items())],
         "neighbours": list(neighbours or ()),
+        "peers": peers,
         "neighbours_kept": neighbours is None,
         "fd_limit": node.fd_limit,
         "memory": node.memory or "",

@@ -92,3 +92,20 @@ def test_what_the_policy_of_the_nodes_kind_says_of_a_method_is_its_cause(
     (finding,) = findings_of([silence(command)], [command, *seen[kind]])
     assert (finding.cause, finding.key) == (cause, key)
     assert not key or f"{key} of policy {kind}" in finding.text
+
+
+@pytest.mark.parametrize(
+    ("command", "closed", "seconds", "cause"),
+    [
+        ("getNodeInfo", 2, 0.4, "node-closed"),
+        ("getNodeInfo", 2, 60.0, "node-closed"),
+        ("getNodeInfo", 1, 0.4, "unanswered"),
+        ("attachToTangle", 2, 0.4, "node-closed"),
+        ("attachToTangle", 2, 60.0, "proof-of-work"),
+    ],
+)
+def test_a_killed_node_is_not_taken_for_a_hung_one(command, closed, seconds, cause) -> None:
+    group = UnansweredGroup(
+        command=command, reference=False, count=2, closed_by_node=closed, shortest=seconds, longest=seconds
+    )
+    assert [finding.cause for finding in findings_of([group])] == [cause]

@@ -107,7 +107,7 @@ async def test_hornet_peers_are_read_added_and_removed_in_both_generations(gener
 async def test_a_refusal_by_hornet_says_where_the_token_goes(jwt: str | None) -> None:
     async with HornetNode(jwt="the.token") as simulated:
         there = Hornet(simulated.url, jwt=jwt)
-        with pytest.raises(Refused, match=r"unauthorized.*--jwt-file.*NODEGATE_JWT"):
+        with pytest.raises(Refused, match=r"(unauthorized|malformed jwt).*--jwt-file.*NODEGATE_JWT"):
             await there.neighbours()
         await there.close()
 

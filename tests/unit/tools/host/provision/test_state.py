@@ -334,6 +334,20 @@ def test_neighbours_that_were_added_on_the_host_stay(state: SimpleNamespace, tmp
     assert merged([], keep=True)[1]
 
 
+def test_peers_that_left_the_fleet_file_are_removed_from_hornets_own_file(state, tmp_path: Path) -> None:
+    a, b, own = (f"/ip4/192.0.2.1/tcp/15600/p2p/12D3KooW{name}" for name in "ABC")
+    put(tmp_path, "/hornet.service", f'ExecStart=/opt/hornet/hornet "--p2p.peers={a},{b}" --x\n')
+
+    def dropped(peers):
+        return state.dropped_peers({"neighbours": {"unit": "/hornet.service", "peers": peers}})
+
+    assert (dropped([a, b]), dropped(None), dropped([])) == ([], [], ["12D3KooWA", "12D3KooWB"])
+    file = tmp_path / "peering.json"
+    file.write_text(json.dumps({"peers": [{"multiAddress": a}, {"multiaddress": b}, {"multiAddress": own}]}))
+    subprocess.run([sys.executable, FILES / "peering.py", file, *dropped([a])], check=True)
+    assert json.loads(file.read_text()) == {"peers": [{"multiAddress": a}, {"multiAddress": own}]}
+
+
 def test_a_private_files_difference_tells_names_and_counts_and_no_secret(
     state: SimpleNamespace, tmp_path: Path
 ) -> None:

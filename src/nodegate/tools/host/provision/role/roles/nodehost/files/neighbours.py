@@ -35,6 +35,17 @@ def merge(wanted: Item, before: Record) -> set[str]:
     return {rule["file"]} if interrupted or differs(item) else set()
 
 
+def dropped_peers(wanted: Item) -> list[str]:
+    """The identities of HORNET's peers that its unit names, but the fleet file no longer does. HORNET copies them into
+    peering.json when it starts, so a new unit alone would not remove them."""
+    rule = wanted["neighbours"]
+    if rule.get("peers") is None:
+        return []
+    named = ",".join(re.findall(r"--p2p\.peers=([^\s\"]+)", text_of(rule["unit"]))).split(",")
+    kept = {address.rpartition("/")[2] for address in rule["peers"]}
+    return sorted({address.rpartition("/")[2] for address in named if address} - kept)
+
+
 def listed(path: str) -> list[str]:
     """The neighbours in an environment file."""
     return [word for value in SETTING.findall(text_of(path)) for word in re.split(r"[,\s]+", value) if word]

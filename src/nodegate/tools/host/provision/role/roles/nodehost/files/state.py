@@ -10,7 +10,7 @@ import time
 from typing import Any
 
 from .facts import Item, at, differs, home_of, keys_of, needless, output, text_of, user, without_comment
-from .neighbours import merge
+from .neighbours import dropped_peers, merge
 from .private import notes
 from .record import made, outdated, read, settled
 from .refusals import refusals, sudo_file
@@ -133,6 +133,7 @@ def differences(wanted: Item) -> Item:
         "homeless": [path for path in stale + [item["path"] for item in wanted["guarded"]]
                      if not os.path.isdir(at(os.path.dirname(path)))],
         "pip": bool(pip) and text_of(wanted["pip_mark"]).strip() != pip,
+        "peers": dropped_peers(wanted),
         "remove": any(gone.values()),
         "guard": guard_needed(wanted) or bool(gone["keys"] or gone["administrators"]),
         "start": [name for name, (start, restart) in units.items() if start and not restart],

@@ -85,6 +85,21 @@
   vars:
     nodehost_missing_directories: "{{ nodehost_wanted.directories | selectattr('path', 'in', nodehost_state.directories) | list }}"
 
+# Before the unit is rewritten: after an interrupted run, the old unit still shows which peers to remove.
+- name: Remove HORNET's former peers
+  when: nodehost_state.peers | length > 0
+  block:
+    - name: Stop the node
+      ansible.builtin.systemd_service:
+        name: "{{ nodehost_node.unit }}"
+        state: stopped
+
+    - name: Remove the peers from peering.json
+      ansible.builtin.command:
+        argv: "{{ ['runuser', '-u', nodehost_node.name, '--', 'python3', '-I', '-c', lookup('ansible.builtin.file', 'peering.py'),
+                   nodehost_node.data + '/peering.json'] + nodehost_state.peers }}"
+      changed_when: true
+
 - name: Write files
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"

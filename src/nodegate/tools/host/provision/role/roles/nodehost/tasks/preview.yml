@@ -13,6 +13,7 @@
        + (nodehost_state.gone.users | map('regex_replace', '^', 'remove user ') | list)
        + (nodehost_state.gone.units | map('regex_replace', '^', 'stop and remove ') | list)
        + (nodehost_state.gone.files | map('regex_replace', '^', 'remove ') | list)
+       + (nodehost_state.peers | map('regex_replace', '^', 'remove the peer ') | list)
        + (nodehost_state.directories | map('regex_replace', '^', 'make directory ') | list)
        + (nodehost_state.homeless | map('regex_replace', '^', 'write ') | list)
        + (['install nodegate'] if nodehost_state.pip else [])

@@ -81,7 +81,8 @@ nodehost_node_files:
 
 nodehost_neighbours: >-
   {{ {'file': '/etc/default/' + nodehost_node.name + '-neighbours', 'beside': '/etc/default/' + nodehost_node.name,
-      'wanted': nodehost_node.neighbours} if nodehost_node else {} }}
+      'wanted': nodehost_node.neighbours, 'peers': nodehost_node.peers,
+      'unit': '/etc/systemd/system/' + nodehost_node.unit} if nodehost_node else {} }}
 
 nodehost_files: "{{ nodehost_system_files + (nodehost_node_files if nodehost_node else []) + nodehost_part_files }}"
 
