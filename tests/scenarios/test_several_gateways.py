@@ -525,3 +525,34 @@ async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
                 await c.api("DELETE", "/api/v1/keys/acme")
                 assert "key-revoked" in (await socket.receive(PATIENCE)).extra
             await until(lambda: all_say("key-revoked", NONCE), what="all refuse the key")
+
+
+async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_rolled_back() -> None:
+    async with a_lab(1) as lab, gateways(None, "ab", strict=True) as (a, b):
+        await a.api("POST", "/api/v1/nodes", {"id": "n", "url": lab.nodes[0].url, "kind": "iri"})
+        await asyncio.gather(a.until_serving("n"), b.until_serving("n"))
+        await a.api("PATCH", "/api/v1/nodes/n", {"weight": 7})
+        await a.api("POST", "/api/v1/bans", {"client": "203.0.113.5", "reason": "scraping"})
+        await a.api("PUT", "/api/v1/policies/iri", {"toml": 'kind = "iri"\n[methods.getTips]\ndeny = true\n'})
+        await add_key(a, "acme")
+
+        async def arrived() -> dict[str, Any]:
+            events = (await b.api("GET", "/api/v1/events?actor=gateway"))["events"]
+            found = {each["kind"]: each for each in events}
+            return found if {"node-changed", "banned", "policy-applied", "key-changed"} <= set(found) else {}
+
+        found = await until(arrived, what="b has recorded the changes")
+        assert found["node-changed"]["data"]["new"] == {"weight": 7}
+        assert found["policy-applied"]["actor"]["name"] == "a"
+
+        async def has_history() -> bool:
+            return len((await b.api("GET", "/api/v1/policies/iri/history"))["revisions"]) == 2
+
+        async def is_rolled_back() -> bool:
+            return bool((await a.api("GET", "/api/v1/policies/iri"))["source"] == "shipped")
+
+        await until(has_history, what="b has the history")
+        await b.api("POST", "/api/v1/policies/iri/rollback", {})
+        await until(is_rolled_back, what="a follows the rollback")
+        bans = (await b.api("GET", "/api/v1/events?kind=banned&actor=a"))["events"]
+        assert [each["data"]["reason"] for each in bans] == ["scraping"]
