@@ -93,15 +93,15 @@ async def test_calls_are_judged_and_reach_a_node_once_however_long_they_are() ->
         for method in ("admin_peers", "eth_sendRawTransaction"):
             first, second = await ask(socket, [unknown, call(method, "0x00")])
             assert first["result"] is None
-            assert "error" in second
+            assert ("error" in second) == (method == "admin_peers")
         assert front.calls["admin_peers"] == 0
         assert front.calls["eth_sendRawTransaction"] == 1
 
         # These are longer than HAProxy's buffers.
         transaction = call("eth_sendRawTransaction", "0x" + "00" * 500_000)
-        assert "error" in await ask(socket, transaction)
+        assert "result" in await ask(socket, transaction)
         async with session.post(gateway.url, json=transaction) as response:
-            assert "error" in await response.json()
+            assert "result" in await response.json()
         assert front.calls["eth_sendRawTransaction"] == 3
         batch = [call("eth_getTransactionCount", "0x" + "ab" * 20, "latest")] * 999
         async with session.post(gateway.url, json=[*batch, call("admin_peers")]) as response:

@@ -11,3 +11,7 @@ and the access log still apply. Like HAProxy, it outlives the daemon.
 - `reads`: the relay's own calls to nodes. `jsonrpc`: messages and WebSocket frames.
 - `process` and `monitor` run in the daemon: they supervise the relay, and poll its state.
 """
+
+REVISION = 2
+"""Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
+of another revision is replaced, even if it has the same version."""

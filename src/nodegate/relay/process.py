@@ -19,6 +19,7 @@ from nodegate.common.programs import spawn_detached
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime.alive import alive, end_processes, find_processes, until
 from nodegate.haproxy.runtime.watchdog import HangDetector
+from nodegate.relay import REVISION
 
 MODULE = "nodegate.relay"
 
@@ -59,8 +60,8 @@ class RelayProcess:
         self._child: int | None = None
 
     async def upgrade(self) -> None:
-        """Replace a running relay of another version. This must precede HAProxy's new policies, which the old relay's guard may
-        reject. If it fails, `run` tries again and reports why."""
+        """Replace a running relay of another version or revision. This must precede HAProxy's new policies, which the old relay's
+        guard may reject. If it fails, `run` tries again and reports why."""
         if (state := await self.state()) is not None and _is_outdated(state):
             with suppress(Unavailable):
                 await self._start(lazily=False)
@@ -177,7 +178,7 @@ class RelayProcess:
 
 
 def _is_outdated(state: Any) -> bool:
-    return (state["version"], state.get("module")) != (__version__, MODULE)
+    return (state["version"], state.get("revision")) != (__version__, REVISION)
 
 
 async def _probe(session: aiohttp.ClientSession) -> None:

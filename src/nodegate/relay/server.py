@@ -29,6 +29,7 @@ from nodegate.haproxy.config.relay.headers import (
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
+from nodegate.relay import REVISION
 from nodegate.relay.grpc.server import GrpcProxy
 from nodegate.relay.jsonrpc import (
     NO_RESPONSE,
@@ -135,7 +136,7 @@ class Server:
             for pool, follower in self._followers.items()
         }
         pools = {pool: {**counts.get(pool, {}), **heads.get(pool, {})} for pool in counts | heads}
-        return {"version": __version__, "module": __package__, "pid": os.getpid(), "pools": pools}
+        return {"version": __version__, "revision": REVISION, "pid": os.getpid(), "pools": pools}
 
     def clients(self) -> list[dict[str, Any]]:
         counts = count_open(self._open(), self._calls.filters, "pool", "who")

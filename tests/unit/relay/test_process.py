@@ -18,7 +18,7 @@ from nodegate import __version__
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.runtime.alive import alive
-from nodegate.relay import process
+from nodegate.relay import REVISION, process
 from nodegate.relay.process import RelayProcess
 from support import freeze, remove_folder, running, until
 
@@ -70,16 +70,18 @@ web.run_app(app, path=sys.argv[4])
 """
 
 
-async def test_a_relay_under_the_old_module_name_is_replaced_and_can_be_stopped() -> None:
+@pytest.mark.parametrize("module", process.KNOWN_MODULES)
+async def test_a_relay_of_the_same_version_but_an_earlier_revision_is_replaced(module: str) -> None:
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
     relay = RelayProcess(paths, lambda: False)
-    arguments = ("nodegate.gateway.subscriptions", paths.directory, __version__, paths.subscriptions_socket)
+    arguments = (module, paths.directory, __version__, paths.subscriptions_socket)
     old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD_RELAY, *arguments)
     try:
         assert (await until(relay.state))["pid"] == old.pid
         await relay.upgrade()
         state = await relay.state()
-        assert (state["module"], state["pid"] == old.pid) == ("nodegate.relay", False)
+        assert (state["revision"], state["pid"] == old.pid) == (REVISION, False)
+        assert paths.requests_socket.is_socket()
         await relay.upgrade()
         assert (await relay.state())["pid"] == state["pid"]
         await relay.stop()

@@ -11,6 +11,7 @@ import hmac
 import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import groupby
 from pathlib import Path
 from typing import NoReturn
@@ -249,14 +250,21 @@ class HaproxyDriver:
 
     async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
         """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""
-        await self._node_heights.update(self.pid, pools)
+        with self._tolerating_old_guard():
+            await self._node_heights.update(self.pid, pools)
 
     async def set_pools(
         self, pools: Mapping[str, PoolSnapshot], trust: Mapping[str, Trust] | None = None
     ) -> None:
         """Send the pools' state to the cache, which invalidates stale entries. Raises as `Cache.update`."""
         if any(policy.cached for policy in self._static.guarded.used):
-            await self.cache.update(self.pid, pools, trust or {}, self._servers.ids)
+            with self._tolerating_old_guard():
+                await self.cache.update(self.pid, pools, trust or {}, self._servers.ids)
+
+    def _tolerating_old_guard(self) -> AbstractContextManager[None]:
+        """After a rejected reload, HAProxy may still run an earlier release's guard, which refuses newer commands. That must
+        neither hide the reason for the rejection, nor end the reconciliation."""
+        return nullcontext() if self._rejected is None else suppress(Refused)
 
     @property
     def needs_relay(self) -> bool:

@@ -20,6 +20,7 @@ from nodegate.common.model import (
     ServerState,
     Traffic,
 )
+from nodegate.common.model.node_heights import PoolHeights
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools
@@ -98,6 +99,15 @@ async def test_after_a_refused_reload_the_old_configuration_gets_what_it_has_roo
     assert rig.written() is None
     await rig.apply(RELOAD, a_change(ChangeKind.ADD, B))
     assert "server b " in (rig.written() or "")
+
+
+async def test_after_a_rejected_reload_an_old_guard_may_refuse_new_commands(rig: Rig) -> None:
+    rig.haproxy.replies["nodegate nodes"] = "Unknown command: 'nodegate'\n"
+    pools = {"main": PoolHeights(height=5, block_time=None, nodes=())}
+    with pytest.raises(Refused):
+        await rig.driver.set_node_heights(pools)
+    assert await rig.apply(RELOAD)
+    await rig.driver.set_node_heights(pools)
 
 
 async def test_a_refused_configuration_is_offered_again_only_after_a_while(
