@@ -10,6 +10,7 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -18,21 +19,27 @@ from contract.registry_contract import RegistryContract, a_node, by_id
 from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant, Intent, Seconds, Source
 from nodegate.common.ports import Registry
-from nodegate.core.api_keys import KeyRecord, KeySettings
+from nodegate.core.api_keys import KeyRecord, KeySettings, day_of
 from nodegate.gateway.api_keys import shared_usage
 from nodegate.gateway.api_keys import store as api_keys
-from nodegate.gateway.cluster import lease_membership, records
+from nodegate.gateway.api_keys.usage import UsageStore
+from nodegate.gateway.cluster import lease_membership, migration, records
 from nodegate.gateway.cluster.exchange import shared_secret
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.lease_membership import LeaseMembership
+from nodegate.gateway.cluster.link import Link
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.cluster.membership import KnownGateways
+from nodegate.gateway.cluster.migration import Migration
+from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
+from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.kubernetes.shard import DATA_KEY
+from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from nodegate.nodes.sources.registry import SourcedRegistry
-from support import PATIENCE, running, until
+from support import PATIENCE, free_port, running, until
 from support.kubernetes import NAMESPACE, ApiServer
 
 
@@ -207,6 +214,18 @@ async def test_5000_nodes_with_keys_and_10000_api_keys_fit(store: KubernetesStor
     } == values
 
 
+async def test_usage_of_api_keys_is_shared_for_31_days(store: KubernetesStore, tmp_path: Path) -> None:
+    keys, clock, usage = store.keys(), SteadyClock(), UsageStore(tmp_path / "usage.db")
+    days = [day_of(clock.now()) - timedelta(age) for age in (30, 31)]
+    await keys.put_missing({f"{shared_usage.PREFIX}{day}/gateway": b"" for day in days})
+    for day in days:
+        await shared_usage.SharedUsage(usage, keys, clock, days=USAGE_DAYS).sync(day)
+    await usage.close()
+    assert list((await keys.below(shared_usage.PREFIX)).entries) == [
+        f"{shared_usage.PREFIX}{days[0]}/gateway"
+    ]
+
+
 async def test_a_full_shard_refuses_new_nodes_but_not_a_drain(store: KubernetesStore) -> None:
     registry = store.registry()
     node = await registry.put(a_node())
@@ -270,9 +289,16 @@ async def test_an_unreadable_shard_is_neither_empty_nor_overwritten(
 # ---- Leases --------------------------------------------------------------------------------------------
 
 
-def membership(store: KubernetesStore, name: str, started: float = 1.0) -> LeaseMembership:
+def membership(store: KubernetesStore, name: str, started: float = 1.0, port: int = 14269) -> LeaseMembership:
     clock = SteadyClock()
-    me = Member(id=name, address="192.0.2.7", port=14267, peers=":14268", started_at=Instant(started))
+    me = Member(
+        id=name,
+        address="127.0.0.1",
+        port=14267,
+        peers=":14268",
+        exchange=f":{port}",
+        started_at=Instant(started),
+    )
     file = store.folder / f"{name}-{secrets.token_hex(4)}.json"
     gateways = KnownGateways(file, me=name, forget_after=Seconds(60), clock=clock, changed=lambda: None)
     return LeaseMembership(keys=store.keys(), describe=lambda: me, health=lambda: "", gateways=gateways)
@@ -291,7 +317,7 @@ async def test_gateways_join_leave_and_expire(
     async with running(a.follow(), b.follow(), stranger.follow()):
         async with running(c.follow()):  # all three compete for the first Lease
             await until(lambda: all(alive(each) == {"a", "b", "c"} for each in (a, b, c)))
-            assert a.gateways.members["b"].peers == "192.0.2.7:14268"
+            assert a.gateways.members["b"].peers == "127.0.0.1:14268"
             await b.leave()
             await until(lambda: alive(a) == {"a", "c"})
             monkeypatch.setattr(lease_membership, "LEASE_DURATION", 1)
@@ -315,3 +341,60 @@ async def test_one_gateway_becomes_the_leader(store: KubernetesStore) -> None:
     async with running(*(lease.follow() for lease in leases)):
         await until(lambda: leases[0].holder and leases[0].holder == leases[1].holder)
     assert [lease.fault for lease in leases] == [None, None]
+
+
+# ---- migration -----------------------------------------------------------------------------------------
+
+
+async def migrating(store: KubernetesStore, name: str, port: int, seed: int, *, node: str = "") -> Migration:
+    """A gateway at `port` whose DNS name lists only the port `seed`. With `node`, its replica has that key."""
+
+    async def secret() -> bytes:
+        return b"secret"
+
+    clock, leases = SteadyClock(), membership(store, name, port=port)
+    replica = ReplicatedKeys(store.folder / f"{name}.db", clock)
+    if node:
+        await replica.put(node, b"record")
+    known = KnownGateways(
+        store.folder / name, me=name, forget_after=Seconds(60), clock=clock, changed=lambda: None
+    )
+    replication = Replication(
+        replica, Link(f"127.0.0.1:{port}", secret), seeds=[f"127.0.0.1:{seed}"], exchange=f"127.0.0.1:{port}",
+        describe=leases.describe, health=leases.health, gateways=known, clock=clock,
+    )  # fmt: skip
+    return Migration(leases, replication, clock)
+
+
+async def test_a_gateway_without_state_waits_for_unreachable_old_gateways_only(
+    store: KubernetesStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(migration, "START_TIMEOUT", 0.0)
+    own, unreachable = free_port(), free_port()
+    upgraded = await migrating(store, "a", own, unreachable)
+    with pytest.raises(Unavailable, match=f"cannot get the cluster's state from 127.0.0.1:{unreachable}"):
+        await upgraded.start()
+    installed = await migrating(store, "b", own, own)
+    await installed.start()
+    for each in (upgraded, installed):
+        await each.replication.keys.close()
+
+
+async def test_after_the_migration_an_old_volume_is_ignored(
+    store: KubernetesStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(migration, "SETTLE_TIME", 0.0)
+    port, keys = free_port(), store.keys()
+    first = await migrating(store, "a", port, port, node="nodegate/nodes/kept")
+    await first.start()
+
+    async def is_done() -> bool:
+        await keys.refresh(["cluster"])
+        return keys.shards["cluster"].contents.migration == "done"
+
+    async with running(first.follow()):
+        await until(is_done)
+    late = await migrating(store, "b", free_port(), port, node="nodegate/nodes/removed-long-ago")
+    await late.start()
+    await late.replication.keys.close()
+    assert list((await keys.below("nodegate/")).entries) == ["nodegate/nodes/kept"]

@@ -110,7 +110,8 @@ class Migration:
     def _old_gateways(self) -> list[Member]:
         if self._state == "done":
             return []
-        members = self.replication.gateways.members.values()
+        # Until the replication has a list, the gateways of the last run count, so that none is reported as gone.
+        members = (self.replication.gateways.members or self.leases.gateways.members).values()
         return [member for member in members if member.alive and member.id not in self.leases.listed]
 
     async def _unaccounted(self) -> list[str]:

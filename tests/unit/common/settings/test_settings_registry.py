@@ -39,6 +39,14 @@ def test_addresses(url: Any, base: tuple[str, ...]) -> None:
         {"url": ["sqlite", "consul://a:1"]},
         {"url": ["consul://a:1", "consuls://a:1"]},
         {"url": []},
+        {"url": "kubernetes://"},
+        {"url": "kubernetes://Chain"},
+        {"url": "kubernetes://chain:443"},
+        {"url": "kubernetes://chain/a.b"},
+        {"url": ["kubernetes://chain", "consul://a:1"]},
+        {"url": "kubernetes://chain", "migrate_from": "consul://a:1"},
+        {"url": "consul://a:1", "migrate_from": "gateways://a:1"},
+        {"kubeconfig": "config"},
         {"token": "a", "token_file": "b"},
         {"service": "a b"},
         {"check": "tcp"},
@@ -48,6 +56,27 @@ def test_addresses(url: Any, base: tuple[str, ...]) -> None:
 def test_what_cannot_be_meant_is_a_fault(fields: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
         RegistrySettings(**fields)
+
+
+def test_a_cluster_in_kubernetes_has_a_default_name() -> None:
+    assert RegistrySettings(url=("kubernetes://chain",)).kubernetes == ("chain", "nodegate")
+    assert RegistrySettings(url=("kubernetes://chain/gw",)).kubernetes == ("chain", "gw")
+
+
+@pytest.mark.parametrize(
+    ("toml", "message"),
+    [
+        ('[cluster]\npeers = "*:14268"', r"toml:2: registry.url: kubernetes:// needs cluster.address"),
+        (
+            'migrate_from = "gateways://a"',
+            r"toml:3: registry.migrate_from: gateways:// needs cluster.exchange",
+        ),
+    ],
+)
+def test_what_a_registry_in_kubernetes_needs_is_named(toml: str, message: str, tmp_path: Path) -> None:
+    (file := tmp_path / "nodegate.toml").write_text(f'[registry]\nurl = "kubernetes://chain"\n{toml}\n')
+    with pytest.raises(BadDocument, match=message):
+        load_settings(file, {})
 
 
 def test_a_token_is_in_no_repr_and_no_dump() -> None:

@@ -31,7 +31,8 @@ CHANGE_TIMEOUT = 10.0
 """Seconds for which a change waits for other writers."""
 WATCH_SECONDS = 30
 """Seconds per watch, which limits how long a hung one goes unnoticed."""
-RETRY_INTERVAL = 0.5
+MIN_WATCH_INTERVAL = 1.0
+"""Seconds between the starts of two watches, in case they fail at once."""
 
 _METADATA_ONLY = {"Accept": "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json"}
 
@@ -122,7 +123,9 @@ class Shard:
     async def follow(self) -> None:
         """Keep `contents` current until cancelled. A watch starts with the current state, so no change is missed."""
         selector = {"fieldSelector": f"metadata.name={self._name}"}
+        now = asyncio.get_running_loop().time
         while True:
+            again_at = now() + MIN_WATCH_INTERVAL
             try:
                 await self.refresh()
                 api = await self._api()
@@ -134,7 +137,7 @@ class Shard:
             except NodegateError as error:
                 self.error = error
                 self._changed()
-            await asyncio.sleep(RETRY_INTERVAL)
+            await asyncio.sleep(again_at - now())
 
     def _accept(self, stored: _Stored) -> None:
         before, self._stored = self._stored, stored
