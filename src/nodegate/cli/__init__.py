@@ -48,7 +48,7 @@ COMMANDS = {
     "gateways": "Show the gateways of the cluster.",
     "nodes": "List, add, drain and remove nodes.",
     "routes": "List the routes of services, as Fabio does.",
-    "registry": "Restore or remove nodes that the registry has lost.",
+    "registry": "Move state to another registry; restore nodes that it has lost.",
     "plan": "Show pending and withheld HAProxy changes.",
     "policy": "Show, check, apply and try out policies for client requests.",
     "clients": "Show the busiest clients; ban and unban.",

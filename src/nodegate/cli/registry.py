@@ -1,12 +1,28 @@
-"""`nodegate registry`: restores or removes nodes that the registry has lost."""
+"""`nodegate registry`: moves state to another registry, and restores or removes nodes that the registry has lost."""
 
 from __future__ import annotations
 
-import typer
+import asyncio
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
 
+import typer
+from pydantic import ValidationError
+from typer import Argument, Option
+
+from nodegate.cli.backup import Config
 from nodegate.cli.common import output
-from nodegate.cli.common.options import JsonOptions
+from nodegate.cli.common.options import AsJson, JsonOptions, State
+from nodegate.common.errors import BadDocument
+from nodegate.common.settings import RegistrySettings, Settings, load_settings
+from nodegate.common.systemfile.private import owner_for, read_token
+from nodegate.core.views.formats import plural
 from nodegate.core.views.models import LossSettled
+from nodegate.gateway import registry_move
+from nodegate.gateway.daemon.clock import SystemClock
+from nodegate.gateway.daemon.state import StateDir, default_state_dir
 
 registry = typer.Typer(no_args_is_help=True)
 
@@ -19,8 +35,74 @@ def restore(*, options: JsonOptions) -> None:
 
 @registry.command("confirm")
 def confirm(*, options: JsonOptions) -> None:
-    """Accept the registry's current contents, and remove the nodes that it has lost."""
+    """Accept the registry's current contents, and remove the nodes that it has lost.
+
+    With gateways://, this starts a new cluster without waiting for its other gateways, and dismisses lost changes.
+    """
     _settle(options, "confirm", "let go")
+
+
+@registry.command("move")
+def move(
+    *,
+    target: Annotated[
+        str,
+        Argument(metavar="TARGET", help="The new registry.url, or a nodegate.toml with the new registry."),
+    ],
+    replace: Annotated[
+        bool, Option("--replace", help="Overwrite and delete nodes, policies and API keys in the target.")
+    ] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Check and count, but write nothing.")] = False,
+    config: Config = None,
+    state: State = None,
+    as_json: AsJson = False,
+) -> None:
+    """Copy nodes, policies, bans and API keys to another registry. The current one is not changed."""
+    directory = StateDir(state or default_state_dir(os.environ))
+    directory.owner()  # raises for another user's directory
+    if config is None and (recorded := read_token(directory.config)):
+        config = Path(recorded)
+    old, new = load_settings(config, os.environ, try_files=False), _target(target)
+    if _identity(old.registry) == _identity(new.registry):
+        raise BadDocument.at(
+            "TARGET", "is already this gateway's registry; name the old settings with --config"
+        )
+    before = set(directory.path.rglob("*"))
+    try:
+        moved = asyncio.run(
+            registry_move.move(old, new, directory, SystemClock(), overwrite=replace, dry_run=dry_run)
+        )
+    finally:
+        if directory.path.exists() and (owner := owner_for(directory.lock)):  # run with sudo
+            for path in {*directory.path.rglob("*")} - before | {
+                *directory.path.glob("*.json"),
+                *directory.policies.glob("*"),
+            }:
+                with suppress(FileNotFoundError):
+                    os.chown(path, *owner, follow_symlinks=False)
+    counts = moved.counts(SystemClock().now())
+    if JsonOptions(as_json=as_json).printed({**counts, "services_left": moved.services, "dry_run": dry_run}):
+        return
+    listed = ", ".join(f"{name.replace('api_', 'API ')}: {count}" for name, count in counts.items())
+    output.note(f"{'would copy' if dry_run else 'copied'} {listed}")
+    if moved.services:
+        output.note(f"not copied: {plural(moved.services, 'node')} that others have registered in Consul")
+    if not dry_run:
+        output.note("now change [registry] in nodegate.toml, and restart each gateway")
+
+
+def _target(text: str) -> Settings:
+    if "://" not in text and text != "sqlite":
+        return load_settings(Path(text), {}, try_files=False)
+    try:
+        return Settings().model_copy(update={"registry": RegistrySettings.model_validate({"url": text})})
+    except ValidationError as error:
+        raise BadDocument.at("TARGET", error.errors()[0]["msg"].removeprefix("Value error, ")) from error
+
+
+def _identity(settings: RegistrySettings) -> object:
+    """All `gateways://` URLs name the same file in the state directory."""
+    return bool(settings.gateways) or (settings.url, settings.datacenter, settings.kubeconfig)
 
 
 def _settle(options: JsonOptions, route: str, action: str) -> None:

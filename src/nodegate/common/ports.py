@@ -197,3 +197,13 @@ class Clock(Protocol):
     def now(self) -> Instant:
         """Seconds since the epoch, never stepping back within one process."""
         ...
+
+
+def system_clock(clock: Clock) -> Clock:
+    """The clock for times that HAProxy or other gateways read. A clock that smooths corrections has it as `system`."""
+    return getattr(clock, "system", clock)
+
+
+def clock_error(clock: Clock) -> int:
+    """The whole seconds by which `clock` is ahead of the system's time."""
+    return round(clock.now() - system_clock(clock).now())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from typing import Any, Self, TypeVar
 from urllib.parse import quote, urlsplit
@@ -23,6 +24,7 @@ from nodegate.common.errors import (
     Unsafe,
 )
 from nodegate.common.model.actor import USER_HEADER
+from nodegate.core.views.cluster import WARNING_HEADER
 from nodegate.core.views.models import NodeDetail, NodesDocument, StatusDocument
 from nodegate.gateway.daemon.state import SERVICE_STATE
 
@@ -42,7 +44,7 @@ class AdminClient:
 
     def __init__(self, target: Target, *, timeout: float = TIMEOUT) -> None:
         self.url = target.url
-        self._timeout = timeout
+        self._timeout, self._last_warning = timeout, ""
         self._http = httpx.Client(
             base_url=target.url,
             headers={
@@ -113,6 +115,9 @@ class AdminClient:
             raise Unavailable(f"the connection to nodegate at {self.url} failed: {error}") from error
         if response.status_code >= 300:
             raise self._failure(response)
+        if (warning := response.headers.get(WARNING_HEADER)) and warning != self._last_warning:
+            self._last_warning = warning
+            print(f"warning: {warning}", file=sys.stderr)
         return response
 
     def _failure(self, response: httpx.Response) -> NodegateError:

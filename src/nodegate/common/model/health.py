@@ -134,6 +134,7 @@ class Snapshot:
     the last good inventory and running state are kept meanwhile. `refused` lists the changes that HAProxy rejected in
     this reconciliation, `storage_faults` the current write errors. `websockets` counts connections to out-of-service
     nodes, by node id. `usage` is provider usage, as in `ProviderState`. `ready` is True once a plan has been applied.
+    With `awaits_cluster`, HAProxy gets no nodes, because this gateway has never had the cluster's state.
     """
 
     at: Instant
@@ -141,6 +142,7 @@ class Snapshot:
     passes: int = 0
     pass_duration: Seconds = _NO_TIME
     ready: bool = False
+    awaits_cluster: bool = False
     inventory: Inventory | None = None
     judgement: FleetHealth = field(default_factory=FleetHealth)
     observations: Mapping[str, Observation] = field(default_factory=dict)

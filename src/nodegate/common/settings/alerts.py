@@ -44,6 +44,7 @@ SIGNALS: Mapping[str, str] = {
 ALERT_EVENTS = (
     "node-added", "node-removed", "intent", "refused", "registry-fault", "haproxy-restarted", "relay-restarted",
     "banned", "unbanned", "block-refused",
+    "change-at-risk", "change-lost",
     "key-changed", "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
     "node-changed", "token-changed", "password-changed", "cache-purged", "silence", "registration-ban", "loss-resolved",

@@ -106,7 +106,7 @@ class ClusterSettings(Section):
     peers: Address | None = None
     """Address on which HAProxy receives bans and counters from the other gateways; none: limits and automatic bans are per gateway"""
     peers_certificate: Path | None = None
-    """PEM file with certificate and key for the connections between HAProxies; none: unencrypted"""
+    """PEM file with certificate and key for the connections between HAProxies; none: one derived from the cluster's secret"""
     peers_ca: Path | None = None
     """CA bundle (PEM) to verify the gateways' certificates"""
     share_limits: bool = True
@@ -118,7 +118,7 @@ class ClusterSettings(Section):
     exchange: Address | None = None
     """Address on which this gateway shares its probe results, so that not every gateway has to probe every node; none: it probes all nodes itself"""
     secret_file: Path | None = None
-    """File with the secret that signs the exchange, the same on all gateways; none: the first gateway generates one and stores it in Consul"""
+    """File with the secret that signs the exchange and secures `peers`, the same on all gateways; none: the first gateway generates one and stores it in Consul"""
     word_intervals: float = Field(2.0, ge=1, le=10)
     """Maximum age of another gateway's probe result, in probe intervals; after that this gateway probes the node itself"""
 

@@ -8,14 +8,19 @@ from pydantic import Field
 
 from nodegate.core.views.models import View
 
+WARNING_HEADER = "Nodegate-Warning"
+"""Header of a successful change that the cluster may still lose."""
+SCALED_AWAY = "its address was removed from DNS"
+"""The `why` of a gateway that was stopped on purpose."""
+
 
 class GatewayRow(View):
     """One gateway, as seen by this one."""
 
     name: str
     this: bool = Field(description="it is the responding gateway")
-    alive: bool = Field(description="its Consul checks pass")
-    why: str = Field(description="why it is not alive, as reported by Consul; empty if it is")
+    alive: bool = Field(description="it is ready and reachable")
+    why: str = Field(description="why it is not alive; empty if it is")
     since: str | None = Field(description="when this gateway saw it come up or go down")
     address: str = Field(description="address for clients; empty until it is registered")
     port: int
@@ -37,6 +42,7 @@ class GatewaysDocument(View):
     me: str | None
     gateways: tuple[GatewayRow, ...] = ()
     faults: tuple[str, ...] = Field((), description="cluster problems seen by this gateway")
+    warning: str | None = Field(None, description="why a change made now could be lost")
     probes_left_to_others: int | None = Field(
         None, description="probes saved by sharing results, since startup; null: probes not shared"
     )

@@ -12,7 +12,7 @@ from typing import Any
 
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model.api_keys import KEY_PREFIX, CallTotals, EnforcedKey
-from nodegate.common.ports import KeyValues
+from nodegate.common.ports import KeyValues, system_clock
 from nodegate.common.suggestions import did_you_mean
 from nodegate.context import GatewayContext
 from nodegate.core.api_keys import (
@@ -46,7 +46,7 @@ class ApiKeyService:
     """`context.ApiKeys` for the HAProxy at `paths`. `shared` is the cluster's store, if there is one."""
 
     def __init__(self, context: GatewayContext, paths: Paths, shared: KeyValues | None) -> None:
-        self._context, self._clock = context, context.clock
+        self._context, self._clock = context, system_clock(context.clock)
         self._files = KeyFiles(paths)
         self._wake = asyncio.Event()
         self._store = KeyStore(
@@ -83,6 +83,11 @@ class ApiKeyService:
         """Give the guard the keys and their usage so far. Errors become `faults`."""
         await self._attempt("the usage of API keys cannot be stored", self._collect)
         await self._attempt("API keys cannot be updated", self._publish)
+
+    async def sync(self) -> None:
+        """Read the cluster's keys and give them to the guard. Raises NodegateError."""
+        await self._store.sync()
+        await self._publish()
 
     async def close(self) -> None:
         """Share the last usage, since a container's state directory may not outlive it, and close the files."""

@@ -99,6 +99,11 @@ class KeyStore:
             audit_event(now, Kind.KEY_CHANGED, f"key/{name}", text, action=action, old=before, new=after)
         )
 
+    async def sync(self) -> None:
+        """Read the cluster's records once. Raises NodegateError."""
+        assert self._shared is not None
+        await self._merge(self._shared, (await self._shared.below(PREFIX)).entries)
+
     async def follow(self) -> None:
         """Apply the changes of other gateways. Runs until cancelled."""
         assert self._shared is not None

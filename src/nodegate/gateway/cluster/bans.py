@@ -1,24 +1,29 @@
 """Cluster-wide bans.
 
-With `cluster.peers`, HAProxy replicates every ban to its peers. Bans by operators and nodes are also stored in Consul,
-to cover gateways without peers, network partitions, and a restart of all HAProxy processes."""
+With `cluster.peers`, HAProxy replicates every ban to its peers. Bans by operators and nodes are also stored in the
+registry, to cover gateways without peers, network partitions, and a restart of all HAProxy processes."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 from urllib.parse import quote, unquote
 
-from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
+from pydantic import TypeAdapter
+
+from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.model.actor import peer
 from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.context import Firewall
 from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
 from nodegate.gateway.cluster.shared_probes import owner
-from nodegate.haproxy.runtime.tables import Ban, Tables
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_key
 from nodegate.monitoring.alerting.bans import AuditedBans
 from nodegate.monitoring.telemetry.audit import acting, current_reason
 
@@ -27,17 +32,30 @@ log = logging.getLogger("nodegate.cluster")
 RETRY_INTERVAL = Seconds(2.0)
 WATCH_TIMEOUT = Seconds(30.0)
 EXPIRED_BAN_TTL = 3600.0
-"""Seconds that an expired ban stays in Consul: longer than a gateway can be disconnected unnoticed."""
+"""Seconds that a record is kept after its ban, and the one that it replaced, would have ended."""
 UNBAN_TTL = 600.0
-"""Seconds during which a gateway still applies an unban that it missed; later it could lift a newer ban."""
+"""Seconds during which a missed unban also lifts an automatic ban; later that is probably a new one."""
+ROUNDING = 2.0
+"""Seconds by which the end of one ban may differ between gateways."""
+
+_PENDING = TypeAdapter(dict[str, BanRecord])
+
+
+def is_lifted(ban: Ban, record: BanRecord, now: Instant, *, is_new: bool) -> bool:
+    """True if the client's `record`, which holds no current ban, ends this gateway's `ban`. `is_new` means that the
+    record has not been applied here yet. Pure."""
+    if abs(ban.until - record.replaced) <= ROUNDING:  # also if an HAProxy peer has brought it back
+        return True
+    return is_new and (not ban.automatic or (record.until <= 0 and now - record.at < UNBAN_TTL))
 
 
 @dataclass(eq=False)
 class SharedBans:
     """The admin API's firewall, with cluster-wide bans.
 
-    `living` returns the live gateways. `incarnation` changes when HAProxy may have lost its tables. `audited`
-    is `local` for the changes of other gateways' operators."""
+    `living` returns the live gateways. `incarnation` changes when HAProxy may have lost its tables. `file` keeps the
+    changes that are not in the registry yet across a restart. `audited` is `local` for the changes of other gateways'
+    operators."""
 
     local: Firewall
     keys: KeyValues
@@ -46,16 +64,35 @@ class SharedBans:
     incarnation: Callable[[], object]
     clock: Clock
     audited: AuditedBans | None = None
+    file: Path | None = None
     _applied: dict[str, int] = field(default_factory=dict)
     _applied_to: object = None
     _listed: bool = False
     _pending: dict[str, BanRecord] = field(default_factory=dict)
+    _written: set[str] = field(default_factory=set)
+    """Keys written since the current listing was requested, which may therefore be outdated."""
+    _saved: dict[str, BanRecord] = field(default_factory=dict)
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _read_error: str | None = None
+
+    def __post_init__(self) -> None:
+        try:
+            if self.file is not None and (text := read_private(self.file)):
+                self._pending = _PENDING.validate_json(text)
+                self._saved = dict(self._pending)
+        except (Unavailable, ValueError) as error:
+            log.error("%s cannot be read, its bans are lost: %s", self.file, error)
+
+    @property
+    def warning(self) -> str | None:
+        count = len(self._saved)
+        return (
+            f"{count} bans are not in the registry yet; they are written when it is back" if count else None
+        )
 
     @property
     def faults(self) -> tuple[str, ...]:
-        unwritten = f"{len(self._pending)} bans are not in Consul yet; they are written when it is back"
-        return tuple(filter(None, (self._read_error, unwritten if self._pending else None)))
+        return tuple(filter(None, (self._read_error, self.warning)))
 
     async def tables(self) -> Tables:
         return await self.local.tables()
@@ -64,31 +101,47 @@ class SharedBans:
         return await self.local.refusals()
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Ban a client on all gateways; locally at once, even without Consul. Raises like the local firewall."""
-        ban = await self.local.ban(client, seconds, node=node)
-        await self._publish(ban.client, ban.until, ban.node)
+        """Ban a client on all gateways; locally at once, even without the registry. Raises like the local firewall."""
+        async with self._lock:
+            ban = await self.local.ban(client, seconds, node=node)
+            record = BanRecord(
+                until=ban.until, by=self.me, at=self.clock.now(), node=ban.node, reason=current_reason()
+            )
+            self._pending[ban.client] = record
+        await self._publish(ban.client, record)
         return ban
 
     async def unban(self, client: str) -> bool:
         """Lift a ban on all gateways; False if none had it. Raises like the local firewall."""
-        lifted = await self.local.unban(client)
-        try:
-            entry = await self.keys.get(_key(client))
-            known = None if entry is None else read_record(BanRecord, entry.key, entry.value)
-        except NodegateError:
-            known = None
-        if lifted or (known is not None and known.until > self.clock.now()):
-            await self._publish(client, Instant(0.0))
-            return True
-        return False
+        client = client_key(client)
+        async with self._lock:
+            own = (await self._local_bans()).get(client)
+            await self.local.unban(client)
+            record = BanRecord(until=Instant(0.0), by=self.me, at=self.clock.now(), reason=current_reason())
+            if own is not None:
+                record = self._pending[client] = replace(record, replaced=own.until)
+        if own is None:
+            _, stored = await self._stored(client)
+            if stored is None or stored.until <= record.at:
+                return False
+            self._pending[client] = record
+        await self._publish(client, record)
+        return True
+
+    async def sync(self) -> None:
+        """Apply the cluster's bans once. Raises NodegateError."""
+        await self._apply((await self.keys.below(BANS)).entries)
 
     async def follow(self) -> None:
         index = 0
         while True:
             try:
-                await self._write_pending()
+                for client in self._saved.keys() & self._pending.keys():
+                    await self._write(client, is_late=True)
+                await self._save_pending(self._saved.keys())
+                self._written.clear()
                 listing = await self.keys.below(
-                    BANS, index=index, wait=RETRY_INTERVAL if self._applied else WATCH_TIMEOUT
+                    BANS, index=index, wait=RETRY_INTERVAL if self._applied or self._saved else WATCH_TIMEOUT
                 )
                 await self._apply(listing.entries)
                 await self._delete_expired(listing.entries)
@@ -100,45 +153,85 @@ class SharedBans:
             self._read_error = None
             index = listing.index if listing.index >= index else 0
 
-    async def _publish(self, client: str, until: Instant, node: str | None = None) -> None:
-        """Write the ban or unban to Consul; a failed write is retried later."""
-        self._pending[client] = BanRecord(
-            until=until, by=self.me, at=self.clock.now(), node=node, reason=current_reason()
-        )
+    async def _publish(self, client: str, record: BanRecord) -> None:
+        """Write the pending ban or unban; `follow` retries a failed write."""
         try:
-            await self._write_pending()
+            await self._write(client, is_late=False)
         except NodegateError as error:
-            log.warning("the ban of %s is not in Consul yet: %s", client, error)
+            log.warning("the ban of %s is not in the registry yet: %s", client, error)
+        await self._save_pending({*self._saved, *([client] if self._pending.get(client) is record else [])})
 
-    async def _write_pending(self) -> None:
-        for client, record in list(self._pending.items()):
-            key = _key(client)
-            self._applied[key] = await self.keys.put(key, record_json(record))
+    async def _write(self, client: str, *, is_late: bool) -> None:
+        """Write the client's pending record. One that `is_late` is dropped if the registry has a newer one."""
+        key = ban_key(client)
+        while (record := self._pending.get(client)) is not None:
+            version, stored = await self._stored(client)
+            if is_late and stored is not None and stored.at > record.at:
+                self._applied.pop(key, None)
+            else:
+                ends = max(record.replaced, *((stored.until, stored.replaced) if stored else (Instant(0.0),)))
+                value = replace(record, replaced=ends if ends > record.until else Instant(0.0))
+                try:
+                    self._applied[key] = await self.keys.put(key, record_json(value), version=version)
+                except Conflict:
+                    continue
+                self._written.add(key)
             if self._pending.get(client) is record:
                 del self._pending[client]
 
-    async def _apply(self, entries: Mapping[str, Entry]) -> None:
-        reapply = self._applied_to != (incarnation := self.incarnation())
-        now = self.clock.now()
-        for key, entry in entries.items():
-            known, client = self._applied.get(key) == entry.version, unquote(key.removeprefix(BANS))
-            if client in self._pending or (known and not reapply):
-                continue
+    async def _stored(self, client: str) -> tuple[int, BanRecord | None]:
+        """The version and the content of the client's record. Raises NodegateError."""
+        if (entry := await self.keys.get(ban_key(client))) is None:
+            return 0, None
+        with suppress(Malformed):
+            return entry.version, read_record(BanRecord, entry.key, entry.value)
+        return entry.version, None
+
+    async def _save_pending(self, clients: Collection[str]) -> None:
+        """Store the pending records of these clients, whose write has failed."""
+        before = self._saved
+        self._saved = {client: self._pending[client] for client in clients if client in self._pending}
+        if self.file is not None and self._saved != before:
             try:
-                record = read_record(BanRecord, key, entry.value)
-                # A ban that is restored after a restart is not a change.
-                is_news = self._listed and not known and record.node is None
-                bans = self.audited if self.audited is not None and is_news else self.local
-                with acting(peer(record.by), record.reason):
-                    if record.until > now:
-                        await bans.ban(client, record.until - now, node=record.node)
-                    elif not known and record.until <= 0 and now - record.at < UNBAN_TTL:
-                        await bans.unban(client)
-            except (Malformed, Refused) as error:
-                log.warning("cannot apply the ban in shared key %s: %s", key, error)
-            self._applied[key] = entry.version
-        self._applied = {key: version for key, version in self._applied.items() if key in entries}
-        self._applied_to, self._listed = incarnation, True
+                async with self._lock:
+                    await asyncio.to_thread(write_private, self.file, _PENDING.dump_json(self._saved))
+            except Unavailable as error:
+                log.error("%s", error)
+
+    async def _local_bans(self) -> dict[str, Ban]:
+        return {ban.client: ban for ban in (await self.local.refusals()).bans}
+
+    async def _apply(self, entries: Mapping[str, Entry]) -> None:
+        async with self._lock:
+            reapply = self._applied_to != (incarnation := self.incarnation())
+            own: dict[str, Ban] | None = None
+            for key, entry in entries.items():
+                applied, client = self._applied.get(key), unquote(key.removeprefix(BANS))
+                if client in self._pending or (key in self._written and entry.version < (applied or 0)):
+                    continue
+                is_new, now = applied != entry.version, self.clock.now()
+                try:
+                    record = read_record(BanRecord, key, entry.value)
+                    # A ban that is restored after a restart is not a change.
+                    is_change = self._listed and is_new and record.node is None
+                    bans = self.audited if self.audited is not None and is_change else self.local
+                    with acting(peer(record.by), record.reason):
+                        if record.until > now and (is_new or reapply):
+                            await bans.ban(client, record.until - now, node=record.node)
+                        elif record.until <= now and (is_new or record.replaced > now):
+                            own = await self._local_bans() if own is None else own
+                            if client in own and is_lifted(own[client], record, now, is_new=is_new):
+                                await bans.unban(client)
+                except (Malformed, Refused) as error:
+                    if is_new:
+                        log.warning("cannot apply the ban in shared key %s: %s", key, error)
+                self._applied[key] = entry.version
+            self._applied = {
+                key: version
+                for key, version in self._applied.items()
+                if key in entries or key in self._written
+            }
+            self._applied_to, self._listed = incarnation, True
 
     async def _delete_expired(self, entries: Mapping[str, Entry]) -> None:
         """Delete long-expired bans; each key is deleted by one gateway only."""
@@ -148,11 +241,11 @@ class SharedBans:
                 continue
             try:
                 record = read_record(BanRecord, key, entry.value)
-                if max(record.until, record.at) < cutoff:
+                if max(record.until, record.at, record.replaced) < cutoff:
                     await self.keys.delete(key, version=entry.version)
             except (Malformed, NotFound, Conflict):
                 continue
 
 
-def _key(client: str) -> str:
+def ban_key(client: str) -> str:
     return f"{BANS}{quote(client, safe=':')}"

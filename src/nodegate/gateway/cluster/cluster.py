@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from nodegate import __version__
 from nodegate.common.addresses import split_host_port
+from nodegate.common.documents import Document
+from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant, Observation, Seconds, SharedUsage, Usage
-from nodegate.common.ports import KeyValues
+from nodegate.common.ports import KeyValues, system_clock
+from nodegate.common.systemfile.private import read_token
 from nodegate.context import GatewayContext
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.formats import iso
 from nodegate.gateway.cluster.bans import SharedBans
 from nodegate.gateway.cluster.exchange import Exchange, shared_secret
+from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.lease_membership import LeaseMembership
 from nodegate.gateway.cluster.link import Link
+from nodegate.gateway.cluster.lost_changes import LostChanges, subject_of
 from nodegate.gateway.cluster.members import (
     Member,
     NodeStatuses,
@@ -27,20 +35,27 @@ from nodegate.gateway.cluster.members import (
     default_name,
     is_ip_and_port,
 )
-from nodegate.gateway.cluster.membership import KnownGateways, Membership
+from nodegate.gateway.cluster.membership import MEMBERS_FILE, KnownGateways, Membership
 from nodegate.gateway.cluster.migration import Migration
+from nodegate.gateway.cluster.peers_tls import PeersCertificate
 from nodegate.gateway.cluster.policies import SharedPolicies
 from nodegate.gateway.cluster.records import ALERTS, CHAINS, USAGE, GatewayRecords, shared_usage, usage_json
 from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, owner, rendezvous_rank
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
+from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.make import REPLICATED_FILE
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
+log = logging.getLogger("nodegate.cluster")
+
+SECRET_FILE = "cluster.secret"  # noqa: S105 -- the file's name
+NO_FINGERPRINT = "-"
+"""`Member.peers_tls` of a gateway with an operator's certificate, or without the secret so far."""
 PARTITIONED_RANK = 15
 """Rank of a gateway that cannot reach the lease holder: it defers to the holder for a long but finite time."""
 
@@ -50,7 +65,8 @@ class Cluster:
     """This gateway and its peers. Replaces the context's policies and firewall with cluster-wide ones.
 
     `store` is the shared store. `add_observation` and `probe_soon` belong to the prober. `own_usage` returns this
-    gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of its pools."""
+    gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of its pools. `stage_policy` stores a
+    document for a kind without a pool."""
 
     context: GatewayContext
     store: ConsulClient | ReplicatedKeys | KubernetesKeys
@@ -59,18 +75,30 @@ class Cluster:
     own_usage: Callable[[], Mapping[str, Usage]]
     own_alerts: Callable[[], bytes | None]
     chains: ChainMemory
+    stage_policy: Callable[[str, Document | None], Awaitable[None]]
 
     def __post_init__(self) -> None:
         context = self.context
         self._settings = context.settings.cluster
         self.me = self._settings.name or default_name(socket.gethostname(), context.directory)
         self._started_at = context.clock.now()
-        self._gateways = self._known_gateways("cluster.json")
+        self._gateways = self._known_gateways(MEMBERS_FILE)
+        self.first_sync = FirstSync(context.directory, context.settings.registry)
+        self._lost = LostChanges(context.clock, context.alerting.emit)
+        self._certificate: PeersCertificate | None = None
+        if self._settings.peers is not None and self._settings.peers_certificate is None:
+            self._certificate = PeersCertificate(context.directory / "haproxy", self.secret, context.wake)
         self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
         self.keys, self.membership = self._join(self.store)
-        keys = self.keys
+        keys, shared_clock = self.keys, system_clock(context.clock)
+        self._replica = self.membership if isinstance(self.membership, Replication) else None
         self.policies = SharedPolicies(
-            context.policies, keys, me=self.me, clock=context.clock, changed=context.wake
+            context.policies,
+            keys,
+            me=self.me,
+            clock=shared_clock,
+            changed=context.wake,
+            stage=self.stage_policy,
         )
         self.firewall = SharedBans(
             context.firewall,
@@ -78,8 +106,9 @@ class Cluster:
             me=self.me,
             living=self.live_gateways,
             incarnation=lambda: (running := context.snapshot().running) and running.pid,
-            clock=context.clock,
             audited=context.bans,
+            clock=shared_clock,
+            file=context.directory / "pending-bans.json",
         )
         self._usage = GatewayRecords(
             keys, USAGE, me=self.me, own=lambda: usage_json(self.own_usage()),
@@ -113,7 +142,10 @@ class Cluster:
     def faults(self) -> tuple[str, ...]:
         unreachable = self._exchange.errors.items() if self._exchange is not None else ()
         return (
+            *filter(None, [self.first_sync.fault]),
             *self.membership.faults,
+            *self._lost.faults,
+            *self._certificate_faults(),
             *self.policies.shared_faults,
             *self.firewall.faults,
             *self.chains.conflicts,
@@ -130,6 +162,7 @@ class Cluster:
         return {
             **self.membership.jobs(),
             **({} if self._lease is None else {"lease": self._lease.follow}),
+            **({} if self._certificate is None else {"peers certificate": self._certificate.follow}),
             "shared policies": self.policies.follow,
             "shared bans": self.firewall.follow,
             "shared quotas": self._usage.follow,
@@ -141,9 +174,37 @@ class Cluster:
             else {}
         )
 
+    async def start(self) -> None:
+        """Join the cluster, and prepare what HAProxy's first configuration needs."""
+        await self.first_sync.save()
+        await self.membership.start()
+        if self._certificate is not None:
+            cached = ""
+            if self._settings.secret_file is None:
+                with suppress(Unavailable):
+                    cached = await asyncio.to_thread(read_token, self.context.directory / SECRET_FILE)
+            await self._certificate.update(cached.encode())
+
+    def require_state(self) -> None:
+        """Raises Unavailable while the shared keys may be an incomplete copy."""
+        if self._replica is not None:
+            self._replica.require_state()
+
+    def confirm(self) -> None:
+        """With `gateways://`: accept this gateway's copy as it is."""
+        self._lost.dismiss()
+        if self._replica is not None:
+            self._replica.confirm()
+
+    def isolation(self) -> str:
+        """Why this gateway may be on the minority side of a partition, or ""."""
+        if self._replica is not None and not self._holder:
+            return self._replica.isolation
+        return "the cluster's store is unreachable, or has no quorum" if self._usage.fault else ""
+
     async def secret(self) -> bytes:
         """The cluster secret. Raises like `shared_secret`."""
-        cache = self.context.directory / "cluster.secret"
+        cache = self.context.directory / SECRET_FILE
         return await shared_secret(self._settings.secret_file, self.keys, cache)
 
     def live_gateways(self) -> frozenset[str]:
@@ -176,24 +237,53 @@ class Cluster:
         if self._settings.peers is None:
             return Sharing()
         certificate, ca = self._settings.peers_certificate, self._settings.peers_ca
+        if self._certificate is not None:
+            certificate = ca = self._certificate.file
+        if certificate is None:
+            return Sharing()
         return Sharing(
             me=self.me,
             listen=self._settings.peers,
             others=tuple(
-                PeerGateway(name=name, address=known.peers)
+                PeerGateway(
+                    name=name, address=known.peers, tls=bool(known.peers_tls) or self._certificate is None
+                )
                 for name, known in self._gateways.members.items()
                 if name != self.me and is_ip_and_port(known.peers)
             ),
             limits=self._settings.share_limits,
-            certificate=str(certificate) if certificate else "",
-            ca_file=str(ca) if ca else "",
+            certificate=str(certificate),
+            ca_file=str(ca),
         )
 
     def document(self) -> GatewaysDocument:
         me = replace(self._describe(), alive=False, why="not registered yet", since=self._started_at)
         rows = tuple(self._row(each) for _, each in sorted({self.me: me, **self._gateways.members}.items()))
         skipped = None if self.shared_probes is None else self.shared_probes.skipped
-        return GatewaysDocument(me=self.me, gateways=rows, faults=self.faults, probes_left_to_others=skipped)
+        warning = self.firewall.warning if self._replica is None else self._replica.warning
+        return GatewaysDocument(
+            me=self.me, gateways=rows, faults=self.faults, warning=warning, probes_left_to_others=skipped
+        )
+
+    def _certificate_faults(self) -> list[str]:
+        if self._certificate is None:
+            return []
+        if self._certificate.file is None:
+            return list(filter(None, [self._certificate.fault]))
+        return [
+            f"gateway {name} has another secret, so HAProxy shares no bans and counters with it"
+            for name, known in self._gateways.members.items()
+            if name != self.me and known.alive
+            if known.peers_tls not in {"", NO_FINGERPRINT, self._certificate.fingerprint}
+        ]
+
+    def _warn_of_write(self, keys: Sequence[str]) -> None:
+        subjects = list(filter(None, map(subject_of, keys)))
+        if subjects and self._replica is not None and (warning := self._replica.warning):
+            more = f" and {len(subjects) - 1} more" if len(subjects) > 1 else ""
+            text = f"a change of {subjects[0]}{more} was made while {warning}"
+            log.warning("%s", text)
+            self.context.alerting.emit(event(self.context.clock.now(), Kind.CHANGE_AT_RISK, "gateway", text))
 
     def _known_gateways(self, file: str) -> KnownGateways:
         context = self.context
@@ -212,7 +302,10 @@ class Cluster:
                 health=self._health, gateways=self._gateways,
             )  # fmt: skip
         if isinstance(store, ReplicatedKeys):
-            return store, self._replication(store, settings.registry.gateways, self._gateways)
+            replication = self._replication(store, settings.registry.gateways, self._gateways)
+            replication.has_state, replication.on_discard = lambda: self.first_sync.done, self._lost.discarded
+            store.on_write, store.on_lost = self._warn_of_write, self._lost.overwritten
+            return store, replication
         leases = LeaseMembership(
             keys=store, describe=self._describe, health=self._health, gateways=self._gateways
         )
@@ -277,6 +370,7 @@ class Cluster:
 
     def _describe(self) -> Member:
         gateway, cluster = self.context.settings.gateway, self._settings
+        fingerprint = self._certificate and self._certificate.fingerprint
         return Member(
             id=self.me,
             address=cluster.address or "",
@@ -284,6 +378,7 @@ class Cluster:
             version=__version__,
             admin=admin_url(gateway.admin, cluster.address),
             peers=advertised(cluster.peers),
+            peers_tls=(fingerprint or NO_FINGERPRINT) if cluster.peers else "",
             exchange=advertised(cluster.exchange),
             started_at=Instant(round(self._started_at, 3)),
             policies=self._policy_versions(),

@@ -110,15 +110,17 @@ async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> byte
         if not text:
             raise Unavailable(f"cluster.secret_file: {file} is empty")
         return text.encode()
+    cached = (await asyncio.to_thread(read_private, cache) or "").strip().encode()
     try:
         while (entry := await keys.get(SECRET)) is None:
             with suppress(Conflict):  # another gateway was quicker
-                await keys.put(SECRET, secrets.token_urlsafe(32).encode(), version=0)
+                # After a data loss the other gateways still use the cached secret.
+                await keys.put(SECRET, cached or secrets.token_urlsafe(32).encode(), version=0)
     except NodegateError:
-        cached = await asyncio.to_thread(read_private, cache)
-        if cached is None:
+        if not cached:
             raise
-        return cached.strip().encode()
+        return cached
     secret = entry.value.strip()
-    await asyncio.to_thread(write_private, cache, secret + b"\n")
+    if secret != cached:
+        await asyncio.to_thread(write_private, cache, secret + b"\n")
     return secret

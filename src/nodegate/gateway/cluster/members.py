@@ -39,7 +39,8 @@ _EPOCH = Instant(0.0)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
     """One gateway. `id` is its cluster-wide name, `address` and `port` its client endpoint, `admin` its admin API's
-    URL. `peers` and `exchange` are `HOST:PORT`, or empty if disabled. `policies` has the active version by kind, and
+    URL. `peers` and `exchange` are `HOST:PORT`, or empty if disabled. `peers_tls` is the fingerprint of
+    the peers port's default certificate or a placeholder, and empty in releases without one. `policies` has the active version by kind, and
     `fault` describes what it could not apply. `alive` is Consul's health result, `why` the reason if it is dead, and `since`
     when this gateway saw that change."""
 
@@ -49,6 +50,7 @@ class Member:
     version: str = ""
     admin: str = ""
     peers: str = ""
+    peers_tls: str = ""
     exchange: str = ""
     started_at: Instant | None = None
     policies: Mapping[str, str] = field(default_factory=dict)
@@ -95,6 +97,7 @@ def meta_of(member: Member) -> dict[str, str]:
         "version": member.version,
         "admin": member.admin,
         "peers": member.peers,
+        "peers-tls": member.peers_tls,
         "exchange": member.exchange,
         "started": "" if member.started_at is None else f"{member.started_at:.3f}",
         _FAULT: member.fault.encode()[:MAX_META_BYTES].decode(errors="ignore"),
@@ -134,6 +137,7 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
         version=meta.get("version", ""),
         admin=meta.get("admin", ""),
         peers=expand_endpoint(meta.get("peers", ""), address),
+        peers_tls=meta.get("peers-tls", ""),
         exchange=expand_endpoint(meta.get("exchange", ""), address),
         started_at=Instant(float(meta["started"])) if meta.get("started") else None,
         policies={key[len(_POLICY) :]: value for key, value in meta.items() if key.startswith(_POLICY)},

@@ -32,6 +32,7 @@ from nodegate.nodes.consul.client import ConsulClient, quote_segment
 
 log = logging.getLogger("nodegate.cluster")
 
+MEMBERS_FILE = "cluster.json"
 CHECK_INTERVAL = 1.0
 """Seconds between checks of the registration; a missing one is rewritten. The agent needs a moment to propagate a
 registration, so more frequent checks would write it twice."""
@@ -53,7 +54,7 @@ class KnownGateways:
     ) -> None:
         self._file = file
         self._me = me
-        self._forget_after = forget_after
+        self.forget_after = forget_after
         self._clock = clock
         self._changed = changed
         self.members: Mapping[str, Member] = {}
@@ -65,7 +66,7 @@ class KnownGateways:
 
     async def update(self, listed: Iterable[Member]) -> None:
         before, now = self.members, self._clock.now()
-        self.members = merge_members(before, listed, now, me=self._me, forget_after=self._forget_after)
+        self.members = merge_members(before, listed, now, me=self._me, forget_after=self.forget_after)
         if self.members == before:
             return
         _log_changes(before, self.members, self._me)

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from nodegate.common.documents import Document, parse
-from nodegate.common.errors import BadDocument, Conflict, Malformed, NodegateError, NotFound
+from nodegate.common.errors import BadDocument, Conflict, Malformed, NodegateError, NotFound, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.model.actor import peer
 from nodegate.common.ports import Clock, Entry, KeyValues
@@ -36,6 +36,12 @@ class _Attempt(NamedTuple):
     version: int
     fault: str = ""
     again: bool = False
+    missing: bool = False
+    """True if a pool of the kind would serve without the document."""
+
+
+async def _no_staging(kind: str, document: Document | None) -> None:
+    pass
 
 
 @dataclass(eq=False)
@@ -47,6 +53,7 @@ class SharedPolicies(Policies):
     me: str
     clock: Clock
     changed: Callable[[], None]
+    stage: Callable[[str, Document | None], Awaitable[None]] = _no_staging
     _attempts: dict[str, _Attempt] = field(default_factory=dict)
     _read_error: str | None = None
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -64,6 +71,14 @@ class SharedPolicies(Policies):
 
     def in_use(self) -> Sequence[ActivePolicy]:
         return self.local.in_use()
+
+    async def sync(self, kinds: Collection[str] = ()) -> None:
+        """Apply the cluster's documents once. Raises Unavailable if that of one of these kinds is missing here."""
+        async with self._lock:
+            await self._apply_entries((await self.keys.below(POLICIES)).entries)
+        for kind, tried in self._attempts.items():
+            if kind in kinds and tried.missing:
+                raise Unavailable(tried.fault or f"the shared policy of {kind} is not valid here")
 
     async def follow(self) -> None:
         index = 0
@@ -127,15 +142,29 @@ class SharedPolicies(Policies):
             try:
                 await self._apply_entry(kind, key, entry)
             except NotFound:  # no pool of that kind here yet
-                self._attempts[kind] = _Attempt(entry.version, again=True)
+                is_known = tried is not None and tried.version == entry.version and not tried.missing
+                is_staged = is_known or await self._stage(kind, entry)
+                self._attempts[kind] = _Attempt(entry.version, again=True, missing=not is_staged)
             except NodegateError as error:
                 fault = f"the shared policy of {kind} is not active here: {error}"
                 self._attempts[kind] = _Attempt(
-                    entry.version, fault, again=not isinstance(error, PERMANENT_ERRORS)
+                    entry.version,
+                    fault,
+                    again=not isinstance(error, PERMANENT_ERRORS),
+                    missing=not isinstance(error, Conflict),  # a Conflict: the pool has a file of its own
                 )
                 if tried is None or tried.fault != fault:
                     log.error("%s; the previous one stays active", fault)
                     self.changed()
+
+    async def _stage(self, kind: str, entry: Entry) -> bool:
+        """False on failure, which is reported once a pool of the kind exists."""
+        try:
+            record = read_record(PolicyRecord, entry.key, entry.value)
+            await self.stage(kind, None if record.toml is None else parse(record.toml, file=record.file))
+        except NodegateError:
+            return False
+        return True
 
     async def _apply_entry(self, kind: str, key: str, entry: Entry) -> None:
         record = read_record(PolicyRecord, key, entry.value)

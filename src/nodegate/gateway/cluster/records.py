@@ -41,13 +41,15 @@ class PolicyRecord:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BanRecord:
     """A client's ban, under `nodegate/bans/CLIENT`. `until` is 0 for an unban. `by` and `at` are as in `PolicyRecord`;
-    `node` is the node that requested it, None for an operator."""
+    `node` is the node that requested it, None for an operator. `replaced` is the end of a longer ban that this record
+    has lifted or shortened."""
 
     until: Time
     by: str = ""
     at: Time = _EPOCH
     node: str | None = None
     reason: str | None = None
+    replaced: Time = _EPOCH
 
 
 R = TypeVar("R", PolicyRecord, BanRecord)
@@ -65,7 +67,7 @@ def read_record(record_type: type[R], key: str, value: bytes) -> R:
     except ValidationError as error:
         first = error.errors(include_url=False)[0]
         name = next(iter(first["loc"]), "")
-        problem = "not a time in seconds" if name in {"at", "until"} else "not a string or null"
+        problem = "not a time in seconds" if name in {"at", "until", "replaced"} else "not a string or null"
         if not name:
             problem = "not JSON" if first["type"] == "json_invalid" else "not a JSON object"
         raise Malformed(f"shared key {key}{f': {name}' if name else ''} is {problem}") from error

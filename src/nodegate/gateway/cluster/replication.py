@@ -2,7 +2,7 @@
 
 Peers are discovered by DNS. Each gateway long-polls every peer, which responds as soon as a key changes, or after one
 second. A peer that responds is alive. A returning peer exchanges missed updates in both directions; conflicts are
-last-write-wins."""
+last-write-wins. This registry is frozen: it reports what it cannot guarantee, and gets no new features."""
 
 from __future__ import annotations
 
@@ -15,19 +15,21 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from math import inf
 from typing import Any
 
 import aiohttp
 
 from nodegate.common.addresses import host_port, split_host_port
-from nodegate.common.errors import Malformed, NodegateError, Refused
+from nodegate.common.errors import Malformed, NodegateError, Refused, Unavailable
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
+from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.cluster.link import Link, sync_peer_tasks
 from nodegate.gateway.cluster.members import Member, member_of, meta_of
 from nodegate.gateway.cluster.membership import KnownGateways
 from nodegate.nodes.probe.addresses import resolve
-from nodegate.nodes.registry.replicated.keys import KeyChange, ReplicatedKeys
+from nodegate.nodes.registry.replicated.keys import MAX_CHANGE_BYTES, KeyChange, ReplicatedKeys
 
 log = logging.getLogger("nodegate.cluster")
 
@@ -48,27 +50,38 @@ MAX_CHANGES = 5000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Response:
-    """A peer's identity and new changes. `run` changes at each start; the next poll continues at `cursor`."""
+    """A peer's identity and new changes. `run` changes at each start; the next poll continues at `cursor`.
+    `has_state` is False for a new gateway that still waits for the cluster's state. For `outdated`, see `ReplicatedKeys`."""
 
     run: str
     member: Member
     cursor: str
     changes: Sequence[KeyChange]
+    has_state: bool = True
+    outdated: int = 0
+
+    @property
+    def is_last(self) -> bool:
+        """False if the peer may have held back further changes."""
+        size = sum(len(change.value or b"") for change in self.changes)
+        return len(self.changes) < MAX_CHANGES and size < MAX_CHANGE_BYTES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Peer:
-    """A peer, its address, and the time of its last response."""
+    """A peer, its address, and the time of its last response. `listed` are the seeds' addresses at which it has responded."""
 
     member: Member
     endpoint: str
     at: Instant
+    listed: frozenset[str]
 
 
 @dataclass(eq=False)
 class Replication:
     """Replication with the peers at `seeds`; this gateway listens on `exchange`. `describe` returns its metadata;
-    `health` returns why it is unhealthy, or ""."""
+    `health` returns why it is unhealthy, or "". `has_state` is False until it has had the cluster's state, and
+    `on_discard` gets the keys that an outdated copy has dropped."""
 
     keys: ReplicatedKeys
     link: Link
@@ -78,6 +91,13 @@ class Replication:
     health: Callable[[], str]
     gateways: KnownGateways
     clock: Clock
+    has_state: Callable[[], bool] = lambda: True
+    on_discard: Callable[[list[str]], None] = lambda keys: None
+    _outdated: int = 0
+    _is_complete: bool = False
+    """True once the whole copy of a peer with the cluster's state has been merged, or an operator has confirmed this one."""
+    _empty: set[str] = field(default_factory=set)
+    """Addresses that have nothing to offer: this gateway's own, and those of gateways that wait for the state too."""
     _run: str = field(default_factory=partial(secrets.token_hex, 8))
     _own_host: str = ""
     _listed: dict[str, tuple[str, ...]] = field(default_factory=dict)
@@ -103,11 +123,46 @@ class Replication:
         ]
         return tuple(filter(None, (self._lookup_error, self._same_name, *faults)))
 
+    @property
+    def warning(self) -> str | None:
+        """Why a change made now could be lost."""
+        known = {endpoint for peer in self._peers.values() for endpoint in (peer.endpoint, *peer.listed)}
+        silent = sorted(self._expected() - self._heard()) or sorted(
+            (self._unreachable.keys() & self._seed_addresses()) - known
+        )
+        if not silent:
+            return None
+        return f"other gateways are unreachable ({', '.join(silent)}): a later change on them can overwrite this one"
+
+    @property
+    def isolation(self) -> str:
+        """Why this gateway may be in a minority, or "". Of two equal halves, the one with the first name continues."""
+        expected, heard = self._expected(), self._heard()
+        if (2 * len(heard), min(expected) in heard) > (len(expected), False):
+            return ""
+        return f"this gateway reaches only {len(heard)} of {len(expected)} gateways, including itself"
+
+    def require_state(self) -> None:
+        """Raises Unavailable unless this copy has the cluster's state, or all gateways are known to be new."""
+        unknown = sorted(self._seed_addresses() - self._empty)
+        if not self._is_complete and (unknown or self._lookup_error or not self._listed):
+            why = self._lookup_error or f"no copy from {', '.join(unknown)}"
+            raise Unavailable(
+                f"{why}; if this is the first gateway of a new "
+                "cluster, start the others or run `nodegate registry confirm`"
+            )
+
+    def confirm(self) -> None:
+        """Accept this copy as the cluster's state."""
+        self._is_complete = True
+
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         return {"gateways": self.follow}
 
     async def start(self) -> None:
         """Sync with the peers once, before any local decision."""
+        with suppress(Unavailable):  # a full disk must not prevent the start
+            self._outdated = await self.keys.outdated()
         with suppress(TimeoutError):
             async with (
                 asyncio.timeout(INITIAL_SYNC_TIMEOUT),
@@ -150,6 +205,26 @@ class Replication:
                 faults.append(f"the name {host} of the gateways does not resolve: {error}")
         self._lookup_error = "; ".join(faults)
 
+    def _seed_addresses(self) -> set[str]:
+        return {endpoint for endpoints in self._listed.values() for endpoint in endpoints}
+
+    def _is_scaled_away(self, peer: _Peer) -> bool:
+        return bool(peer.listed) and peer.listed.isdisjoint(self._seed_addresses())
+
+    def _heard(self) -> set[str]:
+        """The names of the gateways that respond, including this one."""
+        now = self.clock.now()
+        return {
+            self.describe().id,
+            *(name for name, peer in self._peers.items() if now - peer.at < PEER_TIMEOUT),
+        }
+
+    def _expected(self) -> set[str]:
+        """The names of the gateways that should respond. A forgotten one counts while its address is among the seeds,
+        because it may be running behind a partition."""
+        peers = (name for name, peer in self._peers.items() if not self._is_scaled_away(peer))
+        return {*self._heard(), *peers, *(self.gateways.members.keys() - self._peers.keys())}
+
     def _endpoints(self) -> frozenset[str]:
         """The addresses to poll: those in DNS, and those of live peers that are not."""
         now = self.clock.now()
@@ -157,23 +232,23 @@ class Replication:
             endpoint: at for endpoint, at in self._inbound.items() if now - at < 10 * PEER_TIMEOUT
         }
         living = (peer.endpoint for peer in self._peers.values() if now - peer.at < PEER_TIMEOUT)
-        return frozenset(
-            {
-                *living,
-                *self._inbound,
-                *(endpoint for endpoints in self._listed.values() for endpoint in endpoints),
-            }
-        )
+        return frozenset({*living, *self._inbound, *self._seed_addresses()})
 
     def _members(self) -> list[Member]:
-        """All gateways seen since startup, including this one."""
+        """This gateway, and the others that have responded within `forget_after`."""
         now = self.clock.now()
         me, why = self.describe(), self.health()
         found = [replace(me, address=me.address or self._own_host, alive=not why, why=why)]
-        for peer in self._peers.values():
-            silent = now - peer.at >= PEER_TIMEOUT
-            text = self._unreachable.get(peer.endpoint, (now, "no response"))[1]
-            found.append(replace(peer.member, alive=False, why=text) if silent else peer.member)
+        for name, peer in list(self._peers.items()):
+            if now - peer.at < PEER_TIMEOUT:
+                found.append(peer.member)
+            elif now - peer.at < self.gateways.forget_after:
+                text = self._unreachable.get(peer.endpoint, (now, "no response"))[1]
+                found.append(
+                    replace(peer.member, alive=False, why=SCALED_AWAY if self._is_scaled_away(peer) else text)
+                )
+            elif peer.listed.isdisjoint(self._seed_addresses()) and name not in self.gateways.members:
+                del self._peers[name]
         return found
 
     # Polling
@@ -189,31 +264,65 @@ class Replication:
     async def _poll(
         self, session: aiohttp.ClientSession, endpoint: str, cursor: str = ""
     ) -> _Response | None:
-        """Poll a peer once and merge its changes; None on failure."""
+        """Poll a peer and merge all its new changes; None on failure."""
         try:
-            own = self.describe().address or self._own_host
-            at = host_port(own, split_host_port(self.exchange)[1]) if own else ""
-            raw, _ = await self.link.request(session, endpoint, f"{PATH}?after={cursor}&at={at}")
-            response = parse_response(raw, endpoint)
-            self._unreachable.pop(endpoint, None)
-            if response.run == self._run:
-                self._own_host = split_host_port(endpoint)[0]
-                return response
-            await self.keys.merge(response.changes)
+            response = await self._pull(session, endpoint, cursor)
         except NodegateError as error:
             since, _ = self._unreachable.get(endpoint, (self.clock.now(), ""))
             if isinstance(error, Refused | Malformed) and endpoint not in self._unreachable:
                 log.warning("cannot replicate from gateway %s: %s", endpoint, error)
             self._unreachable[endpoint] = since, str(error)
+            self._empty.discard(endpoint)
             return None
+        if response.run == self._run:
+            self._own_host = split_host_port(endpoint)[0]
+            self._empty.add(endpoint)
+            return response
+        (self._empty.discard if response.has_state else self._empty.add)(endpoint)
         member = response.member
         if member.id == self.describe().id:
             self._same_name = f"two gateways are named {member.id}: give each its own cluster.name"
             return response
         if member.id not in self._peers:
             self._wake.set()
-        self._peers[member.id] = _Peer(member=member, endpoint=endpoint, at=self.clock.now())
+        before = self._peers[member.id].listed if member.id in self._peers else frozenset[str]()
+        listed = (before | {endpoint}) & self._seed_addresses() or before
+        self._peers[member.id] = _Peer(member=member, endpoint=endpoint, at=self.clock.now(), listed=listed)
         return response
+
+    async def _pull(self, session: aiohttp.ClientSession, endpoint: str, cursor: str) -> _Response:
+        """Merge the peer's changes after `cursor`, and return its last response. Raises NodegateError."""
+        is_whole, has_state, keys = not cursor, True, set[str]()
+        while (response := await self._request(session, endpoint, cursor)).run != self._run:
+            if response.outdated and response.outdated < (self._outdated or inf) and self.has_state():
+                # Its deleted keys must not return. It discards them when it polls this gateway.
+                await asyncio.sleep(RETRY_INTERVAL)
+                return replace(response, cursor="")
+            await self.keys.merge(response.changes)
+            keys.update(change.key for change in response.changes if change.value is not None)
+            cursor, has_state = response.cursor, has_state and response.has_state
+            if response.is_last:
+                self._is_complete |= response.has_state
+                if self._outdated and has_state and response.outdated != self._outdated:
+                    if not is_whole:
+                        return replace(response, cursor="")
+                    await self._compare(response.outdated, keys)
+                break
+        return response
+
+    async def _request(self, session: aiohttp.ClientSession, endpoint: str, cursor: str) -> _Response:
+        own = self.describe().address or self._own_host
+        at = host_port(own, split_host_port(self.exchange)[1]) if own else ""
+        raw, _ = await self.link.request(session, endpoint, f"{PATH}?after={cursor}&at={at}")
+        response = parse_response(raw, endpoint)
+        self._unreachable.pop(endpoint, None)
+        return response
+
+    async def _compare(self, outdated: int, keys: set[str]) -> None:
+        """Drop from this outdated copy what a peer's newer one lacks; that has `keys`."""
+        if outdated == 0 or outdated > self._outdated:
+            self.on_discard(await self.keys.discard(keep=keys, outdated=outdated))
+            self._outdated = outdated
 
     async def _respond(self, query: Mapping[str, str]) -> tuple[bytes, str]:
         run, _, number = query.get("after", "").partition(":")
@@ -226,10 +335,11 @@ class Replication:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LONG_POLL_TIMEOUT):
                     await self.keys.changed("", after)
+        has_state, outdated = self.has_state(), self._outdated  # before the changes to which they apply
         changes, latest = await self.keys.changes(after, MAX_CHANGES)
         return response_json(
             _Response(
-                run=self._run, cursor=f"{self._run}:{latest}", changes=changes,
+                run=self._run, cursor=f"{self._run}:{latest}", changes=changes, has_state=has_state, outdated=outdated,
                 member=replace(self.describe(), why=self.health()),
             )
         ), ""  # fmt: skip
@@ -242,7 +352,8 @@ def response_json(response: _Response) -> bytes:
     member = response.member
     document: dict[str, Any] = {
         "run": response.run, "cursor": response.cursor, "port": member.port, "why": member.why, "gateway": meta_of(member),
-        "address": member.address,
+        "address": member.address, "has_state": response.has_state, "outdated": response.outdated,
+        "seen": {one.key: one.seen for one in response.changes if one.seen},
         "changes": [
             [one.key, one.version, None if one.value is None else b64encode(one.value).decode()]
             for one in response.changes
@@ -255,7 +366,10 @@ def parse_response(raw: bytes, endpoint: str) -> _Response:
     """The inverse of `response_json`, for the gateway at `endpoint`. Raises Malformed."""
     try:
         data = json.loads(raw)
+        seen = data.get("seen", {})
         return _Response(
+            has_state=bool(data.get("has_state", True)),
+            outdated=int(data.get("outdated", 0)),
             run=str(data["run"]),
             cursor=str(data["cursor"]),
             member=member_of(
@@ -263,7 +377,7 @@ def parse_response(raw: bytes, endpoint: str) -> _Response:
                 why=str(data["why"]),
             ),
             changes=tuple(
-                KeyChange(str(key), None if value is None else b64decode(value), int(version))
+                KeyChange(str(key), None if value is None else b64decode(value), int(version), tuple(map(int, seen.get(key, ()))))
                 for key, version, value in data["changes"]
             ),
         )  # fmt: skip

@@ -11,10 +11,19 @@ SLEW_RATE = 0.2
 minutes; ages and intervals are off by this fraction meanwhile, which is harmless."""
 
 
+class SystemClock:
+    """The system's time, which jumps when it is corrected."""
+
+    def now(self) -> Instant:
+        return Instant(time.time())
+
+
 class SteadyClock:
     """Seconds since the epoch without jumps: a corrected system clock must not look like an outage.
 
-    Errors must not persist either, because blocks, bans and other gateways use the true time."""
+    Errors must not persist either, because blocks use the true time. Shared times use `system`."""
+
+    system = SystemClock()
 
     def __init__(self) -> None:
         self._last_read = time.monotonic()

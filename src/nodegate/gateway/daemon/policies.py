@@ -139,6 +139,15 @@ class Policies(active.Policies):
                 reload=reload,
             )
 
+    async def stage(self, kind: str, document: Document | None) -> None:
+        """Store the document for a kind that has no pool yet, so that its first pool starts with it. Raises BadDocument
+        and Unavailable."""
+        async with self._lock:
+            await asyncio.to_thread(lambda: require_valid(load_policy(kind, document)))
+            await asyncio.to_thread(_write, self._file(kind), document.text if document is not None else None)
+            if kind not in self._names.values():
+                self._active.pop(kind, None)
+
     def _current(self) -> GuardedPools:
         policies = {name: item.enforcement for name, item in self._active.items()}
         return GuardedPools(names=self._names, policies=policies, crowded=self._crowded)

@@ -99,6 +99,7 @@ class Reconciler:
     storage_faults: Callable[[], tuple[str, ...]] = lambda: ()
     ejections: Callable[[], Mapping[str, Ejection]] = dict
     call_stats: Callable[[], CallStats] = dict
+    awaits_cluster: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self._settings, self._clock = self.context.settings, self.context.clock
@@ -205,7 +206,7 @@ class Reconciler:
 
     async def reconcile(self) -> None:
         """Evaluate health, plan, apply, publish. HAProxy errors are recorded in the snapshot, not raised."""
-        before = self.snapshot
+        before = replace(self.snapshot, awaits_cluster=self.awaits_cluster())
         if before.inventory is None:
             self._publish()
             return
@@ -267,7 +268,8 @@ class Reconciler:
         facts = assign_roles(facts, self._crowding, self._slowness)
         shared = assign_route_pools(facts.inventory, facts.judgement)
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
-        facts = replace(facts, inventory=shared.inventory)
+        nodes = () if known.awaits_cluster else shared.inventory.nodes
+        facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
         plan = plan_changes(facts, static_config)
         outcome = applied(running.routing, plan.changes)
         refused = await driver.apply(plan, outcome, static_config)
@@ -356,6 +358,8 @@ class Reconciler:
 
     def _all_probed(self, snapshot: Snapshot, inventory: Inventory) -> bool:
         """Return True after the first round of probes; until then "no healthy node" only means "not probed yet"."""
+        if snapshot.awaits_cluster:
+            return False
         if not inventory.nodes and any(source.read_at is None for source in inventory.sources):
             # A new gateway must not take clients from its peers before it knows its nodes.
             return False

@@ -139,11 +139,13 @@ _LETTERS = string.ascii_lowercase + string.digits
 class Scaler:
     """Scales pools in a separate task, because a provider's commands may take minutes.
 
-    `in_charge` names the peer that scales a pool, or returns "" if this gateway does. Commands inherit `environ`."""
+    `in_charge` names the peer that scales a pool, or returns "" if this gateway does. `isolation` returns why
+    this gateway may be on the minority side of a partition, or "". Commands inherit `environ`."""
 
     context: GatewayContext
     in_charge: Callable[[str], str] = lambda pool: ""
     environ: Callable[[], Mapping[str, str]] = lambda: subprocess_environ(os.environ)
+    isolation: Callable[[], str] = lambda: ""
 
     def __post_init__(self) -> None:
         self.context.scaling = self.document
@@ -195,7 +197,7 @@ class Scaler:
             now=self.context.clock.now(),
             members=members_of(snapshot, pool),
             rate=None if rules.load_per_node is None else self._meters[pool].rate(),
-            blind=blocked_reason(snapshot) or known,
+            blind=blocked_reason(snapshot) or self.isolation() or known,
             in_charge=self.in_charge(pool),
         )
 

@@ -16,6 +16,7 @@ from nodegate.common.systemfile.pem import read_pem
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.context import GatewayContext
 from nodegate.core.access_line import AccessLine, parse_line
+from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.certificate import certificate_expiry
@@ -77,7 +78,7 @@ class Watch:
         """Update the facts that rarely change."""
         policies, alerting, gateways = self.policies, self.context.alerting, self.context.gateways()
         ends = await asyncio.to_thread(_first_expiry, self.context.settings.gateway.all_certificates)
-        others = {row.name: row.alive for row in gateways.gateways if not row.this}
+        others = {row.name: row.alive for row in gateways.gateways if not row.this and row.why != SCALED_AWAY}
         facts = replace(
             alerting.facts,
             certificate_ends=ends,

@@ -14,6 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import BadDocument, Malformed, Refused
 from nodegate.common.model import Instant
+from nodegate.common.ports import system_clock
 from nodegate.context import GatewayContext
 from nodegate.gateway.remote_firewall.rules import (
     BlockAddress,
@@ -83,7 +84,8 @@ class RemoteFirewall:
         )
 
     async def listed(self) -> BlockAddresses:
-        now, bans = self._context.clock.now(), (await self._context.firewall.refusals()).bans
+        bans = (await self._context.firewall.refusals()).bans
+        now = system_clock(self._context.clock).now()
         _, port = split_host_port(self._context.settings.gateway.listen[0])
         return BlockAddresses(
             addresses=tuple(
@@ -95,7 +97,7 @@ class RemoteFirewall:
         )
 
     async def _ban(self, node: str, seconds: Mapping[str, float]) -> None:
-        now = self._context.clock.now()
+        now = system_clock(self._context.clock).now()
         bans = {ban.client: ban for ban in (await self._context.firewall.refusals()).bans}
         for client, span in seconds.items():
             if span > 0 and (client not in bans or bans[client].until < now + span - EXPIRY_TOLERANCE):

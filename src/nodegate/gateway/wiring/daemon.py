@@ -7,10 +7,12 @@ import os
 import signal
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 
 from nodegate import __version__
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.model import Intent, Inventory, Node, Snapshot, Status
+from nodegate.common.ports import clock_error
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import TokenFile
 from nodegate.context import GatewayContext
@@ -28,6 +30,7 @@ from nodegate.gateway.daemon.hanging import HangingNodes, QuickProbe
 from nodegate.gateway.daemon.outliers import Outliers, canary_sender
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.policy_history import VersionedPolicies
+from nodegate.gateway.daemon.pools import pools_of
 from nodegate.gateway.daemon.quotas import Quotas
 from nodegate.gateway.daemon.reconciler import Reconciler
 from nodegate.gateway.daemon.scaler import Scaler
@@ -105,12 +108,14 @@ class Daemon:
         self.cluster = self._make_cluster()
         self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
         keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
-        self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock, me)
+        self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock.system, me)
         self.api_keys = ApiKeyService(
             self.context, self.driver.paths, self.cluster.keys if self.cluster else None
         )
         self.context.api_keys = self.api_keys
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
+        if self.cluster is not None:
+            self.scaler.isolation = self.cluster.isolation
         log = self.driver.paths.access_log if settings.gateway.access_log else None
         dominant = None if log is None else DominantClient(self.context, self.driver)
         self.watch = Watch(self.context, self.policies, log, dominant)
@@ -131,6 +136,8 @@ class Daemon:
             portal = await stack.enter_async_context(portal_jobs(self.context))
             remote_firewall = stack.enter_context(remote_firewall_jobs(self.context))
             self.haproxy_state = await self._start()
+            if self.cluster is not None:
+                await self.cluster.first_sync.attempt(self._fetch_cluster_state)
             if self._previous is not None:
                 await self._take_over(self._previous)
                 self._previous = None  # or each reload would keep all earlier daemons in memory
@@ -184,11 +191,14 @@ class Daemon:
         prober = self.reconciler.prober
         cluster = Cluster(
             context=self.context, store=store, add_observation=prober.add_observation, probe_soon=prober.probe_soon,
-            own_usage=lambda: self.quotas.own, chains=self.chains,
+            own_usage=lambda: self.quotas.own, chains=self.chains, stage_policy=self.policies.stage,
             own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: EMPTY_RECORD,
         )  # fmt: skip
         self.driver.firewall.shared = True  # the cluster stores operators' bans
         self.reconciler.sharing = cluster.sharing
+        self.reconciler.awaits_cluster = lambda: not cluster.first_sync.done
+        if isinstance(self.inner, ReplicatedRegistry):
+            self.inner.on_confirm = cluster.confirm
         if cluster.shared_probes is not None:
             prober.may_skip = cluster.shared_probes.may_skip
             prober.record_own = cluster.shared_probes.record_own
@@ -203,7 +213,7 @@ class Daemon:
         """The peers' alert records. While Consul is unavailable, each gateway sends its own notifications."""
         alone = cluster.alerts.fault is not None
         return peer_alerts_of(
-            cluster.alerts.others, self.clock.now(), me=cluster.me,
+            cluster.alerts.others, self.clock.now(), clock_error=clock_error(self.clock), me=cluster.me,
             living=frozenset() if alone else cluster.live_gateways(), turn=(lambda rule: 0) if alone else cluster.rank,
         )  # fmt: skip
 
@@ -254,13 +264,18 @@ class Daemon:
     async def _start(self) -> str:
         """Read the registry, then start HAProxy or wait for an external one; return a sentence about its state."""
         if self.cluster is not None:
-            await self.cluster.membership.start()
+            await self.cluster.start()
         await asyncio.to_thread(self.chains.load)
         await asyncio.to_thread(self.reconciler.consensus.load)
         await self.sourced.start()
         await self.reconciler.read_registry()
         if self.cluster is not None:
             await self.driver.share_aliases(self.cluster.secret)
+            if not self.cluster.first_sync.done:
+                with suppress(
+                    NodegateError
+                ):  # it only saves a reload: HAProxy starts with the right policies
+                    await self.cluster.policies.sync()
         await self.api_keys.start()
         await self.relay.upgrade()
         config = self.reconciler.static_config()
@@ -273,6 +288,17 @@ class Daemon:
                 if asyncio.get_running_loop().time() >= deadline:
                     raise
                 await asyncio.sleep(0.1)
+
+    async def _fetch_cluster_state(self) -> None:
+        """See `first_sync.Fetch`."""
+        assert self.cluster is not None
+        self.cluster.require_state()
+        inventory = await self.registry.read()
+        await self.cluster.policies.sync(set(pools_of(self.settings, inventory).values()))
+        await self.api_keys.sync()
+        await self.cluster.firewall.sync()
+        await self.reconciler.read_registry()
+        self.reconciler.wake()
 
     async def _take_over(self, previous: Daemon) -> None:
         """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
@@ -334,6 +360,7 @@ class Daemon:
             jobs["services"] = self.publisher.run
         if self.cluster is not None:
             jobs |= self.cluster.jobs()
+            jobs["first sync"] = partial(self.cluster.first_sync.follow, self._fetch_cluster_state)
         return {**jobs, **more}
 
     async def shut_down(self, signal_: signal.Signals, announce: Announce) -> None:

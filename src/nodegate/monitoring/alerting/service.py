@@ -16,7 +16,7 @@ from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Instant, Seconds, Snapshot, Status
 from nodegate.common.model.actor import ActorType
-from nodegate.common.ports import Clock
+from nodegate.common.ports import Clock, clock_error
 from nodegate.common.settings import Settings
 from nodegate.common.settings.alerts import ALERT_EVENTS
 from nodegate.core.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
@@ -295,7 +295,9 @@ class Alerting:
         # After a restart, do not claim alerts that peers resolved in the meantime.
         alerts = sharing.without_ended(self._memory.alerts, self.others(), channels)
         return sharing.write_record(
-            sharing.record_of(alerts, self._silences, channels, self.outboxes.is_delivered, self._memory.ends)
+            sharing.record_of(
+                alerts, self._silences, channels, self.outboxes.is_delivered, self._memory.ends
+            ).shifted(-clock_error(self._clock))
         )
 
     def firing(self) -> list[Severity]:

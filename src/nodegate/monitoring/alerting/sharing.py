@@ -47,6 +47,13 @@ class Record:
     over: Mapping[str, Instant] = field(default_factory=dict)
     silences: tuple[Silence, ...] = ()
 
+    def shifted(self, seconds: float) -> Record:
+        """The record with later times. It is published in system time, from which a daemon's clock may differ."""
+        return replace(
+            self, over={digest: Instant(at + seconds) for digest, at in self.over.items()},
+            silences=tuple(replace(one, until=Instant(one.until + seconds)) for one in self.silences),
+        )  # fmt: skip
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerAlerts:
@@ -75,10 +82,16 @@ def mark(key: Key, channel: str) -> str:
 
 
 def peer_alerts_of(
-    records: Mapping[str, bytes], now: Instant, *, me: str, living: Set[str], turn: Callable[[str], int]
+    records: Mapping[str, bytes],
+    now: Instant,
+    *,
+    me: str,
+    living: Set[str],
+    turn: Callable[[str], int],
+    clock_error: float = 0.0,
 ) -> PeerAlerts:
     """Combine the peers' records. This gateway takes over the alerts of dead peers; their silences still apply."""
-    read = {name: read_record(text) for name, text in records.items()}
+    read = {name: read_record(text).shifted(clock_error) for name, text in records.items()}
     over = dict[str, Instant]()
     for record in read.values():
         over.update({digest: max(at, over.get(digest, at)) for digest, at in record.over.items()})

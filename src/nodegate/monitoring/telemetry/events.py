@@ -94,6 +94,8 @@ class Kind(StrEnum):
     DOMINANT_CLIENT = "dominant-client", _W  # nearly all requests come from one private address
     PEER_LOST = "peer-lost", _W, "peer"  # another gateway of the cluster is gone
     PEER_BACK = "peer-back", _I, "peer"  # another gateway of the cluster is alive
+    CHANGE_AT_RISK = "change-at-risk", _W  # a change was made while other gateways were unreachable
+    CHANGE_LOST = "change-lost", _W  # a concurrent change on another gateway has overwritten it
     SCALED = "scaled"  # a pool was made larger or smaller
     SCALING_FAILED = "scaling-failed", _W  # the provider could not start or stop a node
     REGISTERED = "registered"  # an owner registered a node and confirmed it

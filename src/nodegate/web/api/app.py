@@ -26,6 +26,7 @@ from nodegate.web.api import (
     requests,
     system,
 )
+from nodegate.web.api.change_warning import ChangeWarning
 from nodegate.web.api.middleware import AdminMiddleware
 from nodegate.web.api.reference import page
 
@@ -57,6 +58,7 @@ def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None 
         app.include_router(module.router, dependencies=bearer, responses=unauthorized)
     app.include_router(system.open_router)
     app.add_route("/api/docs", lambda request: HTMLResponse(page(app.openapi())), include_in_schema=False)
+    app.add_middleware(ChangeWarning, warning=lambda: context.gateways().warning)
     app.add_middleware(
         AdminMiddleware,
         role_of=context.role_of,

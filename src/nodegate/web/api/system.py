@@ -110,6 +110,8 @@ async def readyz(context: Context) -> Response:
     snapshot = context.snapshot()
     ready = snapshot.ready and snapshot.haproxy_error is None
     unready = "not ready" if snapshot.ready else "waiting for the first reconciliation"
+    if snapshot.awaits_cluster:
+        unready = "waiting for the cluster's state"
     return _health(ready, "; ".join(("ready" if ready else unready, *context.condition().summary)))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,23 +12,14 @@ from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant
 from nodegate.common.ports import Entry, Listing
 from nodegate.gateway.cluster.bans import UNBAN_TTL, SharedBans
-from nodegate.gateway.cluster.records import BANS, BanRecord, record_json
+from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
+from nodegate.haproxy.runtime.tables import Ban, Tables
+from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from support import running, until
+from support.daemon_double import MemoryFirewall, SetClock
 
 NOW = Instant(10_000.0)
-
-
-class Firewall:
-    """Notes what it is told."""
-
-    def __init__(self) -> None:
-        self.told: list[tuple[str, float | None]] = []
-
-    async def ban(self, client: str, seconds: float, *, node: str | None = None) -> None:
-        self.told.append((client, seconds))
-
-    async def unban(self, client: str) -> bool:
-        self.told.append((client, None))
-        return True
+CLIENT = "192.0.2.1"
 
 
 class Keys:
@@ -53,42 +45,89 @@ class Keys:
             raise NotFound(key)
 
 
-async def follow(records: dict[str, bytes], reads: int = 1) -> tuple[Firewall, Keys]:
-    firewall, keys = Firewall(), Keys(records, reads)
-    clock: Any = type("Clock", (), {"now": lambda self: NOW})()
-    parts: Any = (firewall, keys)
-    bans: SharedBans[Any, Any] = SharedBans(
-        *parts, me="a", living=lambda: ("a",), incarnation=lambda: 1, clock=clock
+def shared(firewall: MemoryFirewall, keys: Any, clock: SetClock, file: Path | None = None) -> SharedBans:
+    return SharedBans(
+        firewall, keys, me="a", living=lambda: ("a",), incarnation=lambda: 1, clock=clock, file=file
     )
-    job = asyncio.create_task(bans.follow())
+
+
+async def follow(records: dict[str, bytes], *own: Ban) -> tuple[MemoryFirewall, Keys]:
+    clock = SetClock()
+    clock.forward(NOW - clock.now())
+    firewall, keys = MemoryFirewall(clock), Keys(records, 3)
+    firewall.counts = Tables(bans=own)
+    job = asyncio.create_task(shared(firewall, keys, clock).follow())
     await keys.done.wait()
     job.cancel()
     return firewall, keys
 
 
-def record(until: float, at: float = NOW) -> bytes:
-    return record_json(BanRecord(until=Instant(until), by="b", at=Instant(at)))
+def record(until: float, at: float = NOW, replaced: float = 0) -> bytes:
+    return record_json(BanRecord(until=Instant(until), by="b", at=Instant(at), replaced=Instant(replaced)))
 
 
 @pytest.mark.parametrize(
-    ("written", "told"),
+    ("written", "automatic", "ends"),
     [
-        (record(NOW + 60), [("192.0.2.1", 60.0)]),
-        (record(0, NOW - UNBAN_TTL + 1), [("192.0.2.1", None)]),
-        (record(0, NOW - UNBAN_TTL), []),
-        (record(NOW - 1), []),
-        (b"?", []),
+        (record(NOW + 60), False, [NOW + 60]),
+        (record(0, NOW - UNBAN_TTL + 1), True, []),
+        (record(0, NOW - UNBAN_TTL), True, [NOW + 900]),
+        (record(0, NOW - UNBAN_TTL, replaced=NOW + 901), True, []),
+        (record(0, NOW - 5000), False, []),
+        (record(NOW - 1), True, [NOW + 900]),
+        (record(NOW - 1), False, []),
+        (b"?", False, [NOW + 900]),
     ],
 )
-async def test_a_ban_or_its_end_is_taken_over_once(
-    written: bytes, told: list[tuple[str, float | None]]
+async def test_a_missed_change_of_a_ban_is_applied_but_spares_a_newer_automatic_ban(
+    written: bytes, automatic: bool, ends: list[float]
 ) -> None:
-    firewall, _ = await follow({"192.0.2.1": written}, reads=3)
-    assert firewall.told == told
+    firewall, _ = await follow(
+        {CLIENT: written}, Ban(client=CLIENT, until=Instant(NOW + 900), automatic=automatic)
+    )
+    assert [ban.until for ban in firewall.counts.bans] == ends
+
+
+async def test_a_lifted_ban_that_a_peer_brings_back_is_lifted_again(tmp_path: Path) -> None:
+    clock = SetClock()
+    firewall, keys = MemoryFirewall(clock), ReplicatedKeys(tmp_path / "keys", clock)
+    bans = shared(firewall, keys, clock)
+    ban = await bans.ban(CLIENT, 86_400)
+    assert await bans.unban(CLIENT)
+    clock.forward(80_000)
+    firewall.counts = Tables(bans=(ban,))
+    await bans.sync()
+    assert not firewall.counts.bans
+    await keys.close()
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+async def test_an_unwritten_ban_survives_a_restart_and_yields_to_a_later_unban(
+    tmp_path: Path, is_overtaken: bool
+) -> None:
+    clock, file = SetClock(), tmp_path / "pending"
+    firewall, keys = MemoryFirewall(clock), ReplicatedKeys(tmp_path / "keys", clock)
+    cut_off = shared(firewall, ReplicatedKeys(tmp_path, clock), clock, file)  # a directory cannot be opened
+    await cut_off.ban(CLIENT, 900)
+    assert cut_off.warning
+    if is_overtaken:
+        await keys.put(BANS + CLIENT, record(0, clock.now() + 1))
+    restarted = shared(firewall, keys, clock, file)
+    async with running(restarted.follow()):
+        await until(lambda: not restarted.warning and bool(firewall.counts.bans) != is_overtaken)
+    entry = await keys.get(BANS + CLIENT)
+    assert entry is not None
+    assert bool(read_record(BanRecord, entry.key, entry.value).until) != is_overtaken
+    await keys.close()
 
 
 async def test_only_bans_that_ended_long_ago_are_deleted() -> None:
     _, keys = await follow(
-        {"old": record(NOW - 3601, NOW - 9999), "new": record(NOW - 3599, NOW - 9999), "bad": b"?"}
+        {
+            "old": record(NOW - 3601, NOW - 9999),
+            "new": record(NOW - 3599, NOW - 9999),
+            "bad": b"?",
+            "lifted": record(0, NOW - 9999, NOW + 1),
+        }
     )
-    assert sorted(keys.entries) == [f"{BANS}bad", f"{BANS}new"]
+    assert sorted(keys.entries) == [f"{BANS}bad", f"{BANS}lifted", f"{BANS}new"]

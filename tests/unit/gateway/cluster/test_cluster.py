@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -59,7 +60,7 @@ class Gateway:
         self.cluster = Cluster(
             context=context, store=self.keys, add_observation=self.seen.append, probe_soon=self.to_probe.append,
             own_usage=lambda: {"paid": Usage(day=1, today=2, this_month=3)}, own_alerts=name.encode,
-            chains=ChainMemory(folder / name / "chains.json"),
+            chains=ChainMemory(folder / name / "chains.json"), stage_policy=AsyncMock(),
         )  # fmt: skip
 
     def row(self, name: str) -> GatewayRow:
@@ -94,6 +95,9 @@ async def test_a_gateway_without_others_leads_everything(pair: tuple[Gateway, Ga
 
 async def test_gateways_know_each_other_and_share_what_they_do(pair: tuple[Gateway, Gateway]) -> None:
     one, two = pair
+    for each in pair:
+        await each.cluster.start()
+        await each.cluster.first_sync.finish()
     jobs = [job() for gateway in pair for job in gateway.cluster.jobs().values()]
     async with running(*jobs):
         await until(
@@ -105,7 +109,7 @@ async def test_gateways_know_each_other_and_share_what_they_do(pair: tuple[Gatew
             assert one.cluster.leads(task) is not two.cluster.leads(task)
             assert {one.cluster.rank(task), two.cluster.rank(task)} == {0, 1}
         (other,) = one.cluster.sharing().others
-        assert (other.name, other.address) == ("b", "127.0.0.1:7")
+        assert (other.name, other.address, other.tls) == ("b", "127.0.0.1:7", True)
 
         await until(lambda: one.row("b").disagrees, what="b has told how it judges")
         assert one.row("b").disagrees == {"n1": "up here, down there"}
@@ -144,7 +148,9 @@ async def test_dead_gateways_keep_their_place_in_haproxy_and_lead_nothing(
         ]
     )
     assert cluster.live_gateways() == {"a", "c"}
-    assert [each.name for each in cluster.sharing().others] == ["b"]
+    assert not cluster.sharing().listen  # never without a certificate
+    await cluster.start()
+    assert [(each.name, each.tls) for each in cluster.sharing().others] == [("b", False)]
     rows = {row.name: row for row in cluster.document().gateways}
     assert (rows["b"].differs, rows["b"].fault, rows["c"].fault) == (("iri",), None, "it cannot")
     for holder, leads, turn in (("a", True, 0), ("c", False, 1), ("b", False, PARTITIONED_RANK)):

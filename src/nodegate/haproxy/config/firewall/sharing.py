@@ -30,10 +30,11 @@ SUFFIX_SEPARATOR = "@"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerGateway:
-    """Another gateway's HAProxy: its name and `IP:PORT`."""
+    """Another gateway's HAProxy: its name and `IP:PORT`. Without `tls` it accepts only plain connections."""
 
     name: str
     address: str
+    tls: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,9 +99,9 @@ def _gateways(sharing: Sharing) -> Peers:
         name=SECTION,
         lines=(
             words("bind", sharing.listen, *tls),
-            *([words("default-server", *tls)] if tls else []),
-            words("server", sharing.me),
-            *(words("server", other.name, other.address) for other in others),
+            words("server", sharing.me, *tls),
+            # One connection carries both directions, so a peer without TLS needs no access to this port.
+            *(words("server", other.name, other.address, *(tls if other.tls else ())) for other in others),
         ),
     )
 

@@ -9,7 +9,7 @@ from functools import partial
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Seconds
-from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing
+from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock
 from nodegate.common.settings import RegistrySettings
 from nodegate.nodes.kubernetes import Api, connect
 from nodegate.nodes.registry.kubernetes.contents import Contents, Write
@@ -26,7 +26,7 @@ class KubernetesKeys:
     def __init__(self, settings: RegistrySettings, clock: Clock) -> None:
         assert settings.kubernetes is not None
         self.namespace, self.cluster = settings.kubernetes
-        self._settings, self._clock = settings, clock
+        self._settings, self._clock = settings, system_clock(clock)
         self.shards = {
             part: Shard(
                 self.api, namespace=self.namespace, cluster=self.cluster, resource=group.resource, part=part,

@@ -2,24 +2,31 @@
 
 Conflicts are last-write-wins, whatever the order in which changes arrive. A change always gets a higher version than
 the value that it replaces, even if the writer's clock is behind. Deletions leave tombstones for a while, so that a
-gateway that was offline does not resurrect deleted keys."""
+gateway that was offline does not resurrect deleted keys.
+
+Each change carries a version vector, which decides nothing. It only shows whether the change has overwritten one that its
+writer had not seen."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TypeVar
 
 from nodegate.common.errors import Conflict, NotFound
 from nodegate.common.model import Inventory, Node, Seconds
-from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, Registry
+from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, Registry, system_clock
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteStore
 from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.embedded.registry import DatabaseFile
 from nodegate.nodes.registry.records.node import read_records, write_record
+
+T = TypeVar("T")
 
 POLL_INTERVAL = 1.0
 """Seconds between polls of an apparently unchanged file, so that damage is noticed."""
@@ -45,26 +52,47 @@ _TABLES = """
     ) WITHOUT ROWID;
     CREATE INDEX changes ON keys (number);
 """
+# Added on first use and without a new schema number, so that the previous release can still open the file.
+_LATER_TABLES = (
+    "CREATE TABLE IF NOT EXISTS vectors (key TEXT NOT NULL PRIMARY KEY, seen TEXT NOT NULL) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS outdated (version INTEGER NOT NULL, noticed INTEGER NOT NULL)",
+)
+OUTDATED_FOR = Seconds(7 * 86_400.0)
+"""Seconds after which an outdated copy counts as current, if it has met no newer one."""
 # "nodk"
 _FORM = DatabaseSpec(name="registry", application=0x6E6F646B, schema=1, tables=_TABLES)
 
 
 @dataclass(frozen=True, slots=True)
 class KeyChange:
-    """The latest change of a key; a `value` of None is a deletion."""
+    """The latest change of a key; a `value` of None is a deletion. `seen` is its version vector: each gateway's latest
+    version of the key that the writer knew of, including this one. It is empty if unknown."""
 
     key: str
     value: bytes | None
     version: int
+    seen: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class LostChange:
+    """The value that a concurrent change has overwritten, and the one that replaced it; None is a deletion."""
+
+    key: str
+    lost: bytes | None
+    kept: bytes | None
 
 
 class ReplicatedKeys(SqliteStore):
-    """`ports.KeyValues` in the file at `path`, which is created on first use."""
+    """`ports.KeyValues` in the file at `path`, which is created on first use. `on_write` gets the keys of each local
+    write, and `on_lost` each overwritten concurrent change."""
 
     def __init__(self, path: Path, clock: Clock) -> None:
         self._path = path.absolute()
         super().__init__(DatabaseFile(self._path, _FORM, "state, keys"), "registry")
-        self._clock = clock
+        self._clock = system_clock(clock)
+        self.on_write: Callable[[Sequence[str]], None] = lambda keys: None
+        self.on_lost: Callable[[LostChange], None] = lambda change: None
 
     async def get(self, key: str) -> Entry | None:
         """Read a key; None if it does not exist."""
@@ -95,7 +123,9 @@ class ReplicatedKeys(SqliteStore):
         def work(db: sqlite3.Connection) -> tuple[int, ...]:
             return tuple(_put(db, key, value, expected, now) for key, value, expected in entries)
 
-        return await self.transact(work)
+        versions = await self._write(work)
+        self.on_write([key for key, _, _ in entries])
+        return versions
 
     async def delete(self, key: str, *, version: int | None = None) -> None:
         """Delete the key by compare-and-set on `version` (None: any). Raises NotFound or Conflict."""
@@ -106,7 +136,16 @@ class ReplicatedKeys(SqliteStore):
                 raise NotFound(f"there is no {key}")
             _put(db, key, None, version, now)
 
-        await self.transact(work)
+        await self._write(work)
+        self.on_write([key])
+
+    async def _write(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        def with_tables(db: sqlite3.Connection) -> T:
+            for statement in _LATER_TABLES:
+                db.execute(statement)
+            return work(db)
+
+        return await self.transact(with_tables)
 
     # Replication
 
@@ -122,7 +161,12 @@ class ReplicatedKeys(SqliteStore):
             while size < MAX_CHANGE_BYTES and (row := found.fetchone()) is not None:
                 rows.append(row)
                 size += len(row[1] or b"")
-            return tuple(KeyChange(*row[:3]) for row in rows), rows[-1][3] if rows else after
+            has_vectors = db.execute("SELECT 1 FROM sqlite_master WHERE name = 'vectors'").fetchone()
+            changes = (
+                KeyChange(key, value, version, _seen(db, key, version) if has_vectors else ())
+                for key, value, version, _ in rows
+            )
+            return tuple(changes), rows[-1][3] if rows else after
 
         return await self.transact(work, write=False)
 
@@ -130,19 +174,55 @@ class ReplicatedKeys(SqliteStore):
         """Apply the changes that are newer than the local values; return their count."""
         expired = _version_at(self._clock.now() - TOMBSTONE_TTL)
 
-        def work(db: sqlite3.Connection) -> int:
-            applied = 0
+        def work(db: sqlite3.Connection) -> tuple[int, list[LostChange]]:
+            applied, lost = 0, []
             for change in changes:
                 if change.value is None and change.version < expired:
                     continue
                 row = db.execute("SELECT version, value FROM keys WHERE key = ?", (change.key,)).fetchone()
                 if row is None or (change.version, change.value or b"") > (row[0], row[1] or b""):
-                    _store(db, change.key, change.value, change.version)
+                    if row is not None and row[1] != change.value and _is_concurrent(change, row[0]):
+                        lost.append(LostChange(change.key, row[1], change.value))
+                    _store(db, change)
                     applied += 1
-            db.execute("DELETE FROM keys WHERE value IS NULL AND version < ?", (expired,))
-            return applied
+            if db.execute("DELETE FROM keys WHERE value IS NULL AND version < ?", (expired,)).rowcount:
+                db.execute("DELETE FROM vectors WHERE key NOT IN (SELECT key FROM keys)")
+            return applied, lost
 
-        return await self.transact(work)
+        applied, lost = await self._write(work)
+        for change in lost:
+            self.on_lost(change)
+        return applied
+
+    async def outdated(self) -> int:
+        """If this copy may have missed deletions that are forgotten by now, the newest version that it had then; else 0.
+        Call it at startup, before any write."""
+        now = self._clock.now()
+
+        def work(db: sqlite3.Connection) -> int:
+            db.execute("DELETE FROM outdated WHERE noticed < ?", (now - OUTDATED_FOR,))
+            latest: int = db.execute("SELECT latest FROM state").fetchone()[0]
+            if 1 < latest < _version_at(now - TOMBSTONE_TTL):
+                db.execute("DELETE FROM outdated")
+                db.execute("INSERT INTO outdated VALUES (?, ?)", (latest, int(now)))
+            return int(db.execute("SELECT coalesce(max(version), 0) FROM outdated").fetchone()[0])
+
+        return await self._write(work)
+
+    async def discard(self, *, keep: Collection[str], outdated: int) -> list[str]:
+        """Delete the outdated keys that a newer copy lacks, and return them. That copy has the keys `keep`, and the
+        value `outdated`, which this one takes over."""
+        now = self._clock.now()
+
+        def work(db: sqlite3.Connection) -> list[str]:
+            old = "SELECT key FROM keys WHERE value IS NOT NULL AND version <= (SELECT version FROM outdated)"
+            gone = [key for (key,) in db.execute(old).fetchall() if key not in keep]
+            for key in gone:
+                _put(db, key, None, None, now)
+            db.execute("UPDATE outdated SET version = ?", (outdated,))
+            return gone
+
+        return await self._write(work)
 
 
 def _version_at(seconds: float) -> int:
@@ -183,11 +263,27 @@ def _put(db: sqlite3.Connection, key: str, value: bytes | None, expected: int | 
         raise Conflict(f"{key} was changed meanwhile (version {found}, not {expected}); read it again")
     part: int = db.execute("SELECT part FROM state").fetchone()[0]
     version = max(_version_at(now), (latest // VERSIONS_PER_MS + 1) * VERSIONS_PER_MS) + part
-    _store(db, key, value, version)
+    seen = {each % VERSIONS_PER_MS: each for each in (*_seen(db, key, latest), latest, version) if each}
+    _store(db, KeyChange(key, value, version, tuple(seen.values())))
     return version
 
 
-def _store(db: sqlite3.Connection, key: str, value: bytes | None, version: int) -> None:
+def _seen(db: sqlite3.Connection, key: str, version: int) -> tuple[int, ...]:
+    """The version vector of the key at `version`; empty if a release without vectors has written it."""
+    row = db.execute("SELECT seen FROM vectors WHERE key = ?", (key,)).fetchone()
+    seen = tuple(json.loads(row[0])) if row else ()
+    return seen if version in seen else ()
+
+
+def _is_concurrent(change: KeyChange, version: int) -> bool:
+    """True if the writer of `change` is known not to have seen `version`."""
+    part = version % VERSIONS_PER_MS
+    return bool(change.seen) and all(each % VERSIONS_PER_MS != part or each < version for each in change.seen)
+
+
+def _store(db: sqlite3.Connection, change: KeyChange) -> None:
+    key, value, version = change.key, change.value, change.version
+    db.execute("INSERT OR REPLACE INTO vectors VALUES (?, ?)", (key, json.dumps(change.seen)))
     # The index is never below a version, because watchers compare their version with it.
     db.execute("UPDATE state SET latest = max(latest + 1, ?)", (version,))
     db.execute(
@@ -206,6 +302,7 @@ class ReplicatedRegistry(Registry):
         self.close = keys.close
         self._clock = clock
         self._parsed = Memo[str, Node | str]()
+        self.on_confirm: Callable[[], None] = lambda: None
 
     async def read(self) -> Inventory:
         """Read all nodes; invalid records are reported in `faults`."""
@@ -232,7 +329,10 @@ class ReplicatedRegistry(Registry):
         await self.keys.delete(f"{NODES_PREFIX}{node_id}", version=version)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Do nothing: lost nodes are replicated back from the other gateways."""
+        """Accept this copy as the cluster's state, through `on_confirm`."""
+        self.on_confirm()
         return ()
 
-    restore = confirm
+    async def restore(self) -> tuple[str, ...]:
+        """Do nothing: lost nodes are replicated back from the other gateways."""
+        return ()

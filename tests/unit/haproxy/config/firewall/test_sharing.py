@@ -70,7 +70,7 @@ def test_with_certificates_both_sides_must_show_one() -> None:
     secured = Sharing(me="a", listen="10.0.0.1:7", certificate="c.pem", ca_file="ca.pem")
     _, section = sections(secured, SOCKET)
     required = ("ssl", "crt", "c.pem", "ca-file", "ca.pem", "verify", "required")
-    assert section.lines[:2] == (("bind", "10.0.0.1:7", *required), ("default-server", *required))
+    assert section.lines[:2] == (("bind", "10.0.0.1:7", *required), ("server", "a", *required))
 
 
 def test_peers_stay_in_the_file_when_servers_are_taken_out_of_it() -> None:

@@ -1,0 +1,92 @@
+"""A gateway that has never had the cluster's state is not ready and serves no client.
+
+A file in the state directory records that it has had it, so that later starts do not depend on the registry."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from nodegate.common.errors import NodegateError, Unavailable
+from nodegate.common.settings import RegistrySettings
+from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.gateway.cluster.membership import MEMBERS_FILE
+from nodegate.nodes.registry.make import CACHE_FILE, REPLICATED_FILE
+
+log = logging.getLogger("nodegate.cluster")
+
+FILE = "cluster-sync.json"
+FORMAT = 1
+RETRY_INTERVAL = 0.5
+
+Fetch = Callable[[], Awaitable[None]]
+"""Reads the cluster's state and applies it here. Raises NodegateError if a part is missing."""
+
+
+class FirstSync:
+    """`done` is True if the gateway in `directory` has had the state of a cluster on this type of registry."""
+
+    def __init__(self, directory: Path, registry: RegistrySettings) -> None:
+        self._file = directory / FILE
+        self._type = "gateways" if registry.gateways else "consul" if registry.consul_urls else "kubernetes"
+        self._error = "it has not been read yet"
+        try:
+            text = read_private(self._file)
+            self.done = _has_old_copy(directory, self._type) if text is None else self._is_done(text)
+        except Unavailable:
+            self.done = False
+
+    @property
+    def fault(self) -> str | None:
+        return (
+            None
+            if self.done
+            else f"this gateway serves no clients without the cluster's state: {self._error}"
+        )
+
+    async def attempt(self, fetch: Fetch) -> None:
+        """Try once, unless it is done."""
+        if self.done:
+            return
+        try:
+            await fetch()
+        except NodegateError as error:
+            if str(error) != self._error:
+                log.warning("waiting for the cluster's state: %s", error)
+            self._error = str(error)
+        else:
+            await self.finish()
+
+    async def follow(self, fetch: Fetch) -> None:
+        while not self.done:
+            await self.attempt(fetch)
+            await asyncio.sleep(RETRY_INTERVAL)
+        await asyncio.Event().wait()
+
+    async def finish(self) -> None:
+        self.done = True
+        await self.save()
+
+    async def save(self) -> None:
+        """Write the file. This must precede the files by which `_has_old_copy` recognises an upgraded gateway."""
+        document = {"format": FORMAT, "registry": self._type, "done": self.done}
+        try:
+            await asyncio.to_thread(write_private, self._file, json.dumps(document) + "\n")
+        except Unavailable as error:
+            log.error("%s", error)
+
+    def _is_done(self, text: str) -> bool:
+        try:
+            document = json.loads(text)
+            return document["registry"] == self._type and document["done"] is True
+        except (ValueError, KeyError, TypeError):
+            return False
+
+
+def _has_old_copy(directory: Path, registry: str) -> bool:
+    """True for a cluster member's directory from a release that did not write the file."""
+    copy = {"gateways": REPLICATED_FILE, "consul": CACHE_FILE}.get(registry)
+    return copy is not None and (directory / copy).exists() and (directory / MEMBERS_FILE).exists()

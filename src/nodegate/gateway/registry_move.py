@@ -1,0 +1,273 @@
+"""Copies nodes, policies, bans and API keys from one registry to another, of any type. The source is not changed."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from urllib.parse import unquote
+
+from nodegate.common.errors import Conflict, Malformed, NotFound, Unavailable
+from nodegate.common.model import Instant, Node, Source
+from nodegate.common.ports import Clock, KeyValues, Registry
+from nodegate.common.settings import Settings
+from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.gateway.api_keys import shared_usage, store
+from nodegate.gateway.cluster.bans import ban_key
+from nodegate.gateway.cluster.first_sync import FirstSync
+from nodegate.gateway.cluster.lost_changes import subject_of
+from nodegate.gateway.cluster.records import (
+    ALERTS,
+    BANS,
+    CHAINS,
+    POLICIES,
+    SECRET,
+    USAGE,
+    BanRecord,
+    PolicyRecord,
+    read_record,
+    record_json,
+)
+from nodegate.gateway.daemon import policy_history
+from nodegate.gateway.daemon.state import StateDir
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.runtime.firewall import BanFile
+from nodegate.haproxy.runtime.tables import Ban
+from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
+from nodegate.nodes.registry.consul.registry import ConsulRegistry
+from nodegate.nodes.registry.embedded.registry import SqliteRegistry
+from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
+from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
+from nodegate.nodes.registry.make import REPLICATED_FILE, make_registry
+from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
+
+_COMPARED = (POLICIES, store.PREFIX)
+"""Prefixes below which the target must end up with exactly the source's values."""
+_ADDED = (SECRET, policy_history.PREFIX, shared_usage.PREFIX, USAGE, CHAINS, ALERTS)
+"""Prefixes of the gateways' own records, which are copied where the target has none."""
+_PREFIXES = (*_COMPARED, BANS, *_ADDED)
+_DATABASES = {store.PREFIX: "api-keys.db", policy_history.PREFIX: "policy-history.db"}
+"""A single gateway's files for these prefixes."""
+MAX_LISTED = 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """A registry's nodes by id, and its other values under their keys in a cluster's store. `services` counts the nodes
+    that others have registered in Consul, which cannot be moved."""
+
+    nodes: Mapping[str, Node]
+    values: Mapping[str, bytes]
+    services: int = 0
+
+    def counts(self, now: Instant) -> dict[str, int]:
+        """The numbers of nodes, operators' policies, current bans and API keys. Raises Malformed."""
+        bans = (read_record(BanRecord, *each) for each in self.values.items() if each[0].startswith(BANS))
+        policies = (_meaning(*each) for each in self.values.items() if each[0].startswith(POLICIES))
+        return {
+            "nodes": len(self.nodes), "policies": sum(text is not None for text in policies),
+            "bans": sum(ban.until > now for ban in bans), "api_keys": sum(key.startswith(store.PREFIX) for key in self.values),
+        }  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Changes:
+    """The writes that a move needs; a value of None is a deletion. `conflicts` names what they replace or delete."""
+
+    nodes: tuple[Node, ...]
+    removed: tuple[Node, ...]
+    values: Mapping[str, bytes | None]
+    conflicts: tuple[str, ...]
+
+
+def changes_for(source: Contents, target: Contents) -> Changes:
+    """Pure. Raises Malformed for an invalid policy record."""
+    nodes, conflicts = [], []
+    for name, node in source.nodes.items():
+        there = target.nodes.get(name)
+        if (wanted := replace(node, version=there.version if there else 0)) != there:
+            nodes.append(wanted)
+            conflicts += [f"node {name}"] if there else []
+    removed = tuple(node for name, node in target.nodes.items() if name not in source.nodes)
+    conflicts += [f"node {node.id}" for node in removed]
+    values: dict[str, bytes | None] = {}
+    for key in sorted({*source.values, *target.values}):
+        new, old = source.values.get(key), target.values.get(key)
+        if key.startswith(_COMPARED) and _meaning(key, new) != _meaning(key, old):
+            values[key] = new
+            conflicts += [subject_of(key) or key] if _meaning(key, old) is not None else []
+        elif new is not None and (old is None or (key.startswith(BANS) and new != old)):
+            values[key] = new
+    return Changes(nodes=tuple(nodes), removed=removed, values=values, conflicts=tuple(conflicts))
+
+
+def _meaning(key: str, value: bytes | None) -> object:
+    """The value without its author and time; None for the shipped policy, as for no value."""
+    return read_record(PolicyRecord, key, value).toml if value and key.startswith(POLICIES) else value
+
+
+async def move(
+    source: Settings, target: Settings, directory: StateDir, clock: Clock, *, overwrite: bool, dry_run: bool
+) -> Contents:
+    """Copy the state, and return it. Registries in files are those of `directory`, whose gateway must be stopped if one
+    of them is the target. Raises Conflict if the target has other state and `overwrite` is not set; nothing is written
+    then. After any other error the move can be repeated."""
+    if not _is_external(source):
+        file = directory.path / REPLICATED_FILE if source.registry.gateways else directory.registry
+        if not file.exists():
+            raise NotFound(f"there is no {file}: name the gateway's --state and --config")
+        if source.registry.gateways and not FirstSync(directory.path, source.registry).done:
+            raise Unavailable("this gateway has never had the cluster's state: move it from another one")
+    async with AsyncExitStack() as stack:
+        if not _is_external(target) and not dry_run:
+            directory.prepare()
+            stack.enter_context(directory.locked())
+        old, new = [
+            await stack.enter_async_context(_opened(each, directory, clock)) for each in (source, target)
+        ]
+        contents = await old.read()
+        changes = changes_for(contents, await new.read())
+        if changes.conflicts and not overwrite:
+            more = len(changes.conflicts) - MAX_LISTED
+            listed = ", ".join(changes.conflicts[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
+            raise Conflict(
+                f"the target has other state: {listed}. Nothing was moved; --replace overwrites it"
+            )
+        if not dry_run:
+            await new.write(changes)
+            if target.registry.gateways:
+                await FirstSync(directory.path, target.registry).finish()
+        return contents
+
+
+def _is_external(settings: Settings) -> bool:
+    return bool(settings.registry.consul_urls or settings.registry.kubernetes)
+
+
+@dataclass(frozen=True)
+class _Store:
+    """A registry, and the cluster's `keys`. Without those, the values are in a single gateway's files in `directory`."""
+
+    registry: Registry
+    keys: KeyValues | None
+    directory: StateDir
+    clock: Clock
+
+    async def read(self) -> Contents:
+        inventory = await self.registry.read()
+        nodes = {node.id: node for node in inventory.nodes if node.source is not Source.SERVICE}
+        if isinstance(self.registry, ConsulRegistry):  # the records, without Consul's health checks
+            nodes = {name: self.registry.stored[name].node for name in nodes}
+        if invalid := [fault for fault in inventory.faults if fault.startswith("record of node")]:
+            raise Malformed(f"{invalid[0]}; nothing was moved")
+        values = await self._read_files() if self.keys is None else await _values(self.keys, *_PREFIXES)
+        return Contents(nodes=nodes, values=values, services=len(inventory.nodes) - len(nodes))
+
+    async def write(self, changes: Changes) -> None:
+        """Nodes come last, so that a gateway that already uses the target never serves them without the policies."""
+        await (self._write_files(changes.values) if self.keys is None else _write(self.keys, changes.values))
+        for node in changes.removed:
+            await self.registry.delete(node.id, node.version)
+        await self.registry.put_all(changes.nodes)
+
+    async def _read_files(self) -> dict[str, bytes]:
+        values, now = {}, self.clock.now()
+        for file in self.directory.policies.glob("*.toml"):
+            record = PolicyRecord(toml=read_private(file), file=file.name, at=now)
+            values[POLICIES + file.stem] = record_json(record)
+        for ban in (await self._ban_file()).bans(now):
+            if not ban.automatic:
+                values[ban_key(ban.client)] = record_json(BanRecord(until=ban.until, at=now, node=ban.node))
+        for prefix, name in _DATABASES.items():
+            if (self.directory.path / name).exists():
+                async with self._database(name) as keys:
+                    values |= await _values(keys, prefix)
+        return values
+
+    async def _write_files(self, values: Mapping[str, bytes | None]) -> None:
+        bans = await self._ban_file()
+        for key, value in values.items():
+            if key.startswith(POLICIES):
+                text = read_record(PolicyRecord, key, value).toml if value else None
+                _write_policy(self.directory.policies, key.removeprefix(POLICIES), text)
+            elif key.startswith(BANS) and value:
+                ban, client = read_record(BanRecord, key, value), unquote(key.removeprefix(BANS))
+                bans.put(Ban(client=client, until=Instant(ban.until), automatic=False, node=ban.node))
+        await bans.save(self.clock.now(), at_once=True)
+        if bans.fault is not None:
+            raise Unavailable(bans.fault)
+        for prefix, name in _DATABASES.items():
+            async with self._database(name) as keys:
+                await _write(keys, {key: value for key, value in values.items() if key.startswith(prefix)})
+
+    async def _ban_file(self) -> BanFile:
+        file = BanFile(Paths(directory=self.directory.path / "haproxy").bans)
+        await file.load(automatic_only=False)
+        return file
+
+    @asynccontextmanager
+    async def _database(self, name: str) -> AsyncIterator[KeyValues]:
+        keys = ReplicatedKeys(self.directory.path / name, self.clock)
+        try:
+            yield keys
+        finally:
+            await keys.close()
+
+
+@asynccontextmanager
+async def _opened(settings: Settings, directory: StateDir, clock: Clock) -> AsyncIterator[_Store]:
+    # A running gateway's cache of an external registry must be neither used nor overwritten.
+    with tempfile.TemporaryDirectory() as scratch:
+        keys: KeyValues | None = None
+        registry: SqliteRegistry | ConsulRegistry | ReplicatedRegistry | KubernetesRegistry
+        made = make_registry(
+            settings, Path(scratch) if _is_external(settings) else directory.path, clock, os.environ
+        )
+        if isinstance(made, ConsulRegistry):
+            registry, keys = made, ConsulKeys(made.client)
+        elif isinstance(made, ReplicatedRegistry | KubernetesRegistry):
+            registry, keys = made, made.keys
+        else:
+            await made.close()
+            registry = SqliteRegistry(directory.registry, clock)
+        try:
+            yield _Store(registry, keys, directory, clock)
+        finally:
+            await registry.close()
+
+
+async def _values(keys: KeyValues, *prefixes: str) -> dict[str, bytes]:
+    listings = [await keys.below(prefix) for prefix in prefixes]
+    return {key: entry.value for listing in listings for key, entry in listing.entries.items()}
+
+
+async def _write(keys: KeyValues, values: Mapping[str, bytes | None]) -> None:
+    """Write new keys in bulk where the store can: there may be 10,000."""
+    new = {key: value for key, value in values.items() if value is not None}
+    if isinstance(keys, ReplicatedKeys):
+        await keys.put_all([(key, value, None) for key, value in new.items()])
+        new = {}
+    elif isinstance(keys, KubernetesKeys):
+        await keys.put_missing(new)
+        stored = await _values(keys, *_PREFIXES)
+        new = {key: value for key, value in new.items() if stored.get(key) != value}
+    for key, value in new.items():
+        await keys.put(key, value)
+    for key in (key for key, value in values.items() if value is None):
+        await keys.delete(key)
+
+
+def _write_policy(directory: Path, kind: str, text: str | None) -> None:
+    if "/" in kind:
+        raise Malformed(f"shared key {POLICIES}{kind} does not name a kind")
+    try:
+        directory.mkdir(mode=0o700, exist_ok=True)
+        if text is None:
+            (directory / f"{kind}.toml").unlink(missing_ok=True)
+    except OSError as error:
+        raise Unavailable(f"{error.filename}: {error.strerror}") from error
+    if text is not None:
+        write_private(directory / f"{kind}.toml", text)

@@ -1,0 +1,31 @@
+"""Warns the caller of a change that the cluster may still lose it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from starlette.datastructures import MutableHeaders
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from nodegate.core.views.cluster import WARNING_HEADER
+
+SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans", "keys"))
+
+
+class ChangeWarning:
+    """Adds the result of `warning`, if there is one, to the response of each successful change of shared state."""
+
+    def __init__(self, app: ASGIApp, *, warning: Callable[[], str | None]) -> None:
+        self._app, self._warning = app, warning
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def sending(message: Message) -> None:
+            is_success = message["type"] == "http.response.start" and message["status"] < 300
+            if is_success and (warning := self._warning()):
+                MutableHeaders(scope=message)[WARNING_HEADER] = warning
+            await send(message)
+
+        is_change = scope.get("method", "GET") not in {"GET", "HEAD"} and scope["path"].startswith(
+            SHARED_PATHS
+        )
+        await self._app(scope, receive, sending if is_change else send)
