@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -21,7 +21,7 @@ from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.cluster.replication import MAX_CHANGES, Replication
 from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.registry.kubernetes.contents import Change, Contents
-from nodegate.nodes.registry.kubernetes.layout import GROUPS, KEY_USAGE, OTHER, shard_of
+from nodegate.nodes.registry.kubernetes.layout import GROUPS, KEY_USAGE, NODES, OTHER, shard_of
 from nodegate.nodes.registry.replicated.keys import KeyChange
 
 log = logging.getLogger("nodegate.cluster")
@@ -76,7 +76,9 @@ class Migration:
         try:
             await self._keys.refresh([OTHER.name])
         except NodegateError:
-            return  # only a gateway with a cached inventory starts now, and `follow` tries again
+            if self._keys.shards[NODES.name].contents.migration:
+                return  # an earlier run has imported and cached the nodes, and `follow` tries again
+            raise
         loop = asyncio.get_running_loop()
         deadline = loop.time() + START_TIMEOUT
         while self._state != "done":
@@ -95,17 +97,22 @@ class Migration:
             await self._keys.refresh([OTHER.name])
 
     async def follow(self) -> None:
-        if self._state != "done":
-            async with AsyncExitStack() as stack:
-                stack.push_async_callback(self.replication.keys.close)
-                tasks = await stack.enter_async_context(asyncio.TaskGroup())
-                jobs = [tasks.create_task(job()) for job in (self.replication.follow, self._copy_forever)]
-                await self._finish_when_settled()
-                for job in jobs:
-                    job.cancel()
-            self._error = None
-            log.info("the migration from gateways:// is done")
-        await asyncio.Event().wait()
+        try:
+            if self._state != "done":
+                await self._migrate()
+            await asyncio.Event().wait()  # the replica stays open, because peers finish a moment later
+        except asyncio.CancelledError:
+            await self.replication.keys.close()
+            raise
+
+    async def _migrate(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            jobs = [tasks.create_task(job()) for job in (self.replication.follow, self._copy_forever)]
+            await self._finish_when_settled()
+            for job in jobs:
+                job.cancel()
+        self._error = None
+        log.info("the migration from gateways:// is done")
 
     def _old_gateways(self) -> list[Member]:
         if self._state == "done":

@@ -24,7 +24,8 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
 CACHE_FILE = "inventory.json"
-KUBERNETES_CACHE_FILE = "kubernetes-nodes.json"
+KUBERNETES_CACHE_FILE = "kubernetes-inventory.json"
+"""Both caches hold literal keys; support bundles leave out names with `inventory.json`."""
 
 
 def make_registry(

@@ -13,6 +13,7 @@ import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant
+from nodegate.nodes.registry.make import CACHE_FILE, KUBERNETES_CACHE_FILE
 from nodegate.tools.host import support
 from nodegate.tools.host.support import Item, one_file, read_plain, redact_items, state_files, write_bundle
 from support import free_port
@@ -29,6 +30,8 @@ def state(tmp_path: Path) -> Path:
     (folder / "access.log").write_text('{"path": "/", "token": "s3cret-two"}\n')
     (folder / "token").write_text("s3cret-three\n")
     (folder / "registry.db").write_bytes(b"s3cret-four")
+    for name in (CACHE_FILE, KUBERNETES_CACHE_FILE):
+        (folder / name).write_text("{}")
     outside = tmp_path / "outside.log"
     outside.write_text("s3cret-five")
     (folder / "linked.log").symlink_to(outside)
