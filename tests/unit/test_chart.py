@@ -6,8 +6,6 @@ import base64
 import json
 import re
 import shutil
-import subprocess
-import sys
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
@@ -22,16 +20,9 @@ from nodegate.nodes.registry.kubernetes.layout import role_rules
 from nodegate.nodes.sources.make import make_sources
 from nodegate.tools.render.grafana import render_grafana
 from support.certificates import Authority
+from support.helm import ALL, CHART, helm, needs_helm
 
-CHART = Path(__file__).parents[2] / "deploy" / "chart"
-HELM = shutil.which("helm") or shutil.which("helm", path=Path(sys.executable).parent)
-needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")
 NODES = ("--set", "nodes.select=app.kubernetes.io/name=geth", "--set", "nodes.kind=evm")
-ALL = ("--values", str(CHART / "ci" / "all-values.yaml"))
-
-
-def helm(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([str(HELM), *words], capture_output=True, text=True, check=False)
 
 
 def rendered(*options: str, chart: Path = CHART) -> dict[tuple[str, str], Any]:

@@ -21,9 +21,10 @@ name, account, target = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
 def request(method: str, patch: object = None) -> bytes | None:
     """The Secret as JSON, or None if the patch lost against another pod's. Exits on any other error."""
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
-    api = HTTPSConnection(
-        host, port, timeout=30, context=ssl.create_default_context(cafile=account / "ca.crt")
-    )
+    # Not the default context: since Python 3.13 it refuses the CA certificates of some clusters.
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.load_verify_locations(account / "ca.crt")
+    api = HTTPSConnection(host, port, timeout=30, context=tls)
     headers = {
         "Authorization": f"Bearer {(account / 'token').read_text()}",
         "Content-Type": "application/merge-patch+json",
