@@ -44,11 +44,12 @@ test-extended: .venv/.ready-dev $(LIBRARY) ## the other tests: browsers, hosts, 
 test-all: .venv/.ready-dev $(LIBRARY) ## both suites
 	@$(PYTEST) $(ARGS)
 
-check: .venv/.ready-check ## types, style, import contracts
+check: .venv/.ready-check ## types, style, import contracts, the Ansible role
 	@$(VENV)/ruff format --check .
 	@$(VENV)/ruff check .
 	@$(VENV)/mypy
 	@$(VENV)/lint-imports --no-logo
+	@PATH="$(CURDIR)/$(VENV):$$PATH" ansible-lint --offline -qq src/nodegate/tools/host/provision/role
 
 format: .venv/.ready-check ## put the code into its form, the settings into the manual, the dashboards into the chart
 	@$(VENV)/ruff format .

@@ -45,6 +45,7 @@ class Debian:
     root: Path
     leader: int
     key: Path
+    power: ExitStack
 
     @property
     def address(self) -> str:
@@ -90,6 +91,15 @@ class Debian:
         """Write a file in the host, root's."""
         self.must("install", "-D", f"-m{mode:o}", "/dev/stdin", path, text=text)
 
+    def reboot(self, port: int = 22) -> Debian:
+        """Power off and boot again; returns the new host once SSH responds on `port` and the boot has ended."""
+        self.power.close()
+        # The network namespace outlives the host, and a real kernel would forget its rules.
+        assert self.net.run("nft", "flush", "ruleset").returncode == 0
+        debian = _boot(self.net, self.root, self.key, self.power, port)
+        debian.inside("systemctl", "is-system-running", "--wait", timeout=BOOT)
+        return debian
+
     def answers(self, port: int, within: float = 2.0) -> bool:
         """Whether a TCP connection from the test process is accepted."""
         try:
@@ -112,13 +122,17 @@ def host(
     with ExitStack() as stack:
         root = stack.enter_context(overlay(Path(folder) / f"host-{secrets.token_hex(3)}", base(suite, more)))
         key = _prepare(root, net, sudo=sudo)
-        leader = stack.enter_context(_booted(root, net))
-        debian = Debian(net=net, root=root, leader=leader, key=key)
-        until_sync(lambda: _greets(debian), within=BOOT, what=f"SSH of {net.name}")
-        # SSH does not wait for the end of the boot, and until then only root may log in.
-        closed = Path(f"/proc/{leader}/root/run/nologin")
-        until_sync(lambda: not closed.exists(), within=BOOT, what=f"logins on {net.name}")
-        yield debian
+        power = stack.enter_context(ExitStack())
+        yield _boot(net, root, key, power)
+
+
+def _boot(net: netlab.Host, root: Path, key: Path, power: ExitStack, port: int = 22) -> Debian:
+    debian = Debian(net=net, root=root, leader=power.enter_context(_booted(root, net)), key=key, power=power)
+    until_sync(lambda: _greets(debian, port), within=BOOT, what=f"SSH of {net.name}")
+    # SSH does not wait for the end of the boot, and until then only root may log in.
+    closed = Path(f"/proc/{debian.leader}/root/run/nologin")
+    until_sync(lambda: not closed.exists(), within=BOOT, what=f"logins on {net.name}")
+    return debian
 
 
 @cache
@@ -200,9 +214,9 @@ def _power_off(process: subprocess.Popen[bytes], leader: int) -> None:
         process.wait(PATIENCE)
 
 
-def _greets(debian: Debian) -> bool:
+def _greets(debian: Debian, port: int) -> bool:
     try:
-        with socket.create_connection((debian.address, 22), timeout=2) as connection:
+        with socket.create_connection((debian.address, port), timeout=2) as connection:
             return connection.recv(4) == b"SSH-"
     except OSError:
         return False

@@ -49,7 +49,7 @@ def provision(
     """Set up bare Debian and Ubuntu hosts as hardened node hosts. A second run changes nothing.
 
     SSH and firewall changes are rolled back by a timer on the host, unless a new login works.
-    Exit code 0: all hosts are set up; 9: one was refused, as it would lock you out; 4: one is unreachable;
+    Exit code 0: all hosts are set up; 9: one was refused before any change; 4: one is unreachable;
     1: something failed on one.
     """
     if init:
@@ -114,15 +114,16 @@ def _progress(*, check: bool) -> Iterator[Callable[[HostReport], None]]:
     with Progress(*columns, console=Console(stderr=True), disable=not live) as progress:
 
         def show(report: HostReport) -> None:
-            if report.name not in printed:
+            # Not before the first change: until then the host may still be refused.
+            if report.changes and report.name not in printed:
                 printed[report.name] = 0
                 if report.moving and not check:
                     text = f"{report.name}: SSH is going to move. From then on log in with: {report.login}"
                     progress.console.print(text, markup=False, soft_wrap=True)
             if not live:
-                for change in report.changes[printed[report.name] :]:
+                for change in report.changes[printed.get(report.name, 0) :]:
                     note(f"{report.name}: {change}")
-                printed[report.name] = len(report.changes)
+                    printed[report.name] += 1
                 return
             changes = plural(len(report.changes), "change")
             text = f"{report.name}: {report.step or report.outcome.value} ({changes})"
@@ -149,7 +150,7 @@ def _summary(reports: list[HostReport], *, check: bool, diff: bool) -> None:
     )  # fmt: skip
     screen.print(table(("HOST", "OUTCOME", "WOULD CHANGE" if check else "CHANGED", ""), rows, fold=""))
     for report in reports:
-        if check or report.has_moved:
+        if report.has_moved:
             lead = f"{report.name}: " if len(reports) > 1 else ""
             screen.print(
                 Text(f"{lead}{'afterwards log in' if check else 'log in'} with: {report.login}"),

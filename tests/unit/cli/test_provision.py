@@ -112,6 +112,17 @@ def test_the_way_in_from_now_on_is_told_of_hosts_that_have_it(capsys: pytest.Cap
     ]  # fmt: skip
 
 
+def test_a_refused_host_gets_no_new_login(capsys: pytest.CaptureFixture[str]) -> None:
+    report = HostReport(
+        "a", outcome=HostOutcome.REFUSED, message="no key", login="ssh -p 22022 a", moving=True
+    )
+    for check in (True, False):
+        with _progress(check=check) as show:
+            show(report)
+        _summary([report], check=check, diff=False)
+    assert "22022" not in "".join(capsys.readouterr())
+
+
 def test_each_change_and_a_move_of_ssh_are_told_once_while_hosts_are_set_up(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

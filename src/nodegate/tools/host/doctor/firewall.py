@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from nodegate.tools.host.doctor.facts import HostFacts, Inconclusive
+from nodegate.tools.host.doctor.iptables import translate
 from nodegate.tools.host.doctor.nft import TCP, FirewallAction, Packet, Ruleset
+from nodegate.tools.host.doctor.published import published_ports
 from nodegate.tools.host.doctor.zones import Firewalld, Ufw, parse_firewalld, parse_ufw
 
 PUBLIC_SOURCES = ("93.184.215.14", "2606:2800:21f:cb07::14")
@@ -26,7 +28,7 @@ class Firewall:
 
     def tcp(self, port: int) -> FirewallAction:
         """The action for a connection from the internet to `port`."""
-        if self.ruleset is not None and self.ruleset.forwards(port):
+        if is_published(self.ruleset, port):
             return FirewallAction.ACCEPT
         return self.action_for(PUBLIC_SOURCES, port=port)
 
@@ -57,6 +59,26 @@ class Firewall:
         return "ufw" if self.ufw is not None else "firewalld" if self.firewalld is not None else "nftables"
 
 
+def kernel_rules(facts: HostFacts) -> Ruleset | None:
+    """nft's ruleset, with iptables' tables as iptables itself lists them; None if neither could be read."""
+    native, saved = facts.maybe("nftables"), facts.maybe("iptables")
+    if native is None and saved is None:
+        return None
+    translated = [entry for family, text in (saved or {}).items() for entry in translate(family, text)]
+    replaced = {_table(entry) for entry in translated}
+    entries = [entry for entry in native["nftables"] if _table(entry) not in replaced] if native else []
+    return Ruleset.of({"nftables": entries + translated})
+
+
+def _table(entry: dict[str, Any]) -> tuple[str, str]:
+    (item,) = entry.values()
+    return item.get("family"), item.get("table")
+
+
+def is_published(ruleset: Ruleset | None, port: int) -> bool:
+    return ruleset is not None and any(each.has_tcp(port) for each in published_ports(ruleset))
+
+
 def firewall_of(facts: HostFacts) -> Firewall:
     """Build the host's firewall model. Raises Inconclusive if none could be queried."""
     status, zones, rules = (facts.maybe(name) for name in ("ufw", "firewalld", "nftables"))
@@ -64,7 +86,7 @@ def firewall_of(facts: HostFacts) -> Firewall:
     if rules is None and ufw is None and zones is None:
         facts.get("nftables")  # raises with the reason
     return Firewall(
-        ruleset=None if rules is None else Ruleset.of(rules),
+        ruleset=None if rules is None else kernel_rules(facts),
         ufw=ufw,
         firewalld=None if zones is None else parse_firewalld(zones),
         interfaces=tuple(sorted({item["interface"] for item in facts.maybe("addresses") or ()})),

@@ -82,6 +82,7 @@ def time_synchronized(facts: HostFacts, expect: Expect) -> CheckResult:
 _UPGRADES = {
     "installed": "not installed",
     "on": "not switched on",
+    "applies": "it only downloads (apply_updates in /etc/dnf/automatic.conf)",
     "timer": "its timers do not run",
     "lists": "lists of packages are not fetched",
     "origins": "security is not among its origins",
@@ -94,6 +95,15 @@ def upgrades(facts: HostFacts, _expect: Expect) -> CheckResult:
     state = facts.get("upgrades")
     missing = [message for name, message in _UPGRADES.items() if not state.get(name, True)]
     return bad(f"{state['how']}: {format_list(missing)}") if missing else good(f"{state['how']} is on")
+
+
+def selinux_mode(facts: HostFacts, _expect: Expect) -> CheckResult | None:
+    state = facts.get("selinux")
+    if state is None:
+        return None
+    now, at_boot = state["mode"], state["at_boot"]
+    text = now if now == at_boot else f"{now} now, {at_boot} in /etc/selinux/config"
+    return CheckResult(now == at_boot == "enforcing", text)
 
 
 def reboot_pending(facts: HostFacts, _expect: Expect) -> CheckResult:

@@ -110,13 +110,6 @@ class Ruleset:
             FirewallAction.ACCEPT,
         )
 
-    def forwards(self, port: int) -> bool:
-        """True if a DNAT rule (such as a published Docker port) redirects `port`, bypassing the input rules."""
-        found = [rule for rules in self.rules.values() for rule in rules if _names_port(rule, port)]
-        return any(
-            "dnat" in item or (item.get("xt") or {}).get("name") == "DNAT" for rule in found for item in rule
-        )
-
     def _chain(self, key: Key, packet: Packet, depth: int) -> set[End]:
         if depth > _MAX_DEPTH:
             return {FirewallAction.UNKNOWN}
@@ -247,11 +240,3 @@ def _is_in(actual: str | int, right: Any, sets: Mapping[str, list[Any]]) -> bool
         case str() if right.endswith("*"):
             return str(actual).startswith(right[:-1])
     return bool(actual == right)
-
-
-def _names_port(statements: Iterable[Mapping[str, Any]], port: int) -> bool:
-    for item in statements:
-        left = item.get("match", {}).get("left", {})
-        if isinstance(left, dict) and left.get("payload", {}).get("field") == "dport":
-            return bool(item["match"]["right"] == port)
-    return False

@@ -18,11 +18,14 @@ from nodegate.tools.host.doctor.firewall import (
     UNUSED_PORT,
     external_state,
     firewall_of,
+    is_published,
+    kernel_rules,
     listens,
     probe_host,
     require_known,
 )
-from nodegate.tools.host.doctor.nft import FirewallAction, Ruleset
+from nodegate.tools.host.doctor.nft import FirewallAction
+from nodegate.tools.host.doctor.published import published_ports
 
 
 def firewall_default_drop(facts: HostFacts, _expect: Expect) -> CheckResult:
@@ -37,7 +40,30 @@ def firewall_persistent(facts: HostFacts, _expect: Expect) -> CheckResult:
     units = [name for name, on in facts.get("firewall_at_boot").items() if on]
     if len(units) > 1:
         return bad(f"{format_list(units)} all start at boot, and replace or block each other's rules")
-    return good(f"{format_list(units)} at boot") if units else bad("no firewall's unit is enabled")
+    if not units:
+        return bad("no firewall's unit is enabled")
+    if path := (facts.maybe("firewall_files_open") or {}).get(units[0]):
+        return bad(f"{units[0]} loads {path} at boot, which drops nothing")
+    return good(f"{units[0]} at boot")
+
+
+def firewall_published(facts: HostFacts, expect: Expect) -> CheckResult | None:
+    """Name each published port but the gateway's. A probe that got no reply is stronger evidence than the rules."""
+    ruleset = kernel_rules(facts)
+    if ruleset is None:
+        facts.get("nftables")  # raises with the reason
+    if ruleset is None or not (ports := published_ports(ruleset)):
+        return None
+    reachable = [
+        each
+        for each in ports
+        if (each.first, each.last, each.protocol)
+        != (expect.wanted.client_port, expect.wanted.client_port, "tcp")
+        and not (str(each) == f"{each.first}/tcp" and external_state(facts, each.first) == "filtered")
+    ]
+    if reachable:
+        return bad(f"published past the firewall: {format_list(reachable, 100)}")
+    return good("no published port but the gateway's is reachable")
 
 
 def firewall_admin_closed(facts: HostFacts, expect: Expect) -> CheckResult:
@@ -54,8 +80,7 @@ def _closed(facts: HostFacts, port: int) -> CheckResult:
     A successful connection from the operator's own address proves nothing if the rules drop public sources.
     A failed connection is stronger evidence than the rules.
     """
-    external, rules = external_state(facts, port), facts.maybe("nftables")
-    published = rules is not None and Ruleset.of(rules).forwards(port)
+    external, published = external_state(facts, port), is_published(kernel_rules(facts), port)
     if not listens(facts, port) and external != "open" and not published:
         return good(f"port {port} has no listener beyond loopback")
     try:
@@ -181,6 +206,18 @@ def ssh_daemon(facts: HostFacts, _expect: Expect) -> CheckResult:
     if later := [path for path, changed in running["changed"].items() if changed > running["read_at"] + 1]:
         return bad(f"{format_list(later)} changed after the daemon last read it")
     return good("read all its files")
+
+
+def selinux_ssh_port(facts: HostFacts, _expect: Expect) -> CheckResult | None:
+    """The configured ports are labelled. A permissive host counts, since it may be enforcing after a reboot."""
+    state = facts.get("selinux")
+    if state is None or state["mode"] == "disabled":
+        return None
+    ports = sorted({int(word) for word in facts.get("ssh_config")["port"]})
+    labelled = [(22, 22)] if ports == [22] else facts.get("selinux_ssh_ports")
+    if missing := [port for port in ports if not any(low <= port <= high for low, high in labelled)]:
+        return bad(f"port {_format_ports(missing)} is not labelled ssh_port_t")
+    return good(f"port {_format_ports(ports)} is labelled ssh_port_t")
 
 
 def ssh_tries(facts: HostFacts, expect: Expect) -> CheckResult:

@@ -18,12 +18,16 @@ from nodegate.tools.host.doctor.exposure import (
     next_requests,
 )
 from nodegate.tools.host.doctor.facts import Expect, HostFacts, Result
+from nodegate.tools.host.doctor.firewall import kernel_rules
 from nodegate.tools.host.doctor.gather.outside import probe_target
 from nodegate.tools.host.doctor.hosts import Host, address_of, offered_methods, run_script, script
 from nodegate.tools.host.doctor.judge import evaluate_facts
+from nodegate.tools.host.doctor.published import published_ports
 
 MAX_CONCURRENT_HOSTS = 16
 """Each host costs one ssh process and a few seconds of waiting."""
+MAX_PUBLISHED_PROBES = 32
+"""Further published ports are reported from the rules alone."""
 MAX_ROUNDS = 4
 """Request/response rounds; IRI's check needs three."""
 
@@ -105,6 +109,7 @@ async def _outside(host: Host, prober: Host | None, expect: Expect, values: Mapp
     try:
         found = values.get("ssh_listeners", {}).get("value") or ()
         ports = {*open_to_clients, expect.wanted.admin_port, *(int(item["port"]) for item in found)}
+        ports |= set(_published_tcp_ports(values)[:MAX_PUBLISHED_PROBES])
         target = own_address(values) if host.is_local else await address_of(host)
         states = dict((await _probe(prober, {"target": target, "ports": sorted(ports)}))["ports"])
         responses = {
@@ -124,6 +129,11 @@ async def _outside(host: Host, prober: Host | None, expect: Expect, values: Mapp
         "outside": {"value": {"name": name, "ports": states, "answers": statuses}},
         "exposed": await _fact(_exposed(responses, expect.kind)),
     }
+
+
+def _published_tcp_ports(values: Mapping[str, Any]) -> list[int]:
+    ruleset = kernel_rules(HostFacts(values=values, now=Instant(0.0)))
+    return [each.first for each in published_ports(ruleset) if each.protocol == "tcp"] if ruleset else []
 
 
 async def _probe(prober: Host, params: Mapping[str, object]) -> dict[str, Any]:

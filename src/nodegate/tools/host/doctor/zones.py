@@ -34,7 +34,7 @@ class Ufw:
     rules: tuple[tuple[str, FirewallAction, str], ...]
 
     def action_for(self, packet: Packet) -> FirewallAction:
-        """The action for a packet. ufw's rules cover only TCP and UDP."""
+        """The action for a packet of TCP or VRRP."""
         for to, action, source in self.rules:
             if _ufw_port(to, packet) and _from(source, packet):
                 return action
@@ -62,7 +62,7 @@ def _ufw_port(to: str, packet: Packet) -> bool:
     words = to.split()
     ports, _, protocol = words[0].partition("/")
     if ports == "Anywhere":
-        return True
+        return protocol in {"", "tcp" if packet.protocol == TCP else "vrrp"}
     if packet.protocol != TCP or protocol not in {"", "tcp"}:
         return False
     if re.fullmatch(r"[\d.]+|[0-9a-f:]*:[0-9a-f:]+", words[0]) and len(words) > 1 and words[1][0].isdigit():
@@ -77,7 +77,9 @@ def _among(ports: str, port: int) -> bool:
 
 
 def _from(source: str, packet: Packet) -> bool:
-    network = source.split(maxsplit=1)[0]
+    network = re.sub(
+        r"/[a-z]+$", "", source.split(maxsplit=1)[0]
+    )  # a rule without ports names its protocol here
     try:
         return network == "Anywhere" or ip_address(packet.source) in ip_network(network, strict=False)
     except ValueError:

@@ -98,7 +98,7 @@ class Opening(Section):
 
 
 class Firewall(Section):
-    """An nftables firewall that drops everything not allowed here or by the other tables.
+    """The host's ufw or firewalld, otherwise nftables, with the ports allowed here and by the other tables.
 
     Empty `ssh_from` allows SSH from anywhere. `tor_exits` is a file with one address per line, from which new
     connections other than SSH are dropped. `rollback` is the number of seconds after which a host that its new rules

@@ -1,9 +1,11 @@
-"""nftables accept rules for one host, derived from what it runs. Pure."""
+"""Firewall rules for one host, derived from what it runs. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_network
+from itertools import chain
+from typing import Any
 
 from nodegate.common.addresses import is_loopback, split_host_port
 from nodegate.common.settings import Settings
@@ -16,16 +18,43 @@ CONSUL_PORTS = (8301,)
 
 
 def ssh_rules(fleet: Fleet, host: Host) -> list[str]:
-    """SSH rules. They precede the Tor exit block, so that it never locks an operator out."""
-    port = host.ssh_port or fleet.ssh.port
-    return list(_lines(Opening(port=port, sources=fleet.firewall.ssh_from)))
+    """nftables rules for SSH. They precede the Tor exit block, so that it never locks an operator out."""
+    return list(_lines(_ssh(fleet, host)))
 
 
 def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[str]:
-    """All other accept rules, deduplicated, in the fleet file's order."""
+    """All other nftables rules, deduplicated, in the fleet file's order."""
+    lines = [line for opening in _openings(fleet, host, settings) for line in _lines(opening)]
+    vrrp = _sources(_vrrp_peers(fleet, host))
+    return list(
+        dict.fromkeys([*lines, *(f"{match} meta l4proto {WANTED.vrrp_protocol} accept" for match in vrrp)])
+    )
+
+
+def openings_by_port(fleet: Fleet, host: Host, settings: Settings | None) -> list[dict[str, Any]]:
+    """The same rules for ufw and firewalld: protocol, port and sources (empty: everybody) of each port, SSH first."""
+    ports: dict[tuple[str, int], list[tuple[str, ...]]] = {}
+    for opening in (_ssh(fleet, host), *_openings(fleet, host, settings)):
+        ports.setdefault((opening.protocol, opening.port), []).append(opening.sources)
+    if peers := _vrrp_peers(fleet, host):
+        ports["vrrp", 0] = [peers]
+    return [
+        {"protocol": protocol, "port": port, "sources": _networks(chain(*sources)) if all(sources) else []}
+        for (protocol, port), sources in ports.items()
+    ]
+
+
+def _ssh(fleet: Fleet, host: Host) -> Opening:
+    return Opening(port=host.ssh_port or fleet.ssh.port, sources=fleet.firewall.ssh_from)
+
+
+def _vrrp_peers(fleet: Fleet, host: Host) -> tuple[str, ...]:
+    return _gateways(fleet, host) if "keepalived" in fleet.parts(host) else ()
+
+
+def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Opening]:
     parts = fleet.parts(host)
     openings: list[Opening] = []
-    lines: list[str] = []
     node, others = fleet.node, _gateways(fleet, host)
     if node is not None and "node" in parts:
         openings += node.peer_ports
@@ -41,11 +70,7 @@ def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[st
         openings += [
             Opening(port=port, protocol=protocol) for port in CONSUL_PORTS for protocol in ("tcp", "udp")
         ]
-    for opening in (*openings, *fleet.firewall.open):
-        lines += _lines(opening)
-    if "keepalived" in parts:
-        lines += [f"{match} meta l4proto {WANTED.vrrp_protocol} accept" for match in _sources(others)]
-    return list(dict.fromkeys(lines))
+    return [*openings, *fleet.firewall.open]
 
 
 def _public_ports(settings: Settings) -> Iterator[int]:
@@ -74,12 +99,14 @@ def _lines(opening: Opening) -> Iterator[str]:
         yield f"{source} {match}"
 
 
+def _networks(networks: Iterable[str]) -> list[str]:
+    """Sorted and deduplicated; a single address has no prefix length."""
+    return sorted({str(item).removesuffix(f"/{item.max_prefixlen}") for item in map(ip_network, networks)})
+
+
 def _sources(networks: Iterable[str]) -> Iterator[str]:
-    known = [ip_network(text) for text in networks]
+    known = _networks(networks)
     for version, word in ((4, "ip"), (6, "ip6")):
-        chosen = {
-            str(item).removesuffix(f"/{item.max_prefixlen}") for item in known if item.version == version
-        }
-        if chosen:
-            addresses = ", ".join(sorted(chosen))
+        if chosen := [text for text in known if ip_network(text).version == version]:
+            addresses = ", ".join(chosen)
             yield f"{word} saddr {addresses if len(chosen) == 1 else f'{{ {addresses} }}'}"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from nodegate.common.errors import BadDocument, NodegateError
-from nodegate.tools.host.provision.document import Host
-from nodegate.tools.host.provision.firewall import accept_rules, ssh_rules
+from nodegate.tools.host.provision.document import Fleet, Host
+from nodegate.tools.host.provision.firewall import accept_rules, openings_by_port, ssh_rules
 from nodegate.tools.host.provision.inputs import OWN, Inputs
 from nodegate.tools.host.provision.node import Build, add_node, parents
 from nodegate.tools.host.provision.reading import FleetFile, own_address
@@ -43,12 +43,31 @@ def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, A
         "nodehost_ssh_from": list(fleet.firewall.ssh_from),
         "nodehost_ssh_rules": ssh_rules(fleet, host),
         "nodehost_accept_rules": accept_rules(fleet, host, inputs.settings),
+        "nodehost_openings": openings_by_port(fleet, host, inputs.settings),
+        "nodehost_needs": _needs(fleet, host),
         "nodehost_tor4": list(inputs.tor4),
         "nodehost_tor6": list(inputs.tor6),
         "nodehost_rollback": fleet.firewall.rollback,
         "nodehost_system": fleet.system.model_dump(mode="json"),
         **build.variables,
     }
+
+
+def _needs(fleet: Fleet, host: Host) -> dict[str, Any]:
+    """What the host must have already, because provisioning does not install it. Programs are by their setting."""
+    parts, programs, interfaces = fleet.parts(host), {}, []
+    if (node := fleet.node) and "node" in parts:
+        if node.kind == "iri" and not node.java_package:
+            programs["node.java"] = node.java
+        elif node.kind != "iri" and node.command:
+            programs["node.command"] = node.command[0]
+    if fleet.gateway and "gateway" in parts and fleet.gateway.program:
+        programs["gateway.program"] = fleet.gateway.program
+    if (consul := fleet.consul) and "consul" in parts and not consul.package:
+        programs["consul.program"] = consul.program
+    if fleet.keepalived and "keepalived" in parts:
+        interfaces.append(fleet.keepalived.interface)
+    return {"programs": programs, "interfaces": interfaces}
 
 
 def _add_gateway(build: Build) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from nodegate.common.model import Instant
 from nodegate.tools.host.doctor.facts import HostFacts
-from nodegate.tools.host.doctor.firewall import PUBLIC_SOURCES, UNUSED_PORT, firewall_of
+from nodegate.tools.host.doctor.firewall import PUBLIC_SOURCES, UNUSED_PORT, firewall_of, is_published
 from nodegate.tools.host.doctor.nft import FirewallAction, Packet, Ruleset
 
 DATA = Path(__file__).parent / "data"
@@ -130,8 +130,8 @@ def test_without_any_chain_everything_gets_in() -> None:
 )
 def test_a_port_that_docker_publishes_passes_by_the_input_rules(target: dict[str, Any]) -> None:
     rules = Ruleset.of({"nftables": [{"chain": INPUT}, rule(dport(14265), target, chain="DOCKER")]})
-    assert rules.forwards(14265)
-    assert not rules.forwards(22)
+    assert is_published(rules, 14265)
+    assert not is_published(rules, 22)
 
 
 def recorded(name: str) -> HostFacts:

@@ -6,7 +6,7 @@ from typing import Any
 
 from nodegate.common.settings import Settings
 from nodegate.tools.host.provision.document import Fleet
-from nodegate.tools.host.provision.firewall import accept_rules, ssh_rules
+from nodegate.tools.host.provision.firewall import accept_rules, openings_by_port, ssh_rules
 
 GATEWAY = {"config": "nodegate.toml", "program": "/opt/nodegate/bin/nodegate"}
 
@@ -41,6 +41,14 @@ def test_the_gateways_listeners_are_open_and_its_admin_api_is_not() -> None:
     some = fleet(gateway=GATEWAY)
     chosen = settings(listen=["*:443", "127.0.0.1:14267", "[::]:14268"], admin="0.0.0.0:9780")
     assert accept_rules(some, some.hosts[0], chosen) == ["tcp dport 443 accept", "tcp dport 14268 accept"]
+
+
+def test_a_port_has_the_sources_of_all_its_openings() -> None:
+    more = [{"port": 14265, "sources": ["192.0.2.8/32"]}, {"port": 15600, "sources": ["192.0.2.8"]}]
+    some = fleet(node={"jar": "iri.jar", "api_from": ["192.0.2.9"]}, firewall={"open": more})
+    assert [(each["port"], each["sources"]) for each in openings_by_port(some, some.hosts[0], None)] == [
+        (19522, []), (15600, []), (14265, ["192.0.2.8", "192.0.2.9"]),
+    ]  # fmt: skip
 
 
 def test_gateways_hear_each_other_and_nobody_else_is_heard() -> None:

@@ -9,6 +9,7 @@ import os
 import pwd
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any
@@ -18,7 +19,7 @@ import pytest
 from nodegate.tools.host.provision.run import ROLE
 
 FILES = ROLE / "roles/nodehost/files"
-MODULES = ("facts", "private", "record", "neighbours", "refusals", "state")
+MODULES = ("facts", "private", "record", "neighbours", "firewalls", "refusals", "state")
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHv5R9AJkPn4yjO1cP9qvZGM3Pv1dWmxYQ0c8aFv9cQK"
 OTHER = KEY.replace("v5R9", "w6S0")
 
@@ -83,6 +84,7 @@ def test_a_file_that_is_the_operators_only_has_to_be_there(state: SimpleNamespac
 def wanted(**values: Any) -> dict[str, Any]:
     return {
         "admin": "root", "admin_keys": [], "own_key": "", "ssh_from": [], "ssh_port": 19522,
+        "guarded": [], "openings": [], "needs": {"programs": {}, "interfaces": []},
         "part_units": [], "neighbours": {}, "sudo_file": "/etc/sudoers.d/nodehost-root", "sshd_file": "/etc/ssh/sshd_config.d/00-nodehost.conf", **values,
     }  # fmt: skip
 
@@ -130,9 +132,97 @@ def test_lists_of_users_that_leave_the_administrator_out_are_refused(state: Simp
     assert "DenyUsers" in next(state.allowed_refusals("ops", "denyusers o*\n"))
 
 
-def test_ufw_is_refused_when_it_is_on(state: SimpleNamespace, tmp_path: Path) -> None:
+def test_an_earlier_file_that_overrides_the_hardening_is_refused(
+    state: SimpleNamespace, tmp_path: Path
+) -> None:
+    put(
+        tmp_path,
+        "/etc/ssh/sshd_config",
+        "Include /etc/ssh/sshd_config.d/*.conf\nPasswordAuthentication yes\n",
+    )
+    for name in ("00-cloud", "50-cloud"):
+        put(tmp_path, f"/etc/ssh/sshd_config.d/{name}.conf", "passwordauthentication yes\n")
+    ours = item("PasswordAuthentication no\n", path=wanted()["sshd_file"])
+    (reason,) = state.sshd_refusals(wanted(guarded=[ours]))
+    assert "00-cloud.conf sets `PasswordAuthentication yes`" in reason
+
+
+@pytest.mark.parametrize(
+    ("program", "port", "refused"), [("nginx", 19522, 1), ("sshd", 19522, 0), ("nginx", 1952, 0)]
+)
+def test_a_busy_ssh_port_is_refused(state: SimpleNamespace, program: str, port: int, refused: int) -> None:
+    listeners = f'LISTEN 0      128    0.0.0.0:{port} 0.0.0.0:*    users:(("{program}",pid=7,fd=3))\n'
+    assert len(list(state.port_refusals(19522, listeners))) == refused
+
+
+def test_missing_software_is_refused(
+    state: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project = tomllib.loads((Path(__file__).parents[5] / "pyproject.toml").read_text())["project"]
+    assert project["requires-python"] == ">={}.{}".format(*state.MIN_PYTHON)
+    monkeypatch.setitem(state.software_refusals.__globals__, "sys", SimpleNamespace(version_info=(3, 10, 12)))
+    put(tmp_path, "/proc/net/dev", "  ens3: 1 2\n")
+    put(tmp_path, "/bin/there", mode=0o755)
+    needs = {
+        "programs": {"a": "/bin/there", "b": "/etc/x", "node.java": "/bin/java"},
+        "interfaces": ["ens3", "eth0"],
+    }
+    document = wanted(pip="nodegate", files=[], uploads=[item()], needs=needs)
+    python, java, interface = state.software_refusals(document)
+    assert "needs Python 3.11 or newer, and this host has 3.10" in python
+    assert "node.java is /bin/java" in java
+    assert "eth0" in interface
+    assert list(state.software_refusals({**document, "pip": ""})) == [java, interface]
+
+
+def test_an_unknown_package_is_refused_only_if_the_lists_are_fresh(
+    state: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(
+        state.package_refusals.__globals__, "output", lambda *_: "sudo:\n  Installed: (none)\n"
+    )
+    put(tmp_path, "/var/lib/apt/lists/debian_main_Packages")
+    (reason,) = state.package_refusals(["sudo", "consul"])
+    assert "no package consul" in reason
+    os.utime(tmp_path / "var/lib/apt/lists", (0, 0))
+    assert not list(state.package_refusals(["sudo", "consul"]))
+
+
+def test_ufw_is_in_charge_only_while_it_is_installed_and_on(state: SimpleNamespace, tmp_path: Path) -> None:
     put(tmp_path, "/etc/ufw/ufw.conf", "# a comment\nENABLED=yes\n")
-    assert any("ufw" in reason for reason in state.firewall_refusals())
+    assert "ufw" not in state.front_ends()
+    put(tmp_path, "/usr/sbin/ufw")
+    assert "ufw" in state.front_ends()
+    put(tmp_path, "/etc/ufw/ufw.conf", "# ENABLED=yes\nENABLED=no\n")
+    assert "ufw" not in state.front_ends()
+
+
+def test_ufw_rules_follow_the_owners_bans_and_replace_only_their_own(state: SimpleNamespace) -> None:
+    def rules(port: int) -> str:
+        openings = [{"protocol": "tcp", "port": port, "sources": ["192.0.2.0/24", "2001:db8::1"]}]
+        return "".join(state.ufw_rules(wanted(openings=openings, tor4=["203.0.113.9"]), 4))
+
+    ban = "\n### tuple ### deny any any 0.0.0.0/0 any 198.51.100.7 in\n-A ufw-user-input -s 198.51.100.7 -j DROP\n"
+    web = "\n### tuple ### allow tcp 80 0.0.0.0/0 any 0.0.0.0/0 in\n-A ufw-user-input -p tcp --dport 80 -j ACCEPT\n"
+    head, tail = f"*filter\n### RULES ###\n{ban}", f"{web}\n### END RULES ###\nCOMMIT\n"
+    first = state.ufw_merged(head + tail, rules(22))
+    assert first == head + rules(22) + tail == state.ufw_merged(first, rules(22))
+    assert state.ufw_merged(first, rules(2222)) == head + rules(2222) + tail
+    assert "2001:db8" not in first
+
+
+def test_firewalld_is_refused_if_a_reload_would_lose_an_open_port(
+    state: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    saved = "public\n  target: default\n  interfaces: \n  sources: \n  ports: 80/tcp"
+    running = f'{saved} 2222/tcp\n  rich rules: \n\trule family="ipv4" source address="192.0.2.7" reject\n'
+    outputs = {"--get-default-zone": "public\n", "--permanent": saved, "--list-all-zones": running}
+    monkeypatch.setitem(
+        state.default_zone.__wrapped__.__globals__, "output", lambda _, first, *__: outputs[first]
+    )
+    put(tmp_path, "/usr/lib/firewalld/policies/allow-host-ipv6.xml")
+    (reason,) = state.firewalld_refusals()
+    assert "would lose 2222/tcp in zone public in a reload" in reason
 
 
 @pytest.mark.parametrize(
@@ -164,7 +254,9 @@ def test_a_stopped_firewall_is_refused_if_it_would_lock_the_operator_out_at_the_
     put(tmp_path, "/bin/systemctl", f'#!/bin/sh\n[ "$*" = "is-enabled {unit}" ] && echo {at_boot}\n', 0o755)
     put(tmp_path, "/etc/iptables/rules.v4", f"*filter\n{rules}\nCOMMIT\n")
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
-    assert [f"systemctl disable {unit}" in reason for reason in state.firewall_refusals()] == [True] * refused
+    assert [f"systemctl disable {unit}" in reason for reason in state.firewall_refusals(wanted())] == [
+        True
+    ] * refused
 
 
 @pytest.mark.parametrize(("version", "missing"), [("12", []), ("13", ["no-such-package"])])

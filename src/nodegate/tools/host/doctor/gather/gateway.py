@@ -32,12 +32,16 @@ _TLS_CERTIFICATE = re.compile(r'^\s*(?:tls_)?certificate\s*=\s*"([^"]+)"', re.MU
 
 
 def keepalived(_params: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Restart policy, virtual IPs and peers (None if unreadable); None if keepalived is not installed."""
-    facts = show("keepalived.service", "LoadState", "Restart")
+    """Restart policy, virtual IPs and peers (None if unreadable); None if keepalived is not in use."""
+    facts = show("keepalived.service", "LoadState", "ActiveState", "Restart")
     if facts.get("LoadState") != "loaded":
         return None
     try:
         text = read("/etc/keepalived/keepalived.conf")
+    except FileNotFoundError:
+        if facts.get("ActiveState") != "active":
+            return None
+        text = ""  # it runs with another file
     except OSError:
         text = None
     return {

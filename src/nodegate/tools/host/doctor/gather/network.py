@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import os
+import re
 import struct
 from collections.abc import Mapping
 from contextlib import suppress
@@ -14,8 +15,11 @@ from typing import Any
 from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, need_root, read, run
 
 LISTEN, CLOSE_WAIT, ESTABLISHED = "0A", "08", "01"
-_FIREWALLS = {"nftables": "nftables.service", "ufw": "ufw.service", "firewalld": "firewalld.service",
-              "iptables": "netfilter-persistent.service"}  # fmt: skip
+_FIREWALLS = {"nftables": ("nftables.service",), "ufw": ("ufw.service",), "firewalld": ("firewalld.service",),
+              "iptables": ("netfilter-persistent.service", "iptables.service")}  # fmt: skip
+_RULE_FILES = {"nftables": ("/etc/sysconfig/nftables.conf", "/etc/nftables.conf"),
+               "iptables": ("/etc/sysconfig/iptables", "/etc/iptables/rules.v4")}  # fmt: skip
+"""What the units load: on the RHEL family, and on Debian."""
 
 
 def tcp_table(pid: int | str = "self") -> list[dict[str, Any]]:
@@ -89,6 +93,12 @@ def nftables(_params: Mapping[str, Any]) -> dict[str, Any]:
     return ruleset
 
 
+def iptables(_params: Mapping[str, Any]) -> dict[str, str]:
+    """The rules of iptables by nft's name of their family."""
+    need_root("iptables lists rules to root only")
+    return {"ip": run("iptables-save"), "ip6": run("ip6tables-save")}
+
+
 def ufw(_params: Mapping[str, Any]) -> str:
     need_root("ufw answers root only")
     return run("ufw", "status", "verbose")
@@ -107,9 +117,23 @@ def firewalld(_params: Mapping[str, Any]) -> dict[str, str]:
 
 
 def firewall_at_boot(_params: Mapping[str, Any]) -> dict[str, bool]:
-    on = enabled(tuple(_FIREWALLS.values()))
-    found = {name: unit in on for name, unit in _FIREWALLS.items()}
-    # `ufw disable` leaves the unit enabled, which then loads nothing.
-    with suppress(OSError):
-        found["ufw"] = found["ufw"] and "ENABLED=no" not in read("/etc/ufw/ufw.conf").splitlines()
+    on = enabled(tuple(unit for units in _FIREWALLS.values() for unit in units))
+    found = {name: any(unit in on for unit in units) for name, units in _FIREWALLS.items()}
+    # ufw's package enables the unit, which loads nothing until `ufw enable`.
+    try:
+        found["ufw"] = found["ufw"] and bool(re.search(r"(?im)^ENABLED=[\"']?yes", read("/etc/ufw/ufw.conf")))
+    except FileNotFoundError:
+        found["ufw"] = False
+    return found
+
+
+def firewall_files_open(_params: Mapping[str, Any]) -> dict[str, str]:
+    """By firewall, the file that its unit loads, if that neither drops anything nor includes another file."""
+    found = {}
+    for name, paths in _RULE_FILES.items():
+        for path in paths:
+            with suppress(FileNotFoundError):
+                if not re.search(r"(?im)^[^#\n]*\b(drop|reject|include)\b", read(path, 64_000_000)):
+                    found[name] = path
+                break
     return found

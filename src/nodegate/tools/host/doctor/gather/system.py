@@ -5,12 +5,13 @@ from __future__ import annotations
 import ctypes
 import os
 import platform
+import re
 import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, pairs, read, run
+from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, need_root, pairs, read, run
 
 _TIME_UNITS = ("systemd-timesyncd.service", "chrony.service", "chronyd.service", "ntp.service", "ntpsec.service",
                "ntpd.service", "openntpd.service")  # fmt: skip
@@ -29,6 +30,7 @@ _DISK_FILESYSTEMS = {
 }
 _SYSCTL = ("ipv4/tcp_syncookies", "ipv[46]/conf/*/accept_redirects", "ipv[46]/conf/*/accept_source_route")
 _APT_TIMERS = ("apt-daily.timer", "apt-daily-upgrade.timer")
+_DNF_TIMERS = ("dnf-automatic.timer", "dnf-automatic-install.timer", "dnf5-automatic.timer")
 _ORIGINS = ("Unattended-Upgrade::Origins-Pattern::", "Unattended-Upgrade::Allowed-Origins::")
 STA_UNSYNC = 0x0040
 
@@ -79,18 +81,65 @@ def upgrades(_params: Mapping[str, Any]) -> dict[str, Any]:
             "source": any("security" in suite for suite in suites),
         }  # fmt: skip
     if Path("/usr/bin/dnf").exists():
-        on = bool(enabled(("dnf-automatic.timer", "dnf-automatic-install.timer", "dnf5-automatic.timer")))
-        installed = on or Path("/usr/bin/dnf-automatic").exists()
-        return {"how": "dnf-automatic", "installed": installed, "on": on, "timer": on}
+        return _dnf_automatic()
     raise Unknown("neither apt nor dnf is here")
+
+
+def _dnf_automatic() -> dict[str, Any]:
+    timers = enabled(_DNF_TIMERS)
+    config = _optional_text("/etc/dnf/automatic.conf")
+    applies = pairs(config).get("apply_updates", "no").lower() in {"yes", "true", "on", "1"}
+    return {
+        "how": "dnf-automatic", "installed": bool(timers or config), "on": bool(timers),
+        "timer": not timers or bool(active(tuple(timers))),
+        "applies": not timers or applies or "dnf-automatic-install.timer" in timers,
+    }  # fmt: skip
 
 
 def reboot(_params: Mapping[str, Any]) -> list[str]:
     """The packages that require a reboot."""
-    if not Path("/run/reboot-required").exists():
+    if Path("/run/reboot-required").exists():
+        return sorted(set(_optional_text("/run/reboot-required.pkgs").split())) or ["unnamed"]
+    if not _is_rhel_family():
         return []
-    names = Path("/run/reboot-required.pkgs")
-    return sorted(set(read(names).split())) if names.exists() else ["unnamed"]
+    # The exit status is 1 for a pending reboot, and also for errors such as a missing plugin.
+    text = run("dnf", "--disablerepo=*", "needs-restarting", "-r", ok=(0, 1))
+    if "Reboot is required" in text:
+        return re.findall(r"(?m)^\s+\* (\S+)", text) or ["unnamed"]
+    if "Reboot should not be necessary" in text:
+        return []
+    raise Unknown("`dnf needs-restarting -r` gave no result; it is in the package dnf-plugins-core")
+
+
+def selinux(_params: Mapping[str, Any]) -> dict[str, str] | None:
+    """SELinux's `mode` now and `at_boot`; None if it is off on a system that does not use it by default."""
+    enforce = _optional_text("/sys/fs/selinux/enforce").strip()
+    if not enforce and not _is_rhel_family():
+        return None
+    at_boot = pairs(_optional_text("/etc/selinux/config")).get("SELINUX", "disabled").strip('"').lower()
+    return {"mode": {"1": "enforcing", "0": "permissive"}.get(enforce, "disabled"), "at_boot": at_boot}
+
+
+def selinux_ssh_ports(_params: Mapping[str, Any]) -> list[list[int]]:
+    """The first and last port of each range that is labelled ssh_port_t."""
+    need_root("semanage reads the policy store")
+    found = re.search(r"(?m)^ssh_port_t\s+tcp\s+(.*)", run("semanage", "port", "-l"))
+    if found is None:
+        raise Unknown("`semanage port -l` does not list ssh_port_t")
+    return [[int(low), int(high or low)] for low, high in re.findall(r"(\d+)(?:-(\d+))?", found[1])]
+
+
+def _is_rhel_family() -> bool:
+    release = pairs(_optional_text("/etc/os-release"))
+    names = f"{release.get('ID')} {release.get('ID_LIKE')}".replace('"', "").split()
+    return "rhel" in names or "fedora" in names
+
+
+def _optional_text(path: str) -> str:
+    try:
+        return read(path)
+    except FileNotFoundError:
+        return ""
 
 
 def disks(_params: Mapping[str, Any]) -> list[dict[str, Any]]:

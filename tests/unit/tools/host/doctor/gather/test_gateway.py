@@ -34,7 +34,9 @@ vrrp_instance shared {
 def test_keepaliveds_addresses_and_peers_are_those_of_its_blocks(told: Told) -> None:
     assert gateway.keepalived({}) is None
     told.unit("keepalived.service", Restart="always")
-    assert gateway.keepalived({}) == {"restart": "always", "addresses": None, "peers": None}
+    assert gateway.keepalived({}) == {"restart": "always", "addresses": [], "peers": []}
+    told.unit("keepalived.service", Restart="no", ActiveState="inactive")
+    assert gateway.keepalived({}) is None, "installed, but without a configuration"
     told.files["/etc/keepalived/keepalived.conf"] = KEEPALIVED
     found = gateway.keepalived({})
     assert found is not None

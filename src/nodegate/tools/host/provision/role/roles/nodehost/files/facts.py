@@ -41,7 +41,9 @@ def names_in(folder: str) -> list[str]:
 def output(*command: str, ignore_status: bool = False) -> str:
     """The command's output; empty if it is missing, or if it fails and `ignore_status` is not set."""
     try:
-        process = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+        process = subprocess.run(
+            command, capture_output=True, text=True, check=False, timeout=30, env={**os.environ, "LC_ALL": "C.UTF-8"}
+        )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired):
         return ""
     return process.stdout if ignore_status or process.returncode == 0 else ""

@@ -7,16 +7,23 @@ import ipaddress
 import json
 import os
 import re
+import sys
+import time
 from collections.abc import Iterator
 
 from .facts import Item, at, keys_of, names_in, os_release, output, text_of, user, without_comment
+from .firewalls import UFW_RULES, default_zone, front_ends, starts_at_boot, ufw_runs, unsaved_settings, zones
 
 SSHD_CONFIG = "/etc/ssh/sshd_config"
 DROP_INS = "/etc/ssh/sshd_config.d"
+MIN_PYTHON = (3, 11)
+"""nodegate's own `requires-python`."""
+APT_CACHE_SECONDS = 3600
+"""Package lists count as fresh up to this age."""
 
 
-def refusals(wanted: Item) -> Iterator[str]:
-    """Yield each reason not to change this host."""
+def refusals(wanted: Item, packages: list[str]) -> Iterator[str]:
+    """Yield each reason not to change this host. `packages` are yet to be installed."""
     system = os_release()
     family = f"{system.get('ID', '')} {system.get('ID_LIKE', '')}".split()
     if "debian" not in family:
@@ -26,7 +33,9 @@ def refusals(wanted: Item) -> Iterator[str]:
     if not os.path.isdir("/sys/class/net") or os.geteuid() != 0:
         yield "root privileges are needed"
     yield from room_refusals()
-    yield from firewall_refusals()
+    yield from software_refusals(wanted)
+    yield from package_refusals(packages)
+    yield from firewall_refusals(wanted)
     yield from login_refusals(wanted)
     yield from sshd_refusals(wanted)
 
@@ -45,32 +54,87 @@ def room_refusals() -> Iterator[str]:
             yield f"only {free} MB are free at {path}, and {needed} are needed: free some space first"
 
 
-def firewall_refusals() -> Iterator[str]:
-    """Check for other firewalls: two independent ones eventually lock everybody out."""
-    if "ENABLED=yes" in text_of("/etc/ufw/ufw.conf").splitlines():
-        yield "ufw is enabled; `ufw disable` first, nftables take its place"
-    if output("systemctl", "is-active", "firewalld").strip() == "active":
-        yield "firewalld runs; `systemctl disable --now firewalld` first, nftables take its place"
-    elif starts_at_boot("firewalld"):
+def software_refusals(wanted: Item) -> Iterator[str]:
+    """Check what the services need and the role does not install."""
+    if wanted["pip"] and sys.version_info < MIN_PYTHON:
+        found, needed = (".".join(map(str, version[:2])) for version in (sys.version_info, MIN_PYTHON))
         yield (
-            "firewalld is stopped but enabled, and would lock you out at the next boot; `systemctl disable firewalld` "
-            "first, nftables take its place"
+            f"the gateway needs Python {needed} or newer, and this host has {found}: use Debian 12, Ubuntu 24.04 or "
+            "newer, or install nodegate yourself and name it in gateway.program"
         )
-    if starts_at_boot("netfilter-persistent"):
+    provided = {item["path"] for item in (*wanted["files"], *wanted["uploads"])}
+    for setting, path in wanted["needs"]["programs"].items():
+        if path not in provided and not os.access(at(path), os.X_OK):
+            yield f"{setting} is {path}, and there is no such program: install it first"
+    for interface in wanted["needs"]["interfaces"]:
+        if not re.search(rf"(?m)^\s*{re.escape(interface)}:", text_of("/proc/net/dev")):
+            yield f"keepalived.interface is {interface}, and there is no such interface: see `ip link`"
+
+
+def package_refusals(packages: list[str]) -> Iterator[str]:
+    """Check that apt knows the packages. Outdated lists prove nothing; the installation then updates them."""
+    lists = at("/var/lib/apt/lists")
+    if not packages or not any("_Packages" in name for name in names_in("/var/lib/apt/lists")):
+        return
+    if time.time() - os.stat(lists).st_mtime < APT_CACHE_SECONDS:
+        known = re.findall(r"(?m)^(\S+):$", output("apt-cache", "policy", *packages))
+        for name in sorted(set(packages) - set(known)):
+            yield f"apt has no package {name}: add its repository and run `apt-get update`, or name another one"
+
+
+def firewall_refusals(wanted: Item) -> Iterator[str]:
+    """Check that one firewall alone is in charge: two independent ones eventually lock everybody out."""
+    active = front_ends()
+    if "firewalld" not in active and starts_at_boot("firewalld"):
+        yield (
+            "firewalld is stopped but enabled, and would lock you out at the next boot: start it to keep it, or "
+            "`systemctl disable firewalld`"
+        )
+    if len(active) > 1:
+        yield "both firewalld and ufw are on: `ufw disable`, or `systemctl disable --now firewalld`"
+    elif active:
+        yield from ufw_refusals(wanted) if active == ["ufw"] else firewalld_refusals()
+        for unit in filter(starts_at_boot, ("nftables", "netfilter-persistent")):
+            yield f"{unit} starts at boot beside {active[0]}, and may replace its rules: `systemctl disable {unit}`"
+    if not active and starts_at_boot("netfilter-persistent"):
         for path in filter(drops_input, ("/etc/iptables/rules.v4", "/etc/iptables/rules.v6")):
             yield (
                 f"netfilter-persistent loads {path} at each boot, which drops incoming traffic: move its rules to "
                 "firewall.open, and `systemctl disable netfilter-persistent`"
             )
     for table in foreign_drops(output("nft", "-j", "list", "chains")):
+        if "ufw" in active and table in {"ip filter", "ip6 filter"}:
+            continue
         yield (
             f"nftables' table {table} drops incoming traffic, even if nodegate's table allows it: move its rules to "
             f"firewall.open, out of /etc/nftables.conf, and `nft delete table {table}`"
         )
 
 
-def starts_at_boot(unit: str) -> bool:
-    return output("systemctl", "is-enabled", unit).strip() == "enabled"
+def ufw_refusals(wanted: Item) -> Iterator[str]:
+    if not ufw_runs():
+        yield "ufw is enabled but not running, so a rollback could lock you out: `ufw enable` or `ufw disable` first"
+    for path in ("/etc/ufw/user.rules", "/etc/ufw/user6.rules"):
+        if UFW_RULES not in text_of(path):
+            yield f"{path} is missing or was not written by ufw"
+    vrrp = any(opening["protocol"] == "vrrp" for opening in wanted["openings"])
+    if vrrp and not output("ufw", "--dry-run", "allow", "proto", "vrrp", "from", "192.0.2.1"):
+        yield "this ufw cannot allow VRRP, which keepalived needs: upgrade it, or `ufw disable`"
+
+
+def firewalld_refusals() -> Iterator[str]:
+    if default_zone() not in zones():
+        yield "firewalld runs but lists no zones: see `firewall-cmd --state`"
+        return
+    if not os.path.isdir(at("/usr/lib/firewalld/policies")):
+        yield "this firewalld has no policies: upgrade it to 0.9 or newer, or `systemctl disable --now firewalld`"
+    if zones()[default_zone()]["target"] == ["ACCEPT"]:
+        yield f"firewalld's default zone {default_zone()} accepts everything: choose another one, such as public"
+    if unsaved := list(unsaved_settings()):
+        yield (
+            f"firewalld would lose {', '.join(unsaved[:4])} in a reload, and a rollback could lock you out: "
+            "`firewall-cmd --runtime-to-permanent` first"
+        )
 
 
 def drops_input(path: str) -> bool:
@@ -144,7 +208,28 @@ def sshd_refusals(wanted: Item) -> Iterator[str]:
         for port in ports if path != wanted["sshd_file"] else ():
             if int(port) != wanted["ssh_port"]:
                 yield f"{path} sets `Port {port}`, which would stay open beside {wanted['ssh_port']}: take it out"
+    yield from override_refusals(wanted, main, drop_ins)
+    yield from port_refusals(wanted["ssh_port"], output("ss", "-Hltnp"))
     yield from allowed_refusals(wanted["admin"], output("/usr/sbin/sshd", "-T"))
+
+
+def override_refusals(wanted: Item, main: str, drop_ins: list[str]) -> Iterator[str]:
+    """Check the files that sshd reads before the role's, because the first value of an option wins."""
+    ours = "".join(item["content"] for item in wanted["guarded"] if item["path"] == wanted["sshd_file"])
+    earlier = {SSHD_CONFIG: re.split(r"(?im)^\s*Include\s", main)[0]}
+    earlier.update({path: text_of(path) for path in drop_ins if path < wanted["sshd_file"]})
+    for option, value in re.findall(r"(?m)^(\w+) (yes|no)$", ours):
+        for path, text in earlier.items():
+            found = re.search(rf"(?im)^\s*{option}[\s=]+(\S+)", re.split(r"(?im)^\s*Match\s", text)[0])
+            if found and found[1].lower() != value:
+                yield f"{path} sets `{option} {found[1]}`, which would override `{value}`: take it out"
+
+
+def port_refusals(port: int, listeners: str) -> Iterator[str]:
+    """Check that SSH can bind its port; `listeners` is the output of `ss -Hltnp`."""
+    programs = set(re.findall(rf'(?m)^(?:\S+ +){{3}}\S+:{port} .*?users:\(\("([^"]+)"', listeners))
+    for program in sorted(programs - {"sshd", "systemd"}):
+        yield f"{program} listens on port {port}, which SSH is to use: choose another ssh.port"
 
 
 def allowed_refusals(admin: str, options: str) -> Iterator[str]:

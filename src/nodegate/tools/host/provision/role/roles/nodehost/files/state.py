@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import sys
@@ -10,12 +9,12 @@ import time
 from typing import Any
 
 from .facts import Item, at, differs, home_of, keys_of, needless, output, text_of, user, without_comment
+from .firewalls import guarded_files, in_charge, is_loaded, starts_at_boot
 from .neighbours import dropped_peers, merge
 from .private import notes
 from .record import made, outdated, read, settled
 from .refusals import refusals, sudo_file
 
-DIGEST = "/var/lib/nodehost/nft.sha256"
 UNIT_FACTS = ("ActiveState", "SubState", "UnitFileState", "ActiveEnterTimestampMonotonic", "ConditionResult",
               "ConditionTimestampMonotonic", "NRestarts")  # fmt: skip
 STEADY = 15.0
@@ -92,17 +91,15 @@ def waits(login: str, home: str) -> bool:
     return entry.pw_uid != 0 and (facts.st_uid, facts.st_mode & 0o7777) == (0, 0o700)
 
 
-def guard_needed(wanted: Item) -> bool:
+def guard_needed(wanted: Item, firewall: str, guarded: list[Item]) -> bool:
     """True if SSH or the firewall, on disk or running, differs from the desired state."""
-    if any(differs(item) for item in wanted["guarded"]):
+    if any(differs(item) for item in guarded):
         return True
     listening = any(
         line.split()[1].endswith(f":{wanted['ssh_port']:04X}") and line.split()[3] == "0A"
         for family in ("tcp", "tcp6") for line in text_of(f"/proc/net/{family}").splitlines()[1:]
     )  # fmt: skip
-    loaded = hashlib.sha256(output("nft", "-s", "list", "table", "inet", "nodehost").encode()).hexdigest()
-    enabled = output("systemctl", "is-enabled", "nftables").strip() == "enabled"
-    return not (listening and enabled and loaded == text_of(DIGEST).strip())
+    return not (listening and starts_at_boot(firewall) and is_loaded(wanted, firewall))
 
 
 def differences(wanted: Item) -> Item:
@@ -121,8 +118,10 @@ def differences(wanted: Item) -> Item:
     present = keys_of(wanted["admin"])
     pip = wanted["pip"]
     gone = outdated(wanted, ours)
+    firewall, packages = in_charge(), missing_packages(wanted["packages"])
+    guarded = guarded_files(wanted, firewall)
     found = {
-        "packages": missing_packages(wanted["packages"]),
+        "packages": packages,
         "users": [item["name"] for item in wanted["users"] if user(item["name"]) is None],
         "admin_missing": user(wanted["admin"]) is None,
         "admin_home": home_of(wanted["admin"]),
@@ -130,12 +129,12 @@ def differences(wanted: Item) -> Item:
         "keys": [key for key in wanted["admin_keys"] if without_comment(key) not in present],
         "directories": [item["path"] for item in wanted["directories"] if differs(item)],
         "files": stale,
-        "homeless": [path for path in stale + [item["path"] for item in wanted["guarded"]]
+        "homeless": [path for path in stale + [item["path"] for item in guarded]
                      if not os.path.isdir(at(os.path.dirname(path)))],
         "pip": bool(pip) and text_of(wanted["pip_mark"]).strip() != pip,
         "peers": dropped_peers(wanted),
         "remove": any(gone.values()),
-        "guard": guard_needed(wanted) or bool(gone["keys"] or gone["administrators"]),
+        "guard": guard_needed(wanted, firewall, guarded) or bool(gone["keys"] or gone["administrators"]),
         "start": [name for name, (start, restart) in units.items() if start and not restart],
         "restart": [name for name, (_, restart) in units.items() if restart],
         "record": json.dumps(ours) if settled(wanted, ours) != before else "",
@@ -143,9 +142,10 @@ def differences(wanted: Item) -> Item:
     steps = [name for name, value in found.items() if value and name != "admin_home"]
     details = {
         "gone": gone, "notes": notes([*files, *wanted["uploads"]]), "settled": json.dumps(settled(wanted, ours)),
+        "firewall": firewall, "guarded": guarded,
         "texts": {item["path"]: item["content"] for item in files if item["path"] == edited},
     }  # fmt: skip
-    return {**found, **details, "refusals": list(refusals(wanted)), "steps": steps}
+    return {**found, **details, "refusals": list(refusals(wanted, packages)), "steps": steps}
 
 
 def main() -> None:

@@ -11,13 +11,13 @@
 - name: Mask the service of the package haproxy
   ansible.builtin.command:
     argv: [systemctl, mask, haproxy.service]
+  changed_when: true
   when: "'haproxy' in nodehost_state.packages"
 
 - name: Install packages
   ansible.builtin.apt:
     name: "{{ nodehost_state.packages }}"
     update_cache: true
-    cache_valid_time: 3600
     install_recommends: false
   when: nodehost_state.packages | length > 0
 
@@ -38,6 +38,7 @@
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"
     stdin: "{{ nodehost_put_how | combine({'items': nodehost_stale_files | selectattr('path', '==', nodehost_sudo_file) | list}) | to_json }}"
+  changed_when: true
   when: nodehost_state.admin_missing
 
 - name: Add the administrator
@@ -81,6 +82,7 @@
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"
     stdin: "{{ nodehost_put_how | combine({'items': nodehost_missing_directories}) | to_json }}"
+  changed_when: true
   when: nodehost_missing_directories | length > 0
   vars:
     nodehost_missing_directories: "{{ nodehost_wanted.directories | selectattr('path', 'in', nodehost_state.directories) | list }}"
@@ -104,6 +106,7 @@
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"
     stdin: "{{ nodehost_put_how | combine({'items': nodehost_stale_files}) | to_json }}"
+  changed_when: true
   when: nodehost_stale_files | length > 0
 
 - name: Upload files
@@ -118,14 +121,7 @@
   loop_control:
     label: "{{ item.path }}{{ nodehost_note }}"
 
-- name: Change SSH and firewall
-  when: nodehost_state.guard
-  ansible.builtin.include_tasks: guard.yml
-
-- name: Remove what the document no longer names
-  when: nodehost_state.remove
-  ansible.builtin.include_tasks: remove.yml
-
+# Before SSH moves, because it depends on the network and may fail.
 - name: Install nodegate
   when: nodehost_state.pip
   block:
@@ -141,11 +137,24 @@
                   + (['--force-reinstall'] if '.whl' in nodehost_pip else []) + [nodehost_pip] }}"
       changed_when: true
 
+    - name: Check that nodegate runs
+      ansible.builtin.command:
+        argv: [/opt/nodegate/bin/nodegate, version]
+      changed_when: false
+
     - name: Note what was installed
       ansible.builtin.copy:
         dest: /opt/nodegate/.provisioned
         content: "{{ nodehost_pip }}\n"
         mode: "0644"
+
+- name: Change SSH and firewall
+  when: nodehost_state.guard
+  ansible.builtin.include_tasks: guard.yml
+
+- name: Remove what the document no longer names
+  when: nodehost_state.remove
+  ansible.builtin.include_tasks: remove.yml
 
 - name: Reload systemd
   ansible.builtin.systemd_service:
@@ -163,11 +172,13 @@
 - name: Start services
   ansible.builtin.command:
     argv: "{{ nodehost_services + ['start'] + nodehost_state.start }}"
+  changed_when: true
   when: nodehost_state.start | length > 0
 
 - name: Restart services
   ansible.builtin.command:
     argv: "{{ nodehost_services + ['restart'] + nodehost_state.restart }}"
+  changed_when: true
   when: nodehost_state.restart | length > 0
 
 - name: See that services stay up

@@ -8,7 +8,9 @@
   block:
     - name: Keep what there is and set the timer
       ansible.builtin.command:
-        argv: "{{ [nodehost_guard, 'arm', nodehost_rollback | string] + (nodehost_old_keys | map(attribute='file') | unique) }}"
+        argv: "{{ [nodehost_guard, 'arm', nodehost_rollback | string, nodehost_state.firewall]
+                  + (nodehost_state.guarded | map(attribute='path') | list)
+                  + (nodehost_old_keys | map(attribute='file') | unique) }}"
       changed_when: false
 
     - name: Remove keys
@@ -24,7 +26,9 @@
     - name: Write SSH and firewall
       ansible.builtin.command:
         argv: "{{ nodehost_put }}"
-        stdin: "{{ nodehost_put_how | combine({'items': nodehost_guarded}) | to_json }}"
+        stdin: "{{ nodehost_put_how | combine({'items': nodehost_state.guarded}) | to_json }}"
+      register: nodehost_written
+      changed_when: nodehost_written.stdout | length > 0
 
     - name: Load SSH and firewall
       ansible.builtin.command:

@@ -19,16 +19,18 @@
        + (['install nodegate'] if nodehost_state.pip else [])
        + (nodehost_state.start | map('regex_replace', '^', 'start ') | list)
        + (nodehost_state.restart | map('regex_replace', '^', 'restart ') | list)
-       + (['load SSH and firewall under the roll-back timer'] if nodehost_state.guard else []) }}
+       + (['load SSH and firewall (' + nodehost_state.firewall + ') under the rollback timer'] if nodehost_state.guard else []) }}
 
 - name: Compare files
   ansible.builtin.command:
     argv: "{{ nodehost_put }}"
     stdin: "{{ nodehost_put_how | combine({'items': nodehost_compared, 'check': true}) | to_json }}"
   check_mode: false
+  register: nodehost_written
+  changed_when: nodehost_written.stdout | length > 0
   vars:
     nodehost_compared: >-
-      {{ (nodehost_stale_files + (nodehost_guarded if nodehost_state.guard else []))
+      {{ (nodehost_stale_files + (nodehost_state.guarded if nodehost_state.guard else []))
          | rejectattr('path', 'in', nodehost_state.homeless) | list }}
 
 - name: Compare uploads

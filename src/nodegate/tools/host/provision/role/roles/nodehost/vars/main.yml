@@ -7,7 +7,7 @@ nodehost_record: {path: /var/lib/nodehost/made.json, owner: root, group: root, m
 nodehost_sshd_file: /etc/ssh/sshd_config.d/00-nodehost.conf
 nodehost_sudo_file: "/etc/sudoers.d/nodehost-{{ nodehost_admin }}"
 
-# Files that are written under the roll-back timer.
+# Files that are written under the rollback timer. For ufw and firewalld, the inspection replaces nftables.conf.
 nodehost_guarded:
   - path: "{{ nodehost_sshd_file }}"
     content: "{{ lookup('ansible.builtin.template', 'sshd.conf.j2') }}"
@@ -115,6 +115,8 @@ nodehost_look:
   - "{{ lookup('ansible.builtin.file', 'record.py') }}"
   - neighbours
   - "{{ lookup('ansible.builtin.file', 'neighbours.py') }}"
+  - firewalls
+  - "{{ lookup('ansible.builtin.file', 'firewalls.py') }}"
   - refusals
   - "{{ lookup('ansible.builtin.file', 'refusals.py') }}"
   - state
@@ -143,6 +145,10 @@ nodehost_wanted:
   sshd_file: "{{ nodehost_sshd_file }}"
   sudo_file: "{{ nodehost_sudo_file }}"
   guarded: "{{ nodehost_guarded }}"
+  openings: "{{ nodehost_openings }}"
+  tor4: "{{ nodehost_tor4 }}"
+  tor6: "{{ nodehost_tor6 }}"
+  needs: "{{ nodehost_needs }}"
   files: "{{ nodehost_files }}"
   uploads: "{{ nodehost_uploads }}"
   directories: "{{ nodehost_own_directories + nodehost_directories }}"

@@ -1,0 +1,235 @@
+"""Finds the firewall in charge of a host, and builds the files that configure ufw or firewalld. Read-only.
+
+Each firewall is configured by files and one reload, so `guard.sh` applies and rolls back all of them in the same way.
+An opening has a `protocol` (tcp, udp or vrrp), a `port` (0 for vrrp) and `sources` (empty: everybody).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+
+from .facts import Item, at, output, text_of
+
+NAME = "nodehost"
+DIGEST = "/var/lib/nodehost/nft.sha256"
+UFW_RULES = "### RULES ###\n"
+UFW_COMMENT = f" comment={NAME.encode().hex()}\n"
+UFW_RULE = re.compile(r"\n### tuple ### .*\n(?:-A .*\n)*")
+ANYWHERE = {4: "0.0.0.0/0", 6: "::/0"}
+XML = '<?xml version="1.0" encoding="utf-8"?>\n'
+NOTICE = "<description>Written by `nodegate provision`.</description>"
+
+
+def starts_at_boot(unit: str) -> bool:
+    return output("systemctl", "is-enabled", unit).strip() == "enabled"
+
+
+def front_ends() -> list[str]:
+    """Those of firewalld and ufw that are switched on. ufw's unit is enabled even while ufw is off."""
+    found = ["firewalld"] if output("systemctl", "is-active", "firewalld").strip() == "active" else []
+    ufw = re.search(r"^ENABLED=[\"']?yes", text_of("/etc/ufw/ufw.conf"), re.MULTILINE | re.IGNORECASE)
+    # The file outlives a removed package.
+    return [*found, "ufw"] if ufw and os.path.exists(at("/usr/sbin/ufw")) else found
+
+
+def in_charge() -> str:
+    return next(iter(front_ends()), "nftables")
+
+
+def guarded_files(wanted: Item, firewall: str) -> list[Item]:
+    """The files of SSH and the firewall, which are written under the rollback timer."""
+    if firewall == "nftables":
+        return list(wanted["guarded"])
+    texts, mode = (ufw_files(wanted), "0640") if firewall == "ufw" else (firewalld_files(wanted), "0644")
+    return [item for item in wanted["guarded"] if item["path"] == wanted["sshd_file"]] + [
+        {"path": path, "content": text, "owner": "root", "group": "root", "mode": mode_of(path, mode)}
+        for path, text in texts.items()
+    ]
+
+
+def mode_of(path: str, default: str) -> str:
+    try:
+        return f"{os.stat(at(path)).st_mode & 0o7777:04o}"
+    except OSError:
+        return default
+
+
+def is_loaded(wanted: Item, firewall: str) -> bool:
+    """True if the running firewall has the role's rules."""
+    if firewall == "ufw":
+        return ufw_runs()
+    if firewall == "firewalld":
+        policy = output("firewall-cmd", f"--info-policy={NAME}")
+        complete = len(re.findall(r"^\s*rule ", policy, re.MULTILINE)) == len(list(policy_rules(wanted)))
+        return bool(policy) and complete and all(NAME in zones()[name]["services"] for name in served_zones())
+    table = output("nft", "-s", "list", "table", "inet", NAME)
+    return hashlib.sha256(table.encode()).hexdigest() == text_of(DIGEST).strip()
+
+
+def version_of(source: str) -> int:
+    return 6 if ":" in source else 4
+
+
+def is_limited(opening: Item) -> bool:
+    """True if others than its sources must be dropped, even where a rule of the host's owner allows the port."""
+    return bool(opening["sources"] and opening["port"])
+
+
+def ufw_runs() -> bool:
+    return output("ufw", "status").startswith("Status: active")
+
+
+def ufw_files(wanted: Item) -> dict[str, str]:
+    """ufw's own rule files. Its command takes a process for each rule, too slow for the Tor exits."""
+    texts = {
+        path: ufw_merged(text_of(path), "".join(ufw_rules(wanted, version)))
+        for version, path in ((4, "/etc/ufw/user.rules"), (6, "/etc/ufw/user6.rules"))
+    }
+    texts["/etc/default/ufw"] = re.sub(
+        r"(?m)^DEFAULT_INPUT_POLICY=\W?ACCEPT.*", 'DEFAULT_INPUT_POLICY="DROP"', text_of("/etc/default/ufw")
+    )
+    return texts
+
+
+def ufw_merged(text: str, rules: str) -> str:
+    """Replace the role's rules in a rule file. The first match wins, so they precede the owner's, except for the
+    bans of single sources at the top, such as fail2ban's."""
+    head, mark, rest = text.partition(UFW_RULES)
+    rest = UFW_RULE.sub(lambda rule: "" if UFW_COMMENT in rule[0] else rule[0], rest)
+    end = 0
+    while rule := UFW_RULE.match(rest, end):
+        action, _, _, _, _, source = rule[0].split()[3:9]
+        if not action.startswith(("deny", "reject")) or source in ANYWHERE.values():
+            break
+        end = rule.end()
+    return head + mark + rest[:end] + rules + rest[end:]
+
+
+def ufw_rules(wanted: Item, version: int) -> Iterator[str]:
+    """The rules of one IP version, as ufw itself writes them."""
+    anywhere, chain = ANYWHERE[version], "ufw6-user-input" if version == 6 else "ufw-user-input"
+
+    def rule(action: str, protocol: str, port: int, source: str) -> str:
+        match = ("" if protocol == "any" else f" -p {protocol}") + (f" --dport {port}" if port else "")
+        match += "" if source == anywhere else f" -s {source}"
+        return (
+            f"\n### tuple ### {action} {protocol} {port or 'any'} {anywhere} any {source} in{UFW_COMMENT}"
+            f"-A {chain}{match} -j {'ACCEPT' if action == 'allow' else 'DROP'}\n"
+        )
+
+    def rules(opening: Item) -> Iterator[str]:
+        for source in opening["sources"] or [anywhere]:
+            if version_of(source) == version:
+                yield rule("allow", opening["protocol"], opening["port"], source)
+        if is_limited(opening):
+            yield rule("deny", opening["protocol"], opening["port"], anywhere)
+
+    ssh, *others = wanted["openings"]
+    yield from rules(ssh)
+    yield from (rule("deny", "any", 0, address) for address in wanted[f"tor{version}"])
+    for opening in others:
+        yield from rules(opening)
+
+
+@lru_cache(maxsize=None)  # noqa: UP033  # `cache` is newer than Python 3.8
+def zones(*options: str) -> dict[str, Item]:
+    """firewalld's zones: each setting as a list of words, and `rules` as a list of lines."""
+    found: dict[str, Item] = {}
+    zone: Item = {}
+    for line in output("firewall-cmd", *options, "--list-all-zones").splitlines():
+        name, _, value = line.strip().partition(":")
+        if line[:1].strip():
+            zone = found[line.split()[0]] = {"rules": []}
+        elif name.startswith("rule "):
+            zone["rules"].append(line.strip())
+        elif name:
+            zone[name] = value.split()
+    return found
+
+
+@lru_cache(maxsize=None)  # noqa: UP033
+def default_zone() -> str:
+    return output("firewall-cmd", "--get-default-zone").strip()
+
+
+def served_zones() -> list[str]:
+    """The zones that need the open ports: those in use, except trusted ones and denylists of sources."""
+    return [
+        name
+        for name, zone in zones().items()
+        if zone["target"] != ["ACCEPT"]
+        and (
+            name == default_zone()
+            or zone["interfaces"]
+            or (zone["sources"] and zone["target"] == ["default"])
+        )
+    ]
+
+
+def unsaved_settings() -> Iterator[str]:
+    """What the running firewalld allows but would lose in a reload."""
+    for name, zone in zones().items():
+        saved = zones("--permanent").get(name, {})
+        for setting in ("sources", "services", "ports", "protocols", "forward-ports", "rules"):
+            for value in zone.get(setting, ()):
+                # fail2ban's bans are never saved.
+                if value not in saved.get(setting, ()) and (setting != "rules" or " accept" in value):
+                    yield f"{value} in zone {name}"
+
+
+def firewalld_files(wanted: Item) -> dict[str, str]:
+    """A service with the public ports, added to the zones in use so that their bans still apply, and a policy that
+    precedes all zones with the limited ports and the Tor exits."""
+    public = [xml_match(opening) for opening in wanted["openings"] if not opening["sources"]]
+    policy = ['<ingress-zone name="ANY"/>', '<egress-zone name="HOST"/>', *policy_rules(wanted)]
+    texts = {
+        f"/etc/firewalld/services/{NAME}.xml": xml("service", "", public),
+        f"/etc/firewalld/policies/{NAME}.xml": xml("policy", ' target="CONTINUE"', policy),
+    }
+    for version, family in ((4, "inet"), (6, "inet6")):
+        path = f"/etc/firewalld/ipsets/{NAME}-tor{version}.xml"
+        entries = [f"<entry>{address}</entry>" for address in wanted[f"tor{version}"]]
+        if entries or text_of(path):
+            texts[path] = xml(
+                "ipset", ' type="hash:ip"', [f'<option name="family" value="{family}"/>', *entries]
+            )
+    for name in served_zones():
+        path, service = f"/etc/firewalld/zones/{name}.xml", f'<service name="{NAME}"/>'
+        text = text_of(path) or text_of(f"/usr/lib/firewalld/zones/{name}.xml")
+        text = re.sub(r"(<zone\b[^>]*)/>", r"\1>\n</zone>", text)
+        texts[path] = text if service in text else text.replace("</zone>", f"  {service}\n</zone>")
+    return texts
+
+
+def policy_rules(wanted: Item) -> Iterator[str]:
+    """Rich rules; the lowest priority comes first."""
+    ssh = wanted["openings"][0]["port"]
+    not_ssh = [("tcp", 1, ssh - 1), ("tcp", ssh + 1, 65535), ("udp", 1, 65535)]
+    for version in (4, 6):
+        for protocol, low, high in not_ssh if wanted[f"tor{version}"] else ():
+            if low <= high:
+                match = xml_match({"protocol": protocol, "port": f"{low}-{high}"})
+                source = f'<source ipset="{NAME}-tor{version}"/>'
+                yield f'<rule family="ipv{version}" priority="-3">{source}{match}<drop/></rule>'
+    for opening in wanted["openings"]:
+        match = xml_match(opening)
+        for address in opening["sources"]:
+            source = f'<source address="{address}"/>'
+            yield f'<rule family="ipv{version_of(address)}" priority="-2">{source}{match}<accept/></rule>'
+        if is_limited(opening):
+            yield f'<rule priority="-1">{match}<drop/></rule>'
+
+
+def xml_match(opening: Item) -> str:
+    if opening["port"]:
+        return f'<port port="{opening["port"]}" protocol="{opening["protocol"]}"/>'
+    return f'<protocol value="{opening["protocol"]}"/>'
+
+
+def xml(tag: str, attributes: str, children: list[str]) -> str:
+    lines = "".join(f"  {child}\n" for child in (NOTICE, *children))
+    return f"{XML}<{tag}{attributes}>\n{lines}</{tag}>\n"
