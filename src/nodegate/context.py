@@ -174,6 +174,8 @@ class GatewayContext:
     api_keys: ApiKeys | None = None
     registrations: Registrations | None = None
     """None while there is no portal."""
+    require_current: Callable[[str], Awaitable[None]] | None = None
+    """For a registry with stale reads: raises Conflict or Unavailable unless the node as last read is current."""
     gateways: Callable[[], GatewaysDocument] = lambda: GatewaysDocument(me=None)
     """Returns this gateway's view of the cluster."""
     reloader: Reloader = field(default_factory=Reloader)

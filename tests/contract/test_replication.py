@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
 
 from contract.registry_contract import FixedClock, a_node, by_id
-from nodegate.common.errors import Conflict
+from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.model import Instant, Intent, Seconds
 from nodegate.gateway.cluster.link import Link
+from nodegate.gateway.cluster.lost_changes import describe
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.cluster.membership import KnownGateways
 from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
+from nodegate.nodes.registry.replicated.keys import (
+    TOMBSTONE_TTL,
+    LostChange,
+    ReplicatedKeys,
+    ReplicatedRegistry,
+)
 from support import free_port, running, until
 
 
@@ -165,3 +171,94 @@ async def test_a_gateway_with_another_secret_is_not_believed_and_one_that_dies_i
         await until(lambda: one.living == {"a"}, what="b is dead")
         assert "different secrets" in caplog.text
         assert await one.has("x", None)
+
+
+async def pull(target: Copy, source: Copy) -> None:
+    async with running(source.link.serve()):
+        await until(lambda: _has_heard(target, source))
+
+
+async def _has_heard(target: Copy, source: Copy) -> bool:
+    await target.replication.start()
+    return source.name in target.replication._peers
+
+
+async def test_only_a_concurrent_change_is_reported_as_lost(copies: list[Copy]) -> None:
+    one, two, _ = copies
+    lost = list[LostChange]()
+    one.keys.on_lost = two.keys.on_lost = lost.append
+    for part, copy in enumerate(copies):  # random parts may collide
+        await copy.keys.transact(lambda db, part=part: db.execute("UPDATE state SET part = ?", (part,)))
+    node = await one.registry.put(a_node())
+    await pull(two, one)
+    newer = await two.registry.put(replace(await two.registry.put(replace(node, weight=1)), weight=2))
+    await pull(one, two)
+    assert not lost
+    await one.registry.put(replace(newer, intent=Intent.DRAIN))
+    await two.registry.put(replace(await two.registry.put(replace(newer, weight=3)), weight=2))
+    await pull(one, two)
+    (text,) = map(describe, lost)
+    assert text is not None
+    assert "node n1" in text
+    assert text.endswith("intent is serve, not drain")
+
+
+async def test_a_new_gateway_needs_a_copy_unless_all_are_new(copies: list[Copy]) -> None:
+    one, two, three = copies
+
+    def has_state(copy: Copy) -> bool:
+        with suppress(Unavailable):
+            copy.replication.require_state()
+            return True
+        return False
+
+    for copy in copies:
+        copy.replication.has_state = lambda: False
+    async with one.at_work(), two.at_work():
+        await until(lambda: one.living == {"a", "b"})
+        assert not has_state(one)
+        async with three.at_work():
+            await until(lambda: has_state(one))
+        await until(lambda: not has_state(one))
+        two.replication.has_state = lambda: True
+        await until(lambda: has_state(one))
+
+
+async def test_a_minority_knows_it_also_after_forgetting_the_others(copies: list[Copy]) -> None:
+    one, two, three = copies
+    async with one.at_work():
+        async with two.at_work():
+            async with three.at_work():
+                await until(lambda: one.living == set("abc") and one.replication.warning is None)
+            await until(lambda: "(c)" in (one.replication.warning or ""))
+            assert not one.replication.isolation
+        one.gateways.forget_after = Seconds(0)
+        await until(lambda: one.gateways.members.keys() == {"a"})
+        assert "1 of 3" in one.replication.isolation
+        assert not one.replication.faults
+        one.replication._listed = {}
+        one.replication.seeds = (one.places["a"],)  # scaled down
+        await until(lambda: not one.replication.isolation and one.replication.warning is None)
+
+
+@pytest.mark.parametrize("both_were_away", [False, True])
+async def test_a_copy_older_than_the_tombstones_is_discarded(
+    copies: list[Copy], both_were_away: bool
+) -> None:
+    one, two, _ = copies
+    clock = one.keys._clock = two.keys._clock = FixedClock(1e9)
+    await one.keys.put_all([("kept", b"1", None), ("removed", b"1", None)])
+    await pull(two, one)
+    clock.at = Instant(1e9 + 1)
+    await one.keys.delete("removed")
+    clock.at = Instant(1e9 + TOMBSTONE_TTL + 2)
+    if not both_were_away:
+        await one.keys.put("new", b"1")
+    await one.keys.merge([])
+    await one.replication.start()
+    await two.replication.start()
+    await two.keys.put("made meanwhile", b"1")
+    async with one.at_work(), two.at_work():
+        await until_all_have([one, two], "made meanwhile", b"1")
+        await until_all_have([one, two], "removed", None)
+        await until_all_have([one, two], "kept", b"1")

@@ -14,6 +14,7 @@ import pytest
 from nodegate.common.model import Change, ChangeKind, Plan
 from nodegate.common.settings import Settings
 from nodegate.enforcement.compiler import compile_policy
+from nodegate.gateway.cluster.peers_tls import derive_pem
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -120,3 +121,32 @@ async def test_a_stranger_with_another_authoritys_certificate_changes_nothing(tm
         await until(refused, every=0.2, what="it has tried again and again")
         assert await one.banned() == {"192.0.2.1"}
         assert await two.banned() == {"192.0.2.2"}
+
+
+async def test_a_rolling_upgrade_reaches_the_derived_certificate_without_a_split(tmp_path: Path) -> None:
+    addresses = {name: f"127.0.0.1:{free_port()}" for name in "ab"}
+    (pem := tmp_path / "peers.pem").write_bytes(derive_pem(b"secret"))
+
+    def sharing(me: str, other: str, upgraded: str) -> Sharing:
+        file = str(pem) if me in upgraded else ""
+        others = (PeerGateway(name=other, address=addresses[other], tls=other in upgraded),)
+        return Sharing(me=me, listen=addresses[me], others=others, certificate=file, ca_file=file)
+
+    one, two = Proxy(sharing("a", "b", "")), Proxy(sharing("b", "a", ""))
+    clients = list[str]()
+    async with AsyncExitStack() as stack:
+        for proxy in (one, two):
+            stack.callback(shutil.rmtree, proxy.home, ignore_errors=True)
+            stack.push_async_callback(proxy.driver.stop)
+            await proxy.driver.ensure(proxy.shape)
+        # Gateway a is upgraded; then b is; then a learns of that.
+        for proxy, after in ((one, sharing("a", "b", "a")), (two, sharing("b", "a", "ab")), (one, sharing("a", "b", "ab"))):  # fmt: skip
+            proxy.share(after)
+            await proxy.reload()
+            for each in (one, two):
+                await until_learned(each.driver.paths.runtime_socket)
+            for source in (one, two):
+                clients.append(f"192.0.2.{len(clients) + 1}")
+                await source.driver.firewall.ban(clients[-1], 600)
+            for each in (one, two):
+                await each.until_banned(*clients)

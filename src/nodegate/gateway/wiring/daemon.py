@@ -105,6 +105,8 @@ class Daemon:
             if isinstance(self.inner, ConsulRegistry)
             else None
         )
+        if isinstance(self.inner, ConsulRegistry):
+            self.context.require_current = self.inner.require_current
         self.cluster = self._make_cluster()
         self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
         keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")

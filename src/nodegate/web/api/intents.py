@@ -60,6 +60,10 @@ async def change(
     async def write(node: Node, inventory: Inventory) -> Node:
         revised = revise(node, changes)
         if revised == node:
+            if (
+                context.require_current is not None
+            ):  # or a stale read would acknowledge a change that is not made
+                await context.require_current(node_id)
             return node
         _must_not_remove_declared(revised)
         _check_pool_conflicts(revised, inventory, context)

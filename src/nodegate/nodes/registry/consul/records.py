@@ -165,6 +165,13 @@ class RecordKeys:
             marker is not None and parse_marker(marker, self.store).id == self.store.id
         )
 
+    async def require_current(self, node_id: str) -> None:
+        """Raises Conflict if the leader has another version of the record than was last read, Unavailable without one."""
+        known = self.entries.get(NODES_PREFIX + node_id)
+        found = await self._keys.get(NODES_PREFIX + node_id)
+        if (found.version if found else 0) != (known.version if known else 0):
+            raise Conflict(f"node {node_id!r} was changed meanwhile; read it again")
+
     async def confirm(self) -> None:
         """Confirm for all gateways that Consul's present data is right."""
         listing = await self.verify(await self._keys.below(NODES_PREFIX))

@@ -133,6 +133,11 @@ class ConsulRegistry:
         self.on_write()
         return written
 
+    async def require_current(self, node_id: str) -> None:
+        """As `RecordKeys.require_current`: `read` may have been served by a server behind a partition."""
+        self._fresh_until = 0.0
+        await self._records.require_current(node_id)
+
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
         """Write one by one, since a Consul transaction holds only 64 keys; roll back if a write fails."""
         return await put_one_by_one(self, nodes)

@@ -1,0 +1,99 @@
+"""`nodegate registry move` between real registries of every type."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from contract.registry_contract import a_node
+from nodegate.common.errors import Conflict
+from nodegate.common.model import Instant, Intent, Source
+from nodegate.common.settings import RegistrySettings, Settings
+from nodegate.gateway.daemon.clock import SystemClock
+from nodegate.gateway.daemon.state import StateDir
+from nodegate.gateway.registry_move import Contents, changes_for, move
+from nodegate.haproxy.runtime.firewall import BanFile
+from nodegate.haproxy.runtime.tables import Ban
+from nodegate.nodes.registry.embedded.registry import SqliteRegistry
+from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from support.consul import ConsulAgent
+from support.gateway import run
+from support.kubernetes import ApiServer
+
+CLOCK = SystemClock()
+COUNTS = {"nodes": 2, "policies": 1, "bans": 1, "api_keys": 1}
+
+
+def on(registry: RegistrySettings | str) -> Settings:
+    if isinstance(registry, str):
+        registry = RegistrySettings(url=(registry,))
+    return Settings().model_copy(update={"registry": registry})
+
+
+@pytest.fixture
+async def single(tmp_path: Path) -> StateDir:
+    """The directory of a single gateway with one of everything, and the drain of a node in nodegate.toml."""
+    directory = StateDir(tmp_path / "single")
+    directory.policies.mkdir(parents=True)
+    (directory.policies / "iri.toml").write_text('kind = "iri"\n# grüezi\n')
+    registry, keys = (
+        SqliteRegistry(directory.registry, CLOCK),
+        ReplicatedKeys(directory.path / "api-keys.db", CLOCK),
+    )
+    await registry.put_all([a_node(), replace(a_node("n2"), intent=Intent.DRAIN, source=Source.FILE)])
+    await keys.put("nodegate/api-keys/one", b"{}")
+    await registry.close()
+    await keys.close()
+    bans = BanFile(directory.path / "bans.json")
+    await bans.load(automatic_only=False)
+    bans.put(Ban(client="2001:db8::", until=Instant(int(time.time()) + 3600), automatic=False))
+    await bans.save(CLOCK.now())
+    return directory
+
+
+async def test_all_state_survives_a_trip_through_every_registry(single: StateDir, tmp_path: Path) -> None:
+    other = StateDir(tmp_path / "other")
+    with ConsulAgent() as consul, ApiServer() as server:
+        embedded, kubernetes, replicated = (
+            on("sqlite"),
+            on(server.cluster().settings),
+            on("gateways://gw:14269"),
+        )
+        first = await move(embedded, on(consul.url), single, CLOCK, overwrite=False, dry_run=False)
+        for source, target in [
+            (on(consul.url), kubernetes),
+            (kubernetes, replicated),
+            (replicated, embedded),
+        ] * 2:
+            await move(source, target, other, CLOCK, overwrite=False, dry_run=False)
+        last = await move(embedded, kubernetes, other, CLOCK, overwrite=False, dry_run=True)
+    assert first.counts(CLOCK.now()) == last.counts(CLOCK.now()) == COUNTS
+    changes = changes_for(first, last)
+    assert (changes.nodes, changes.conflicts) == ((), ())
+    assert (other.path / "bans.json").read_text() == (single.path / "bans.json").read_text()
+
+
+async def test_other_state_in_the_target_is_only_replaced_on_request(single: StateDir) -> None:
+    async def copy(source: str, target: str, *, overwrite: bool = False, dry_run: bool = False) -> Contents:
+        return await move(on(source), on(target), single, CLOCK, overwrite=overwrite, dry_run=dry_run)
+
+    await copy("sqlite", "gateways://gw:14269")
+    (single.policies / "iri.toml").unlink()
+    with pytest.raises(Conflict, match="the policy of iri"):
+        await copy("sqlite", "gateways://gw:14269")
+    with single.locked(), pytest.raises(Conflict, match="already runs"):
+        await copy("sqlite", "gateways://gw:14269", overwrite=True)
+    await copy("sqlite", "gateways://gw:14269", overwrite=True)
+    moved = await copy("gateways://gw:14269", "sqlite", dry_run=True)
+    assert moved.counts(CLOCK.now()) == COUNTS | {"policies": 0}
+
+
+async def test_the_command_counts_what_it_copies_and_refuses_a_bad_target(single: StateDir) -> None:
+    result = await run("registry", "move", "gateways://gw:14269", "--state", str(single.path), "--json")
+    assert result.json == COUNTS | {"services_left": 0, "dry_run": False}
+    for target in ("sqlite", "etcd://somewhere"):
+        result = await run("registry", "move", target, "--state", str(single.path))
+        assert (result.code, "TARGET" in result.err) == (3, True), result

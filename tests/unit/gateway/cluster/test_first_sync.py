@@ -1,0 +1,37 @@
+"""Which state directories count as having had the cluster's state."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.settings import RegistrySettings
+from nodegate.gateway.cluster.first_sync import FirstSync
+
+CONSUL, GATEWAYS = (
+    RegistrySettings(url=(url,)) for url in ("consul://127.0.0.1:8500", "gateways://gw:14269")
+)
+
+
+def leave_files(directory: Path) -> None:
+    for name in ("cluster.json", "gateways.db"):
+        (directory / name).touch()
+
+
+async def test_a_restart_does_not_end_the_wait_but_a_complete_read_does(tmp_path: Path) -> None:
+    first = FirstSync(tmp_path, GATEWAYS)
+    await first.save()
+    await first.attempt(AsyncMock(side_effect=Unavailable("no API keys")))
+    leave_files(tmp_path)
+    assert "no API keys" in (first.fault or "")
+    assert not FirstSync(tmp_path, GATEWAYS).done
+    await first.attempt(AsyncMock())
+    assert FirstSync(tmp_path, GATEWAYS).done
+    assert not FirstSync(tmp_path, CONSUL).done
+
+
+def test_an_upgraded_gateway_has_the_state_of_its_former_registry(tmp_path: Path) -> None:
+    leave_files(tmp_path)
+    assert FirstSync(tmp_path, GATEWAYS).done
+    assert not FirstSync(tmp_path, CONSUL).done
