@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 
 from nodegate.common.model import Heights
+from nodegate.core.policy.values import key_hash
 from support.dataplane_support import http, read_request
 from support.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, responding, rpc, rpc_pool
 
@@ -153,7 +154,12 @@ async def test_an_error_whose_body_follows_its_headers_late_is_retried() -> None
 
 
 async def test_nodes_are_not_offered_encodings_that_hide_errors() -> None:
-    async with rpc_pool() as pool:
-        await pool.call(NONCE, Accept_Encoding="gzip, br;q=0.9, zstd")
-        offered = pool.nodes[0].requests[0].headers["accept-encoding"]
-        assert set(offered.replace(" ", "").split(",")) == {"gzip", "identity"}
+    secret = "k" * 40
+    async with rpc_pool(f'[keys.dapp]\nhash = "{key_hash(secret.encode())}"\n') as pool:
+        # Each leaves HAProxy's rules at another exit.
+        for headers in ({}, {"X_Api_Key": secret}, {"Cookie": "a=b"}, {"X_Api_Key": secret, "Cookie": "a=b"}):
+            pool.reset()
+            await pool.call(NONCE, Accept_Encoding="gzip, br;q=0.9, zstd", **headers)
+            [request] = [each for node in pool.nodes for each in node.requests]
+            assert set(request.headers["accept-encoding"].replace(" ", "").split(",")) == {"gzip", "identity"}
+            assert "x-api-key" not in request.headers

@@ -50,7 +50,8 @@ class DecisionField(Enum):
     BUDGET_1M = Span(22, 10)
     IDEMPOTENT = Span(32, 1)  # 1 if the call may be retried
     CACHED_FOR = Span(33, 1)  # `CachedFor`
-    RATE_LIMITED = Span(34, 1)  # 1 if the method has its own rate limits; k if only an API key needs rules
+    # 1 if the method has its own rate limits. If only an API key needs rules: k; only Accept-Encoding: e; both: b.
+    RATE_LIMITED = Span(34, 1)
     OTHER_LANE = Span(35, 1)  # 1 for all lanes but `read`
     NEWEST_BLOCK = Span(36, 16)  # the newest block needed, if some nodes may lack it; else 0, or `ANY_BLOCK`
     COST = Span(52, 10)

@@ -3,7 +3,8 @@
 const std = @import("std");
 const policies = @import("policy.zig");
 const find = @import("headers.zig").find;
-const eql = std.mem.eql;
+const findLast = @import("headers.zig").findLast;
+const eql = @import("json.zig").eql;
 
 /// Sentinel block number: the call refers to a hash, which may be in any block.
 pub const any_block = 999_999_999_999_998;
@@ -12,13 +13,20 @@ pub const Output = struct {
     buffer: []u8,
     used: usize = 0,
 
-    pub fn put(self: *Output, text: []const u8) void {
-        const length = @min(text.len, self.buffer.len - self.used);
-        @memcpy(self.buffer[self.used..][0..length], text[0..length]);
-        self.used += length;
+    /// Append `text`, truncated if the buffer is full. Inlined, so that constants are copied without a call.
+    pub inline fn put(self: *Output, text: []const u8) void {
+        const free = self.buffer[self.used..];
+        if (text.len > free.len) return self.fill(text);
+        @memcpy(free[0..text.len], text);
+        self.used += text.len;
     }
 
-    pub fn fixed(self: *Output, comptime width: usize, value: i64) void {
+    noinline fn fill(self: *Output, text: []const u8) void {
+        @memcpy(self.buffer[self.used..], text[0 .. self.buffer.len - self.used]);
+        self.used = self.buffer.len;
+    }
+
+    pub inline fn fixed(self: *Output, comptime width: usize, value: i64) void {
         self.put(&policies.fixed(width, value));
     }
 
@@ -60,9 +68,9 @@ pub const Part = enum(usize) {
     lane,
     account,
     /// The remaining parts are empty unless they apply, because presence is HAProxy's cheapest condition. `plain`: the
-    /// key, if the request needs no further rules. `main`: it also uses the pool's default lane. `cached`: it is plain
-    /// and cacheable. `divisible`: it is a batch of reads with cacheable calls. `repeatable`: it may be retried.
-    /// `newest`: the newest block that it needs, if some nodes may lack it.
+    /// key, if the request needs no further rules but those for `cached` and `encoding`. `main`: it also uses the pool's
+    /// default lane. `cached`: it is plain and cacheable. `divisible`: it is a batch of reads with cacheable calls.
+    /// `repeatable`: it may be retried. `newest`: the newest block that it needs, if some nodes may lack it.
     plain,
     main,
     cached,
@@ -71,6 +79,10 @@ pub const Part = enum(usize) {
     /// Like `plain`, for a request that needs only the rules for its API key.
     only_keyed,
     newest,
+    /// The request is plain, not cacheable, and has no `encoding`.
+    ready,
+    /// The request may accept br or zstd, which the guard cannot inflate. Absent only if it is known not to.
+    encoding,
 
     pub fn isNumber(self: Part) bool {
         return @backingInt(self) < @backingInt(Part.key);
@@ -92,15 +104,15 @@ pub fn isMixed(decision: []const u8) bool {
 pub fn newestOf(decision: []const u8) u64 {
     if (decision.len <= key_offset or decision[0] != 'o') return 0;
     const digits = decision[newest_offset..][0..16];
-    return if (eql(u8, digits, "0000000000000000")) 0 else std.fmt.parseInt(u64, digits, 10) catch 0;
+    return if (eql(digits, "0000000000000000")) 0 else std.fmt.parseInt(u64, digits, 10) catch 0;
 }
 
-pub fn extract(decision: []const u8, part: Part) []const u8 {
+pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     const allowed = decision.len > key_offset and decision[0] == 'o';
     const needs_relay = allowed and decision[1] == 's';
     const is_plain = allowed and !needs_relay and decision[1] != 'a';
-    if (part.isNumber()) {
-        const start, const length = number_spans[@backingInt(part) - 1];
+    if (comptime part.isNumber()) {
+        const start, const length = comptime number_spans[@backingInt(part) - 1];
         return if (allowed or (decision.len > 32 and start < 32)) decision[start..][0..length] else "";
     }
     switch (part) {
@@ -108,14 +120,16 @@ pub fn extract(decision: []const u8, part: Part) []const u8 {
         .main => return if (allowed and decision[1] == 'k') decision[0..2] else "",
         .cached => return if (is_plain and decision[33] != '0' and !isMixed(decision)) decision[33..34] else "",
         .divisible => return if (allowed and decision[32] == '1' and (decision[33] == 'b' or isMixed(decision))) decision[33..34] else "",
-        .only_keyed => if (!allowed or decision[1] != 'a' or decision[34] != 'k') return "",
+        .only_keyed => if (!allowed or decision[1] != 'a' or (decision[34] != 'k' and decision[34] != 'b')) return "",
+        .ready => return if (is_plain and decision[34] == '0' and extract(decision, .cached).len == 0) decision[0..2] else "",
+        .encoding => return if ((is_plain and decision[34] == '0') or (allowed and decision[34] == 'k')) "" else decision[0..@min(2, decision.len)],
         .repeatable => return if (allowed and decision[32] == '1') decision[32..33] else "",
         // The relay receives the request and chooses the lanes.
         .lane => if (needs_relay) return "-",
         .newest => return if (newestOf(decision) > 0) decision[newest_offset..][0..16] else "",
         else => {},
     }
-    if (part == .account) return decision[if (std.mem.lastIndexOfScalar(u8, decision, '\n')) |end| end + 1 else decision.len..];
+    if (part == .account) return decision[if (findLast(decision, '\n')) |end| end + 1 else decision.len..];
     var end = find(decision, if (allowed) key_offset else 0, '\n') orelse decision.len;
     if (part == .key or part == .plain or part == .only_keyed) return if (allowed) decision[key_offset..end] else "-";
     if (part == .reason) {
@@ -149,11 +163,20 @@ pub fn extract(decision: []const u8, part: Part) []const u8 {
 const labels = [_][]const u8{ "\"key\":\"", "\",\"method\":\"", "\",\"class\":\"", "\",\"lane\":\"" };
 
 /// A numeric part, or null if the decision lacks it.
-pub fn numberPart(decision: []const u8, part: Part) ?i64 {
+pub fn numberPart(decision: []const u8, comptime part: Part) ?i64 {
     const digits = extract(decision, part);
-    var number: i64 = 0;
-    for (digits) |digit| number = number *% 10 +% (digit -% '0'); // the guard wrote these digits
-    return if (digits.len > 0) number else null;
+    const length = comptime number_spans[@backingInt(part) - 1][1];
+    if (digits.len != length) return null;
+    // The guard wrote these digits. Eight at a time: adjacent digits, pairs and fours are combined in one register.
+    const leading = length % 8;
+    var number: u64 = 0;
+    inline for (digits[0..leading]) |digit| number = number *% 10 +% (digit & 15);
+    if (length < 8) return @bitCast(number);
+    var eight = std.mem.readInt(u64, digits[leading..][0..8], .little) & 0x0F0F0F0F0F0F0F0F;
+    eight = (eight *% 10 +% (eight >> 8)) & 0x00FF00FF00FF00FF;
+    eight = (eight *% 100 +% (eight >> 16)) & 0x0000FFFF0000FFFF;
+    eight = (eight *% 10_000 +% (eight >> 32)) & 0xFFFFFFFF;
+    return @bitCast(number *% 100_000_000 +% eight);
 }
 
 /// The account's limits and the request's cost.
@@ -163,7 +186,7 @@ pub const Limits = struct {
 
     pub fn of(decision: []const u8) Limits {
         var limits: Limits = .{ .max = undefined, .cost = @max(1, numberPart(decision, .cost) orelse 0) };
-        for (&limits.max, [_]Part{ .concurrent, .budget_10s, .budget_1m }) |*max, part| max.* = numberPart(decision, part) orelse 0;
+        inline for (&limits.max, [_]Part{ .concurrent, .budget_10s, .budget_1m }) |*max, part| max.* = numberPart(decision, part) orelse 0;
         return limits;
     }
 

@@ -45,7 +45,7 @@ if not native then
   local parts = {
     "concurrent", "budget_10s", "budget_1m", "cost", "timeout", "count", "client_10s", "client_1m", "all_10s", "all_1m", "key", "reason",
     "id", "call", "client", "api_key", "method", "class", "lane", "account", "plain", "main", "cached", "divisible",
-    "repeatable", "only_keyed", "newest",
+    "repeatable", "only_keyed", "newest", "ready", "encoding",
   }
   for _, part in ipairs(parts) do
     core.register_converters("nodegate_" .. part, function(decision) return guard.cut(decision, part) end)

@@ -49,7 +49,9 @@ fn luaQueueDelay(lua: *Lua) callconv(.c) c_int {
 /// cut(DECISION, PART): see `decisions.Part`.
 fn luaCut(lua: *Lua) callconv(.c) c_int {
     const part = std.meta.stringToEnum(decisions.Part, api.toString(lua, 2)) orelse return 0;
-    const found = decisions.extract(api.toString(lua, 1), part);
+    const found = switch (part) {
+        inline else => |known| decisions.extract(api.toString(lua, 1), known),
+    };
     if (found.len == 0) return 0;
     return api.pushString(lua, found);
 }
@@ -179,10 +181,10 @@ fn register() void {
     verifyLayout() catch return;
     addConverter("nodegate_guard", validate, 0) catch return;
     addConverter("nodegate_limit", exceededLimit, 0) catch return;
-    addConverter("nodegate_turn", queueDelay, 0) catch return;
+    addTypedConverter("nodegate_turn", queueDelay, 0, number_type) catch return;
     addConverter("lua.nodegate_time", formatTime, 0) catch return;
     inline for (comptime std.enums.values(decisions.Part)) |part| {
-        addConverter("lua.nodegate_" ++ @tagName(part), if (part.isNumber()) cutNumber else cut, @backingInt(part)) catch return;
+        addTypedConverter("lua.nodegate_" ++ @tagName(part), Cut(part).convert, 0, if (part.isNumber()) number_type else string_type) catch return;
     }
     api_keys.register() catch return;
     cache_binding.register() catch return;
@@ -192,13 +194,18 @@ fn register() void {
     native = true;
 }
 
-/// Each converter gets its own keyword list. The zeros after the entry end the list, whatever size entries have.
+/// Register a converter that returns a string.
 pub fn addConverter(keyword: [:0]const u8, process: @FieldType(Converter, "process"), private: usize) !void {
+    return addTypedConverter(keyword, process, private, string_type);
+}
+
+/// Each converter gets its own keyword list. The zeros after the entry end the list, whatever size entries have.
+fn addTypedConverter(keyword: [:0]const u8, process: @FieldType(Converter, "process"), private: usize, out_type: c_int) !void {
     const List = extern struct { next: [2]?*anyopaque = .{ null, null }, first: Converter };
     const buffer = try allocator.alignedAlloc(u8, .of(List), 4096);
     @memset(buffer, 0);
     const list: *List = @ptrCast(buffer.ptr);
-    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime or process == &failover.inspect) number_type else string_type), .out_type = @intCast(if (process == &cutNumber or process == &queueDelay) number_type else string_type), .private = @ptrFromInt(private) } };
+    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime or process == &failover.inspect) number_type else string_type), .out_type = @intCast(out_type), .private = @ptrFromInt(private) } };
     sample_register_convs.?(list);
     if (try findConverter(keyword) != &list.first) return error.Unknown;
 }
@@ -290,20 +297,21 @@ fn queueDelay(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
     return 1;
 }
 
-/// Converter: decision to the part that `private` selects.
-fn cut(_: ?*const anyopaque, sample: *Sample, private: ?*anyopaque) callconv(.c) c_int {
-    const line = sample.bytes();
-    const found = decisions.extract(line, @fromBackingInt(@intCast(@intFromPtr(private))));
-    sample.value.text.area = @constCast(found.ptr);
-    sample.value.text.data = found.len;
-    sample.value.text.size = 0;
-    return @intFromBool(found.len > 0);
-}
-
-/// Like `cut`, for a numeric part.
-fn cutNumber(_: ?*const anyopaque, sample: *Sample, private: ?*anyopaque) callconv(.c) c_int {
-    const found = decisions.numberPart(sample.bytes(), @fromBackingInt(@intCast(@intFromPtr(private)))) orelse return 0;
-    sample.type = number_type;
-    sample.value = .{ .number = found };
-    return 1;
+/// Converter: decision to one of its parts. Each part has its own function, which then needs few instructions.
+fn Cut(comptime part: decisions.Part) type {
+    return struct {
+        fn convert(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+            if (comptime part.isNumber()) {
+                const number = decisions.numberPart(sample.bytes(), part) orelse return 0;
+                sample.value = .{ .number = number };
+                sample.type = number_type;
+                return 1;
+            }
+            const found = decisions.extract(sample.bytes(), part);
+            sample.value.text.area = @constCast(found.ptr);
+            sample.value.text.data = found.len;
+            sample.value.text.size = 0;
+            return @intFromBool(found.len > 0);
+        }
+    };
 }

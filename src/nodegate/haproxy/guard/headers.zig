@@ -3,17 +3,24 @@
 const std = @import("std");
 
 extern "c" fn memchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
+extern "c" fn memrchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
 
 /// Index of `char` at or after `start`. For short strings libc's memchr takes half the time of `std.mem`.
-pub fn find(text: []const u8, start: usize, char: u8) ?usize {
+pub inline fn find(text: []const u8, start: usize, char: u8) ?usize {
     const rest = text[start..];
     const found = memchr(rest.ptr, char, rest.len) orelse return null;
     return @intFromPtr(found) - @intFromPtr(text.ptr);
 }
 
+/// Index of the last `char`.
+pub inline fn findLast(text: []const u8, char: u8) ?usize {
+    const found = memrchr(text.ptr, char, text.len) orelse return null;
+    return @intFromPtr(found) - @intFromPtr(text.ptr);
+}
+
 pub const Headers = struct {
     block: []const u8 = "",
-    /// For each first letter, the span of the lines that start with it. Most lookups are for absent headers.
+    /// For each `bucket`, the span of the lines whose names are in it. Most lookups are for absent headers.
     spans: [32][2]u32 = @splat(.{ 0, 0 }),
     /// Some header must not reach nodes because it describes the client or a proxy in between. X-Forwarded-For does not
     /// count: it is always rewritten.
@@ -23,7 +30,7 @@ pub const Headers = struct {
         self.block = block;
         var at: usize = 0;
         while (find(block, at, '\n')) |end| : (at = end + 1) {
-            const span = &self.spans[block[at] % 32];
+            const span = &self.spans[bucket(block[at], find(block[at..end], 0, ':') orelse 0)];
             if (span[1] == 0) span[0] = @intCast(at);
             span[1] = @intCast(end + 1);
             if (isStripped(block[at..end])) self.needs_stripping = true;
@@ -41,8 +48,13 @@ pub const Headers = struct {
         };
     }
 
-    fn lines(self: *const Headers, letter: u8) Lines {
-        const start, const end = self.spans[letter % 32];
+    /// A hash of a name's first letter and length.
+    fn bucket(letter: u8, length: usize) usize {
+        return (letter +% length) % 32;
+    }
+
+    fn lines(self: *const Headers, name: []const u8) Lines {
+        const start, const end = self.spans[bucket(name[0], name.len)];
         return .{ .rest = self.block[start..end] };
     }
 
@@ -60,7 +72,7 @@ pub const Headers = struct {
 
     /// The values of one header.
     pub fn values(self: *const Headers, name: []const u8) Values {
-        return .{ .lines = self.lines(name[0]), .name = name };
+        return .{ .lines = self.lines(name), .name = name };
     }
 };
 
@@ -78,9 +90,14 @@ pub const Values = struct {
     lines: Lines,
     name: []const u8,
 
-    pub fn next(self: *Values) ?[]const u8 {
+    pub inline fn next(self: *Values) ?[]const u8 {
+        return if (self.lines.rest.len == 0) null else self.search();
+    }
+
+    fn search(self: *Values) ?[]const u8 {
         while (self.lines.next()) |line| {
-            if (!startsWith(line, self.name) or !startsWith(line[self.name.len..], ": ")) continue;
+            if (line.len < self.name.len + 2 or line[self.name.len] != ':' or line[self.name.len + 1] != ' ') continue;
+            if (!std.mem.startsWith(u8, line, self.name)) continue;
             return std.mem.trimEnd(u8, line[self.name.len + 2 ..], "\r");
         }
         return null;

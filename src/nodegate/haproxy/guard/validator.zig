@@ -22,7 +22,7 @@ const Error = json.Error;
 const Policy = policies.Policy;
 const Method = policies.Method;
 const Path = policies.Path;
-const eql = std.mem.eql;
+const eql = json.eql;
 
 pub const Heights = blocks.Heights;
 
@@ -136,7 +136,7 @@ pub const Validator = struct {
         if (request.peer == null and !request.check_key) return request.target;
         try self.client.identify(self.policy, request.peer, &self.headers, &self.reason);
         const url = credentials.splitTarget(self.policy, request.target);
-        try self.client.authenticate(self.policy, self.pool, url.secret, &self.headers, eql(u8, request.verb, "OPTIONS"), &self.reason);
+        try self.client.authenticate(self.policy, self.pool, url.secret, &self.headers, eql(request.verb, "OPTIONS"), &self.reason);
         return url.target;
     }
 
@@ -203,7 +203,7 @@ pub const Validator = struct {
     }
 
     /// Write the outcome and the account's limits.
-    fn writePrefix(self: *Validator, outcome: []const u8) void {
+    inline fn writePrefix(self: *Validator, outcome: *const [2]u8) void {
         self.out.put(outcome);
         const limits = if (self.client.trusted) &policies.trusted else if (self.client.key) |key| &key.numbers else &self.policy.client.numbers;
         self.out.put(&limits.digits);
@@ -214,7 +214,7 @@ pub const Validator = struct {
         const out = &self.out;
         const client = &self.client;
         const key = if (client.key) |key| key.name else "-";
-        for ([_][]const u8{ "\n", self.id, "\n\"key\":\"", key, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane }) |part| out.put(part);
+        inline for (.{ "\n", self.id, "\n\"key\":\"", key, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane }) |part| out.put(part);
         if (client.key != null and class[0] != '-') self.tally.write(out);
         out.put("\",\"cost\":");
         out.number(cost);
@@ -222,11 +222,14 @@ pub const Validator = struct {
         out.put(client.address.slice());
         out.put("\n");
         if (client.trusted or client.address.length == 0) return;
-        for ([_][]const u8{ self.policy.name, if (client.key != null) "|key:" else "|", if (client.key != null) key else client.account.slice() }) |part| out.put(part);
+        out.put(self.policy.name);
+        out.put("|");
+        if (client.key != null) out.put("key:");
+        out.put(if (client.key != null) key else client.account.slice());
     }
 
     /// Write a decision that neither refuses the request nor forwards it unchanged.
-    pub fn writeOutcome(self: *Validator, outcome: []const u8) void {
+    pub fn writeOutcome(self: *Validator, outcome: *const [2]u8) void {
         self.writePrefix(outcome);
         self.writeTail("-", "-", "-", 0);
     }
@@ -237,10 +240,10 @@ pub const Validator = struct {
         return (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value) + 1;
     }
 
-    pub inline fn field(self: *const Validator, object: *const Value, name: []const u8) ?*const Value {
+    pub inline fn field(self: *const Validator, object: *const Value, name: anytype) ?*const Value {
         var at = self.firstChild(object);
         for (0..object.count) |_| {
-            if (eql(u8, self.values[at].name, name)) return &self.values[at];
+            if (eql(self.values[at].name, name)) return &self.values[at];
             at = self.values[at].next;
         }
         return null;
@@ -306,7 +309,7 @@ pub const Validator = struct {
         totals.needs_relay = totals.needs_relay or call.needs_relay;
         totals.finalized = totals.finalized or call.finalized;
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
-        if (call.blocks.lane) |lane| if (totals.blocks.lane == null or !eql(u8, totals.blocks.lane.?, self.policy.archive_lane)) {
+        if (call.blocks.lane) |lane| if (totals.blocks.lane == null or !eql(totals.blocks.lane.?, self.policy.archive_lane)) {
             totals.blocks.lane = lane;
         };
         const lead = totals.lead orelse call;
@@ -322,18 +325,21 @@ pub const Validator = struct {
         const lane = totals.blocks.lane orelse method.lane;
         const out = &self.out;
         const rated = method.rates.any;
-        const other_lane = !eql(u8, lane, default_lane);
-        const special = for (special_lanes) |name| {
-            if (eql(u8, lane, name)) break true;
+        const other_lane = !eql(lane, default_lane);
+        const special = other_lane and for (special_lanes) |name| {
+            if (eql(lane, name)) break true;
         } else false;
         const to_cache = totals.finalized and totals.idempotent;
-        const needs_rules = rated or special or self.headers.needs_stripping or (self.policy.form == .jsonrpc and self.headers.acceptsOpaqueEncoding()) or self.may_have_trailers;
+        const needs_rules = rated or special or self.headers.needs_stripping or self.may_have_trailers;
+        const opaque_encoding = self.policy.form == .jsonrpc and self.headers.acceptsOpaqueEncoding();
         self.writePrefix(if (totals.needs_relay or to_cache) "os" else if (needs_rules or self.client.key != null) "oa" else if (other_lane) "ol" else "ok");
-        out.put(if (totals.idempotent) "1" else "0");
         const quorum = totals.lead.?.quorum;
-        out.put(if (quorum > 1) "q" else if (!totals.any_cached) "0" else if (!totals.all_cached) "p" else if (totals.count == 1) method.cached_for[0..1] else "b");
-        out.put(if (rated) "1" else if (self.client.key != null and !needs_rules) "k" else "0");
-        out.put(if (other_lane) "1" else "0");
+        out.put(&[_]u8{
+            if (totals.idempotent) '1' else '0',
+            if (quorum > 1) 'q' else if (!totals.any_cached) '0' else if (!totals.all_cached) 'p' else if (totals.count == 1) method.cached_for[0] else 'b',
+            if (rated) '1' else if (needs_rules) '0' else if (self.client.key != null) (if (opaque_encoding) 'b' else 'k') else if (opaque_encoding) 'e' else '0',
+            if (other_lane) '1' else '0',
+        });
         out.fixed(16, totals.blocks.newest);
         out.fixed(10, totals.cost);
         out.fixed(7, totals.ms);
@@ -344,18 +350,25 @@ pub const Validator = struct {
         out.put("/");
         out.put(method.name);
         self.writeTail(method.name, method.class, lane, totals.cost);
-        if (self.on_write) |notify| if (!totals.all_cached and eql(u8, method.class, "write")) notify(self.pool, self.client.address.slice());
+        if (self.on_write) |notify| if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
     }
 
-    fn checkFieldCase(self: *Validator, value: *const Value) Error!void {
-        var at = self.firstChild(value);
-        for (0..value.count) |_| {
-            const name = self.values[at].name;
-            at = self.values[at].next;
+    const Members = struct { jsonrpc: ?*const Value = null, id: ?*const Value = null, method: ?*const Value = null, params: ?*const Value = null };
+
+    /// A call's JSON-RPC members. Refuses one in another case, which some nodes would accept.
+    fn membersOf(self: *Validator, call: *const Value) Error!Members {
+        var members: Members = .{};
+        var at = self.firstChild(call);
+        for (0..call.count) |_| {
+            const member = &self.values[at];
+            at = member.next;
             inline for (.{ "jsonrpc", "id", "method", "params" }) |known| {
-                if (json.eqlIgnoreCase(name, known) and !eql(u8, name, known)) return self.refuse("rpc-member", "");
+                if (eql(member.name, known)) {
+                    @field(members, known) = member;
+                } else if (json.eqlIgnoreCase(member.name, known)) return self.refuse("rpc-member", "");
             }
         }
+        return members;
     }
 
     /// The source of a call's id; empty if it has none that can be echoed.
@@ -394,21 +407,20 @@ pub const Validator = struct {
         if (method.state == null or method.cache == 0) return false;
         const is_repeated = self.is_repeated orelse return false;
         var directives = self.headers.values("cache-control");
-        if (eql(u8, directives.next() orelse "", "no-cache")) return true;
+        if (eql(directives.next() orelse "", "no-cache")) return true;
         return !is_repeated(method.name, if (params) |found| found.text else "");
     }
 
     pub fn parseCall(self: *Validator, value: *const Value) Error!Call {
         self.method_name = null;
         if (value.kind != .object) return self.refuse("json-shape", "");
-        try self.checkFieldCase(value);
-        const version = self.field(value, "jsonrpc");
-        if (version == null or !version.?.is("2.0")) return self.refuse("rpc-version", "");
+        const members = try self.membersOf(value);
+        if (members.jsonrpc == null or !members.jsonrpc.?.is("2.0")) return self.refuse("rpc-version", "");
         const id = self.idOf(value);
         if (id.len == 0) return self.refuse("rpc-id", "");
-        const is_notification = eql(u8, id, no_id);
-        const method = try self.resolveMethod(self.field(value, "method"));
-        var params = self.field(value, "params");
+        const is_notification = eql(id, no_id);
+        const method = try self.resolveMethod(members.method);
+        var params = members.params;
         if (params) |found| switch (found.kind) {
             .null => params = null,
             .array => {},

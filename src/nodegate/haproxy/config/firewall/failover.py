@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
+from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.headers import PICK, QUORUM, RESPONDER, TRIED
@@ -54,13 +54,12 @@ def lane_lines(
     )
 
 
-def encoding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Keep JSON-RPC nodes from compressing in a format that the guard cannot inflate. The guard sends requests that offer
-    one through the extra rules, so that others do not pay for the condition."""
-    offered = cond("req.hdr(accept-encoding)", "-i", "-m", "beg", "br", "zstd")
+def encoding_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
+    """Keep JSON-RPC nodes from compressing in a format that the guard cannot inflate. The guard's decision spares most
+    requests that offer none the search for the header."""
     rule = words("http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd).*", "identity")
     policies = (policy for policy in gateway.policies if policy.style is Style.JSON_RPC)
-    return tuple((*rule, "if", *gateway.under(policy), *offered) for policy in policies)
+    return tuple((*rule, "if", *if_guard("encoding"), *gateway.under(policy), *when) for policy in policies)
 
 
 def _with_delay(slow: Sequence[Words]) -> tuple[Words, ...]:

@@ -81,8 +81,10 @@ def is_banned(gateway: GatewaySpec) -> Words:
 def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """The remaining rules for an admitted request. Most requests leave early, once they are counted for their method."""
     yield from cache.fill_admission_lines(gateway) if returned else cache.split_lines(gateway)
-    yield from cache.lookup_lines(gateway, *if_guard("cached"))
     yield words("http-request", f"track-sc{TRACK_METHOD}", from_guard("plain"), "table", METHODS)
+    yield words("http-request", "allow", "if", *if_guard("ready"))
+    yield from cache.lookup_lines(gateway, *if_guard("cached"))
+    yield from failover.encoding_lines(gateway, "!", *cache.if_state("hit"))
     yield words("http-request", "allow", "if", *if_guard("plain"))
     if not returned:
         yield from api_keys.moving_lines()
@@ -92,7 +94,6 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from api_keys.removal_lines(gateway)
     yield _mark_proxied()
     yield from sanitize_headers(forwarded=gateway.services is not None)
-    yield from failover.encoding_lines(gateway)
     yield from trailers.refusal_lines(gateway)
     # The request counts for its method only if nothing else refuses it.
     yield from rate_limit_lines(gateway.guarded.sharing)

@@ -49,7 +49,7 @@ fn methodOf(decision: []const u8, status: i64) []const u8 {
     const policy_and_method = decisions.extract(decision, .key);
     const slash = find(policy_and_method, 0, '/') orelse return "";
     if (slash == 0) return "";
-    return if (std.mem.eql(u8, decisions.extract(decision, .count), "0001")) policy_and_method[slash + 1 ..] else "batch";
+    return if (decisions.numberPart(decision, .count) == 1) policy_and_method[slash + 1 ..] else "batch";
 }
 
 /// C API: the name of a response's outcome. A null result is judged as for a block that exists.
