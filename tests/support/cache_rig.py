@@ -149,7 +149,7 @@ class CacheRig(PolicyRig):
         await self.driver.running()
         names = [node.name for node in self.nodes]
         consensus = Consensus(
-            finalized=BlockRef(finalized, hash_of(finalized)), identity=identity,
+            finalized=BlockRef(height=finalized, hash=hash_of(finalized)), identity=identity,
             verified=frozenset(names) - {*unverified, *wrong},
         )  # fmt: skip
         facts = facts_of(self.settings, names, consensus, wrong)

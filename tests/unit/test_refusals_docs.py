@@ -7,9 +7,11 @@ import re
 from importlib import resources
 from pathlib import Path
 
+from nodegate.common.model.refusals import INTERNAL_ERROR
 from nodegate.core.policy.reasons import GATEWAY_RESPONSES, RULES, status_of
 from nodegate.haproxy.config import firewall
 from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.backend.affinity import BLOCK_UNAVAILABLE
 from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 
 PAGE = Path(__file__).parents[2] / "docs" / "refusals.md"
@@ -43,7 +45,8 @@ def sent() -> dict[str, Sent]:
     by_service = {
         rule: (status, status, code) for rule, (status, code, _) in error_responses.LARGE_BODY_ERRORS.items()
     }
-    return by_nodes | by_gateway | by_guard | by_service
+    by_routing = {BLOCK_UNAVAILABLE: (200, 200, INTERNAL_ERROR)}
+    return by_nodes | by_gateway | by_guard | by_service | by_routing
 
 
 def test_the_page_has_each_rule_once_with_the_status_and_the_code_that_are_sent() -> None:

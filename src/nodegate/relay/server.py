@@ -278,11 +278,15 @@ class Server:
 async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:
     """Serve the HAProxy in `directory` until `stop` is set, or another relay takes over the socket."""
     paths = Paths(directory=directory)
-    server = Server(paths)
-    http = _http_server(server)
     shared = socket.socket(socket.AF_UNIX)
     paths.new_requests_socket.unlink(missing_ok=True)
-    shared.bind(str(paths.new_requests_socket))
+    try:
+        shared.bind(str(paths.new_requests_socket))
+    except FileNotFoundError:  # the gateway was removed while the relay started
+        shared.close()
+        return
+    server = Server(paths)
+    http = _http_server(server)
     sharing = await asyncio.get_running_loop().create_unix_server(http, sock=shared.dup(), backlog=BACKLOG)
     paths.new_requests_socket.replace(paths.requests_socket)
     listening = await asyncio.get_running_loop().create_unix_server(http, sock=listener, backlog=BACKLOG)

@@ -34,7 +34,9 @@ from nodegate.common.model import (
     Usage,
     Withheld,
 )
+from nodegate.common.model.call_stats import CallOutcome, MethodStats
 from nodegate.core.views.api_keys import KeyRow
+from nodegate.core.views.cache import CacheSummary, PersistentCacheView, PoolCacheRow
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
@@ -82,7 +84,7 @@ def observed(outcome: Reading | Failure, duration: float = 0.2) -> Observation:
 def busy() -> DaemonDouble:
     """A daemon in which every metric has something to say."""
     daemon = DaemonDouble()
-    daemon.add(an_iri("a"), a_verdict("a"), a_server("a"))
+    daemon.add(an_iri("a", labels={"zone": "eu"}), a_verdict("a"), a_server("a"))
     daemon.registry.store(
         an_iri("p", provider=Provider(requests_per_day=10, price=Decimal(50), currency="EUR"))
     )
@@ -92,7 +94,8 @@ def busy() -> DaemonDouble:
     daemon.refresh()
     view = PoolView(pool="main", height=1204)
     after = replace(daemon.snapshot, judgement=replace(daemon.snapshot.judgement, pools={"main": view}))
-    daemon.telemetry.record_reconciliation(daemon.snapshot, after)
+    stats = MethodStats(at=T0, outcomes={CallOutcome.INTERNAL: 2}, faults=1)
+    daemon.telemetry.record_reconciliation(daemon.snapshot, replace(after, calls={"a": {"eth_call": stats}}))
     daemon.telemetry.record_probe(observed(Reading()), "iri")
     daemon.telemetry.lateness.observe(0.01)
     daemon.telemetry.in_flight.set(3)
@@ -105,6 +108,10 @@ def busy() -> DaemonDouble:
         names=names, counts=COUNTS, gateways=GatewaysDocument(me="a", faults=("b is away",)),
         subscriptions=parse_relay_state({}, ["main"]), firing=[Severity.CRITICAL], waiting={"ops": 3}, certificate_ends=T0,
         faults=("HAProxy refused: no",),
+        caches=CacheSummary(
+            pools=(PoolCacheRow(pool="main", cache="head", hits=3, misses=1, entries=1, bytes=90, saved={"EUR": "0.5"}),),
+            persistent=PersistentCacheView(shared=False, fault=None, bytes=0, max_bytes=2**20, finalized={}),
+        ),
     )  # fmt: skip
     daemon.telemetry.count_scaling("main", "start", ok=True)
     daemon.telemetry.set_sizes("main", wanted=1)
@@ -278,8 +285,8 @@ def test_docs_metrics_lists_every_metric_with_its_type_and_labels_and_no_other()
     for family in text_string_to_metric_families(busy().telemetry.exposition()[0].decode()):
         if family.name.startswith("nodegate_") and not family.name.endswith("_created"):
             name = f"{family.name}_total" if family.type == "counter" else family.name
-            labels = {key for sample in family.samples for key in sample.labels} - {"le"}
-            exported[name] = (family.type, labels)
+            keys = {key for sample in family.samples for key in sample.labels} - {"le"}
+            exported[name] = (family.type, {key.replace("label_zone", "label_NAME") for key in keys})
     rows = re.findall(
         r"^\| `(nodegate_\w+)` \| (\w+) \| ([^|]*)\|", DOCS.read_text(encoding="utf-8"), re.MULTILINE
     )

@@ -56,7 +56,8 @@ class Site:
 
     def answer(self, method: str, params: list[Any]) -> Any:
         if method == "eth_getBlockByNumber":
-            return self.block(self.chain[-1])
+            height = int(params[0], 16) if params[0].startswith("0x") else len(self.chain) - 1
+            return self.block(self.chain[height]) if height < len(self.chain) else None
         if method == "eth_getBlockByHash":
             return self.block(params[0][2:])
         if method == "eth_getLogs":

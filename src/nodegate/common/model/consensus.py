@@ -24,7 +24,7 @@ WRONG_DATA_RULES = frozenset(str(check) for check in Check)
 """The health rules of a node that returns other data than its pool."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BlockRef:
     """A block, beacon block, checkpoint or milestone: its height (beacon: slot), and its hash, root or digest."""
 
@@ -103,7 +103,7 @@ class Plausibility(IntEnum):
     CONSISTENT = 2
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
     """A node's response in a spot check. Equal data has an equal `digest`, which is None if the response was too large
     to read. `summary` describes it for operators."""

@@ -68,4 +68,6 @@ async def _fetch(
     if not isinstance(result, dict):
         return response, None
     height, block_hash = optional_quantity(result.get("number")), optional_hash(result.get("hash"))
-    return response, None if height is None or block_hash is None else BlockRef(height, block_hash)
+    return response, None if height is None or block_hash is None else BlockRef(
+        height=height, hash=block_hash
+    )

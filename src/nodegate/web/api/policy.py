@@ -214,7 +214,7 @@ def ordinary_request(kind: str) -> dict[str, Any]:
     return {
         "method": request.method,
         "path": request.path or "/",
-        "body": request.body.decode(),
+        "body": request.body.decode(errors="replace"),  # a gRPC message is binary, and the guard ignores it
         "headers": "\n".join(f"{name}: {value}" for name, value in headers.items()),
     }
 

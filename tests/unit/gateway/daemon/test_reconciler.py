@@ -111,6 +111,9 @@ class Data:
     async def set_heights(self, heights: Mapping[str, Heights]) -> None:
         pass
 
+    async def set_node_heights(self, pools: object) -> None:
+        pass
+
     async def set_pools(self, pools: Mapping[str, PoolSnapshot], trust: object) -> None:
         pass
 

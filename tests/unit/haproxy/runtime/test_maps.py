@@ -56,7 +56,7 @@ async def test_heights_are_told_now_and_then_and_to_a_new_process_at_once(
     haproxy: HaproxyDouble, changes: MapChanges, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heights = {"main": Heights(head=5), "b": Heights(head=1, blocks=Retention(old=3))}
-    both = ["nodegate heights main 5|0|0|0|0|0|0|-1", "nodegate heights b 1|0|0|3|0|0|0|-1"]
+    both = ["nodegate heights main 5|0|0|0|0|0|0|-1|-1", "nodegate heights b 1|0|0|3|0|0|0|-1|-1"]
     await changes.set_heights(heights, 7)
     assert haproxy.heard("nodegate") == both
     await changes.set_heights(heights | {"main": Heights(head=6)}, 7)
@@ -65,7 +65,7 @@ async def test_heights_are_told_now_and_then_and_to_a_new_process_at_once(
     await changes.set_heights(heights, 8)
     assert haproxy.heard("nodegate") == both
     await changes.set_heights(heights | {"main": Heights(head=6)}, 8)
-    assert haproxy.heard("nodegate") == ["nodegate heights main 6|0|0|0|0|0|0|-1"]
+    assert haproxy.heard("nodegate") == ["nodegate heights main 6|0|0|0|0|0|0|-1|-1"]
     await changes.set_heights(heights | {"main": Heights(head=6)}, 8)
     assert haproxy.said == []
 
@@ -79,4 +79,4 @@ async def test_a_height_that_changes_after_a_quiet_time_is_told_at_once(
     await changes.set_heights({"main": Heights(head=5)}, 7)
     haproxy.said.clear()
     await changes.set_heights({"main": Heights(head=6)}, 7)
-    assert haproxy.heard("nodegate") == ["nodegate heights main 6|0|0|0|0|0|0|-1"]
+    assert haproxy.heard("nodegate") == ["nodegate heights main 6|0|0|0|0|0|0|-1|-1"]

@@ -46,6 +46,9 @@ class Socket:
     def notify(self, subscription: str, frame: bytes) -> None:
         """Nothing comes."""
 
+    def drop(self, reason: str, code: int) -> None:
+        self.dropped = True
+
 
 async def ask(method: str, params: list[Any]) -> Any:
     return [method, *params]

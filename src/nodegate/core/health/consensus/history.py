@@ -39,7 +39,9 @@ class History:
 
     def checked(self, chain: str, agreed: Mapping[int, str], head: BlockRef) -> History:
         """The history after a round that queried `heights`, and in which the nodes of `chain` `agreed` on these hashes."""
-        origin = tuple(BlockRef(height, agreed[height]) for height in ORIGIN_HEIGHTS if height in agreed)
+        origin = tuple(
+            BlockRef(height=height, hash=agreed[height]) for height in ORIGIN_HEIGHTS if height in agreed
+        )
         if self.identity is None:
             return self if head.height < max(ORIGIN_HEIGHTS) else _new(origin, chain)
         if any(agreed.get(block.height, block.hash) != block.hash for block in self.origin):

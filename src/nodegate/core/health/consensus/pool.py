@@ -221,7 +221,9 @@ class PoolState:
         self, planned: Round, agreed: Mapping[int, str], sound: Mapping[str, BlockReport]
     ) -> PoolState:
         """The state with the head and the tagged blocks of the `sound` nodes, which are on the majority's chain."""
-        blocks = {height: BlockRef(height, each) for height, each in agreed.items() if each != NO_BLOCK}
+        blocks = {
+            height: BlockRef(height=height, hash=each) for height, each in agreed.items() if each != NO_BLOCK
+        }
         if (
             not sound
             or (top := max((height for height in blocks if height >= planned.low), default=None)) is None

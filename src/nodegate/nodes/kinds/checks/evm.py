@@ -73,7 +73,7 @@ def _sample(block: Any) -> BlockSample | None:
         else None
     )
     return BlockSample(
-        block=BlockRef(height, block_hash),
+        block=BlockRef(height=height, hash=block_hash),
         bloom_bits=None if bits == BLOOM_BITS else bits,  # chains without blooms set all bits
         transaction=optional_hash(middle),
         account=miner.lower() if _ADDRESS.fullmatch(miner) else _ZERO_ADDRESS,
@@ -127,34 +127,40 @@ def _balance(result: Any) -> Evidence:
     if isinstance(result, str) and _QUANTITY.fullmatch(result):
         result = int(result, 16)
     if type(result) is not int or result.bit_length() > 256:
-        return Evidence("", "not a number", Plausibility.INCOMPLETE)
-    return Evidence(hex(result), f"{result:,} wei")
+        return Evidence(digest="", summary="not a number", plausibility=Plausibility.INCOMPLETE)
+    return Evidence(digest=hex(result), summary=f"{result:,} wei")
 
 
 def _receipt(result: Any) -> Evidence:
     """Compares the fields that the block's receipts root covers; clients differ in the others."""
     if not isinstance(result, dict):
-        return Evidence("", "no receipt", Plausibility.MISSING)
+        return Evidence(digest="", summary="no receipt", plausibility=Plausibility.MISSING)
     status, gas = (optional_quantity(result.get(name)) for name in ("status", "cumulativeGasUsed"))
     logs = _entries(result.get("logs"))
     digest = _digest([status, gas, logs])
-    return Evidence(digest, f"a receipt with status {status} and {_count(logs)} (digest {digest})")
+    return Evidence(
+        digest=digest, summary=f"a receipt with status {status} and {_count(logs)} (digest {digest})"
+    )
 
 
 def _logs(result: Any, sample: BlockSample, *, truncated: bool) -> Evidence:
     if truncated:
-        return Evidence(None, "more logs than `probe.max_bytes` holds")
+        return Evidence(digest=None, summary="more logs than `probe.max_bytes` holds")
     logs, bits = _entries(result), sample.bloom_bits or 0
     if not logs:
         # Only an empty bloom proves that there are none; without a bloom, any logs are more plausible.
         unproven = Plausibility.MISSING if bits else Plausibility.INCOMPLETE
-        return Evidence("", "no logs", Plausibility.CONSISTENT if sample.bloom_bits == 0 else unproven)
+        return Evidence(
+            digest="",
+            summary="no logs",
+            plausibility=Plausibility.CONSISTENT if sample.bloom_bits == 0 else unproven,
+        )
     is_short = bits > BITS_PER_ENTRY * len({entry for *entries, _ in logs for entry in entries})
     digest = _digest(logs)
     return Evidence(
-        digest,
-        f"{_count(logs)} (digest {digest})",
-        Plausibility.INCOMPLETE if is_short else Plausibility.CONSISTENT,
+        digest=digest,
+        summary=f"{_count(logs)} (digest {digest})",
+        plausibility=Plausibility.INCOMPLETE if is_short else Plausibility.CONSISTENT,
     )
 
 

@@ -24,7 +24,7 @@ def _report(found: Iterable[tuple[Any, Any]]) -> BlockReport:
     """The report with the valid pairs of height and hash."""
     pairs = ((optional_quantity(height), optional_hash(each)) for height, each in found)
     hashes = {height: each for height, each in pairs if height is not None and each is not None}
-    latest = BlockRef(max(hashes), hashes[max(hashes)]) if hashes else None
+    latest = BlockRef(height=max(hashes), hash=hashes[max(hashes)]) if hashes else None
     return BlockReport(hashes=hashes, safe=latest, finalized=latest)
 
 

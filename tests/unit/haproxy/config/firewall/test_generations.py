@@ -50,14 +50,14 @@ def test_a_reorg_at_the_same_height_and_a_reset_chain_begin_a_generation_and_a_n
         (8, "e", "y"),
     ):
         (snapshot,) = pool(height).values()
-        consensus = Consensus(head=BlockRef(height, hash), identity=identity)
+        consensus = Consensus(head=BlockRef(height=height, hash=hash), identity=identity)
         state = state.updated({"main": replace(snapshot, view=replace(snapshot.view, consensus=consensus))})
         generations.append(state.numbers()["main"][0])
     assert [generations.index(each) for each in generations] == [0, 0, 2, 2, 4]
 
 
 def test_a_node_is_trusted_while_it_is_healthy_and_passes_its_pools_comparison() -> None:
-    compared = Consensus(head=BlockRef(5, "a"), verified=frozenset({"right", "down"}))
+    compared = Consensus(head=BlockRef(height=5, hash="a"), verified=frozenset({"right", "down"}))
     views = (PoolView(pool="evm", chain="10", consensus=compared), PoolView(pool="iota", chain="mainnet"))
     pools = {"right": "evm", "forked": "evm", "down": "evm", "uncompared": "iota"}
     verdicts = {

@@ -51,11 +51,11 @@ def test_graphql_and_hornet_1_report_their_hashes_as_final() -> None:
     graphql = report_of(
         "rebased-graphql", (7, 8), lambda each: {"data": {"c7": {"digest": "5Kd3NBUAdU"}, "c8": None}}
     )
-    assert graphql.finalized == BlockRef(7, "5Kd3NBUAdU")
+    assert graphql.finalized == BlockRef(height=7, hash="5Kd3NBUAdU")
     hornet = report_of(
         "hornet", (7,), lambda each: {"data": {"index": 7, "messageId": "ab" * 32}}, generation=1
     )
-    assert hornet.finalized == BlockRef(7, "ab" * 32)
+    assert hornet.finalized == BlockRef(height=7, hash="ab" * 32)
 
 
 KEYS = st.sampled_from(
