@@ -211,7 +211,7 @@ async def test_a_ban_holds_here_at_once_and_is_written_when_consul_is_back(consu
         try:
             await one.bans.ban("192.0.2.9", 600)
             assert one.banned() == {"192.0.2.9"}
-            assert "not in Consul yet" in one.bans.faults[0]
+            assert "not in the registry yet" in one.bans.faults[0]
         finally:
             consul.resume()
         async with running(one.bans.follow, two.bans.follow):
