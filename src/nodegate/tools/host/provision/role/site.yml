@@ -2,7 +2,7 @@
 - name: Hardened node hosts
   hosts: all
   # Hosts must not wait for each other, or their rollback timers would expire.
-  strategy: free  # noqa: run-once[play]
+  strategy: free
   gather_facts: false
   become: true
   roles:
