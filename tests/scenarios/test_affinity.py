@@ -58,7 +58,8 @@ class Client:
         """The document that answers `body`."""
         async with self._session.post(self._url, json=body, headers=IRI) as response:
             assert response.status == 200, await response.text()
-            if response.headers.get("X-Cache") != "hit":
+            # A call for a new block goes to a node that is known to have it, which need not be the client's own.
+            if response.headers.get("X-Cache") != "hit" and body.get("method") != "eth_getBlockByNumber":
                 self.last = response.headers["X-Nodegate-Node"]
                 self.nodes[self.last] += 1
             return await response.json()
