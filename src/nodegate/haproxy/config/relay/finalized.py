@@ -27,8 +27,8 @@ UNFINALIZED = "x-nodegate-unfinalized"
 UNITS = "x-nodegate-units"
 """To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""
 
-MAX_REQUEST_BYTES = 12_288
-"""A larger request leaves no room in HAProxy's buffer for the fallback's headers, and goes the way of large bodies."""
+MAX_REQUEST_BYTES = {"req.body_len": 10_240, "req.hdrs,length": 2048, "url,length": 512}
+"""By part. A larger request leaves no room in HAProxy's buffer for the fallback's headers, and goes the way of large bodies."""
 
 _FALLBACK = "direct"
 
@@ -37,7 +37,7 @@ def if_finalized() -> Words:
     return (
         *if_outcome(Outcome.FAN_OUT),
         *cond(guard_flag(DecisionField.NODES), "-m", "str", 0),
-        *cond("req.len", "lt", MAX_REQUEST_BYTES),
+        *(word for part, limit in MAX_REQUEST_BYTES.items() for word in cond(part, "lt", limit)),
     )
 
 
@@ -69,7 +69,7 @@ def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
     through `calls`, with a decision that leads to a node. That needs no health check, so no request fails."""
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
     lines = (
-        *relay.lines,
+        *(line for line in relay.lines if line[:2] != words("timeout", "connect")),
         words("balance", "first"),
         words("retry-on", "conn-failure", "empty-response"),
         words("timeout", "connect", "100ms"),  # also the pause before a retry
