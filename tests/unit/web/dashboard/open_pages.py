@@ -172,7 +172,7 @@ def shown(page: Client) -> dict[str, Any]:
             for one in elements
             if "options" in one.props and "aria-label" in one.props
         },
-        "buttons": [table["label"] for table in tables if "act" in json.dumps(table["columns"])],
+        "buttons": [table["label"] for table in tables if '"act"' in json.dumps(table["columns"])],
     }
 
 
