@@ -13,7 +13,7 @@ from support.portal_double import Browser, Rig, link_in
 
 def new_events(rig: Rig) -> list[tuple[str, object]]:
     """Kind and state of the events since the last call."""
-    found = [(event.kind.value, event.data["state"]) for event in rig.events]
+    found = [(event.kind.value, event.data.get("state")) for event in rig.events]
     rig.events.clear()
     return found
 
@@ -79,13 +79,15 @@ async def test_a_ban_an_owner_who_leaves_and_a_node_that_stays_out_are_told(
     assert new_events(rig) == [("registration", "removed")]
     await join()
     await rig.service.operator.ban("@example.org", "noise")
-    assert new_events(rig) == [("registration", "banned")]
+    assert set(new_events(rig)) == {("registration", "banned"), ("registration-ban", None)}
 
 
-async def test_a_ban_of_an_unconfirmed_form_is_no_event(rig: Rig, browser: Browser) -> None:
+async def test_a_ban_is_audited_but_the_end_of_an_unconfirmed_form_is_no_event(
+    rig: Rig, browser: Browser
+) -> None:
     await browser.register(rig.node.url)
     await rig.service.operator.ban("@example.org", "noise")
-    assert rig.events == []
+    assert new_events(rig) == [("registration-ban", None)]
 
 
 @pytest.mark.parametrize("state", [State.APPROVED, State.REJECTED, State.BANNED, State.LEFT, State.REMOVED])
