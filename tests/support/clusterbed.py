@@ -52,6 +52,7 @@ fall = 4
 
 [pools.main]
 kind = "iri"
+checks = "none"  # each machine's lab has its own tangle
 server_timeout = 5.0
 """
 
