@@ -23,7 +23,7 @@ HUGE_ERROR = {"error": {"code": -32603, "message": "internal error " + os.urando
 
 
 def gzipped(body: bytes) -> bytes:
-    return http(gzip.compress(body), headers="Content-Encoding: gzip\r\n")
+    return http(gzip.compress(body, compresslevel=1), headers="Content-Encoding: gzip\r\n")
 
 
 def chunked(body: bytes) -> bytes:
