@@ -103,7 +103,7 @@ def restore(
     directory = StateDir(state or default_state_dir(os.environ))
     aside = directory.path / time.strftime(".replaced-%Y%m%d-%H%M%S", time.gmtime())
     notes = []
-    with archive.unpacked(file, directory) as (manifest, root):
+    with archive.extracted(file, directory) as (manifest, root):
         if not replace:
             archive.check_vacant(directory)
         saved_config = root / archive.CONFIG / CONFIG_NAME

@@ -129,7 +129,7 @@ def _transaction(path: Path, begin: str) -> Iterator[sqlite3.Connection]:
 
 
 @contextmanager
-def unpacked(file: Path, state: StateDir) -> Iterator[tuple[Manifest, Path]]:
+def extracted(file: Path, state: StateDir) -> Iterator[tuple[Manifest, Path]]:
     """Lock `state`, and unpack and verify the backup in a temporary folder there. Raises Conflict while a gateway
     runs, BadDocument for an unusable backup, and Unavailable."""
     state.prepare()
@@ -202,7 +202,7 @@ def check_vacant(state: StateDir) -> None:
 
 
 def install(root: Path, state: StateDir, *, aside: Path) -> None:
-    """Move an unpacked backup into the locked state directory, and its previous state to `aside`. Raises OSError."""
+    """Move an extracted backup into the locked state directory, and its previous state to `aside`. Raises OSError."""
     restored = state.path / RESTORED_CONFIG
     previous = [*_state_files(state.path), *([RESTORED_CONFIG] if restored.exists() else [])]
     for name in previous:
