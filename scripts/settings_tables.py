@@ -95,7 +95,7 @@ def with_tables(page: str) -> str:
 
 def pages() -> Iterator[tuple[Path, str]]:
     """Each manual page with its expected content."""
-    for path in sorted(DOCS.glob("*.md")):
+    for path in sorted(DOCS.rglob("*.md")):
         yield path, with_tables(path.read_text("utf-8"))
 
 

@@ -1,4 +1,4 @@
-# docs/kubernetes.md has examples. Only `nodes` has to be set.
+# docs/guides/kubernetes.md has examples. Only `nodes` has to be set.
 
 # The full nodes: existing Services, discovered by label.
 nodes:

@@ -38,14 +38,14 @@ ASKS = " asks for "
 ROOT = Path(nodegate.__file__).parents[2]
 DOCS = ROOT / "docs"
 PYTHON = (
-    "nodegate.ports:Adapter",  # docs/node-kinds.md: kinds of node from other packages
+    "nodegate.ports:Adapter",  # docs/reference/node-kinds.md: kinds of node from other packages
     "nodegate.model:Node",
     "nodegate.model:Question",
     "nodegate.model:Answer",
     "nodegate.model:Reading",
     "nodegate.model:Criteria",
     "nodegate.model:Traffic",
-    "nodegate.lab.lab:Lab",  # docs/lab.md: simulated nodes for the tests of others
+    "nodegate.lab.lab:Lab",  # docs/tools/lab.md: simulated nodes for the tests of others
     "nodegate.lab.lab:LabOptions",
     "nodegate.lab.load:Load",
     "nodegate.lab.load:LoadOptions",
@@ -215,7 +215,9 @@ def _shape(path: str, shape: Mapping[str, Any], schema: Mapping[str, Any], *, se
 def metrics() -> Iterator[str]:
     """Metrics with type and labels, as the documentation has them, which is held to what is served."""
     rows = re.findall(
-        r"^\| `(nodegate_\w+)` \| (\w+) \| ([^|]*)\|", (DOCS / "metrics.md").read_text("utf-8"), re.MULTILINE
+        r"^\| `(nodegate_\w+)` \| (\w+) \| ([^|]*)\|",
+        (DOCS / "reference/metrics.md").read_text("utf-8"),
+        re.MULTILINE,
     )
     for name, kind, labels in rows:
         yield f"metric {name} {kind}"

@@ -1,4 +1,4 @@
-"""docs/access.md says who may do what: each cell of its table is tried on one running gateway."""
+"""docs/concepts/security.md says who may do what: each cell of its table is tried on one running gateway."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.portal_rig import MailServer, portal_toml
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(600)]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "access.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "concepts/security.md").read_text("utf-8")
 TOML = AFFINE.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n')
 OWNER = "owner@example.org"
 VIEWER_PASSWORD = "for those who look"

@@ -16,7 +16,7 @@ from support.wayout import way_out
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
 
 ROOT = Path(__file__).parents[2]
-README, OPERATING = ((ROOT / page).read_text() for page in ("README.md", "docs/operating.md"))
+README, OPERATING = ((ROOT / page).read_text() for page in ("README.md", "docs/guides/install.md"))
 NODES = {"192.0.2.1:8545": "127.0.0.1:8545", "192.0.2.2:8545": "127.0.0.1:8546"}
 """The README's nodes, and those of the test."""
 

@@ -18,7 +18,7 @@ from support.wayout import way_out
 
 INSTALLS = 1800.0
 """Seconds that a host may take to fetch and install what it needs: one or two minutes where nothing else runs."""
-GUIDE = (Path(__file__).parents[2] / "docs/first-node.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs/tools/provision.md").read_text()
 UNREACHABLE = 4
 """nodegate's exit code for a host whose connection broke off, as that of one that is short of disk and CPU may. The guide says
 to run the same command again."""

@@ -244,7 +244,7 @@ def test_an_upgrade_that_reuses_the_values_of_0_3_0_gets_the_new_defaults(tmp_pa
 @needs_helm
 def test_the_values_in_the_manual_render(tmp_path: Path) -> None:
     examples = re.findall(
-        r"```yaml\n(.*?)```", (CHART.parents[1] / "docs/kubernetes.md").read_text(), re.DOTALL
+        r"```yaml\n(.*?)```", (CHART.parents[1] / "docs/guides/kubernetes.md").read_text(), re.DOTALL
     )
     assert examples
     for example in examples:

@@ -1,4 +1,4 @@
-"""docs/command-line.md has every exit code, and every command that prints JSON."""
+"""docs/reference/command-line.md has every exit code, and every command that prints JSON."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 from nodegate.cli import COMMANDS, load
 from nodegate.common import errors
 
-PAGE = (Path(__file__).parents[2] / "docs" / "command-line.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "reference/command-line.md").read_text("utf-8")
 
 
 def with_json(command: Any, path: str) -> Iterator[str]:

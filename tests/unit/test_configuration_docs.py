@@ -25,11 +25,11 @@ def test_the_manual_has_the_settings_as_they_are() -> None:
 def test_each_table_of_the_file_is_on_one_page_which_configuration_names() -> None:
     headings = [
         name
-        for path in DOCS.glob("*.md")
+        for path in DOCS.rglob("*.md")
         for name in re.findall(r"^#+ [^\n]*`(\[[^`\n]+\])`\n", path.read_text("utf-8"), re.MULTILINE)
     ]
     assert sorted(headings) == sorted(SECTIONS)
-    index = (DOCS / "configuration.md").read_text("utf-8")
+    index = (DOCS / "reference/configuration.md").read_text("utf-8")
     assert [name for name in SECTIONS if f"[`{name}`](" not in index] == []
 
 
@@ -67,7 +67,7 @@ def test_every_line_that_the_example_has_commented_out_could_be_used(tmp_path: P
 
 
 def test_the_toml_blocks_of_the_page_load(tmp_path: Path) -> None:
-    page = (DOCS / "configuration.md").read_text(encoding="utf-8")
+    page = (DOCS / "reference/configuration.md").read_text(encoding="utf-8")
     blocks = re.findall(r"^```toml\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     assert blocks
     for number, block in enumerate(blocks):

@@ -84,14 +84,16 @@ def test_what_a_page_writes_into_nodegate_toml_is_valid_together(
 
 def test_the_documents_for_hosts_are_valid() -> None:
     found = tables()
-    fleet, *more = (each for each in found["docs/first-node.md"] if "listen" not in each.get("gateway", {}))
-    for changes in ({}, *more, *found["docs/hardening.md"]):
+    fleet, *more = (
+        each for each in found["docs/tools/provision.md"] if "listen" not in each.get("gateway", {})
+    )
+    for changes in ({}, *more, *found["docs/tools/hardening.md"]):
         Fleet.model_validate(fleet | changes)
-    (audit,) = found["docs/doctor.md"]
+    (audit,) = found["docs/tools/doctor.md"]
     DoctorDocument.model_validate(audit)
 
 
-@pytest.mark.parametrize("page", ["docs/firewall.md", "docs/policies.md"])
+@pytest.mark.parametrize("page", ["docs/guides/firewall.md", "docs/concepts/firewall.md"])
 def test_the_documented_policies_are_sound(page: str) -> None:
     documents = [text for place, text in blocks("toml") if place == page and "kind = " in text]
     assert documents
@@ -104,7 +106,7 @@ def test_the_documented_policies_are_sound(page: str) -> None:
     ("language", "text"),
     [
         found
-        for found in FENCE.findall((ROOT / "docs/node-lists.md").read_text("utf-8"))
+        for found in FENCE.findall((ROOT / "docs/reference/node-lists.md").read_text("utf-8"))
         if found[0] != "console"
     ],
 )

@@ -1,4 +1,4 @@
-"""docs/refusals.md has every refusal, with the status and the code that are sent."""
+"""docs/reference/errors.md has every refusal, with the status and the code that are sent."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import BLOCK_UNAVAILABLE
 from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 
-PAGE = Path(__file__).parents[2] / "docs" / "refusals.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference/errors.md"
 ROW = re.compile(r"^\| `([a-z0-9-]+)` \| .+ \| (\d+) \| (\d+), (-\d+) \|$", re.MULTILINE)
 
 Sent = tuple[int, int, int]

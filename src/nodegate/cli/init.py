@@ -69,7 +69,7 @@ def document(settings: Settings, alerts: str) -> str:
     text = json.dumps  # a JSON string is a valid TOML string
     gateway = f"""\
 # The configuration of a gateway. After a change: nodegate config check FILE, and start it again.
-# All settings, with defaults and reasons, are in docs/configuration.md.
+# All settings, with defaults and reasons, are in docs/reference/configuration.md.
 
 [gateway]
 # Listen addresses for clients, and a file with certificate chain and key for https.

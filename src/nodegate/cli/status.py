@@ -70,7 +70,7 @@ def gateways(*, options: JsonOptions) -> None:
     if options.as_json:
         output.print_json(document)
     elif document.me is None:
-        output.note("this gateway is not part of a cluster; see docs/cluster.md")
+        output.note("this gateway is not part of a cluster; see docs/guides/high-availability.md")
     else:
         screen = output.console()
         output.show(_gateways(document))

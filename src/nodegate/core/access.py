@@ -1,4 +1,4 @@
-"""Access control for the admin API, the dashboard and the owners' page. `docs/access.md` has it as a table."""
+"""Access control for the admin API, the dashboard and the owners' page. `docs/concepts/security.md` has it as a table."""
 
 from __future__ import annotations
 

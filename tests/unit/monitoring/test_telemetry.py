@@ -46,7 +46,7 @@ from nodegate.monitoring.telemetry.state import Figures, LabelValues
 from nodegate.relay.monitor import parse_relay_state
 from support.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 
-DOCS = Path(__file__).parents[3] / "docs" / "metrics.md"
+DOCS = Path(__file__).parents[3] / "docs" / "reference/metrics.md"
 HELD = Withheld(
     change=Change(kind=ChangeKind.SET_STATE, why="a is down", server=a_server("a")),
     rule="last server",

@@ -116,7 +116,9 @@ def gateway_variable(name: str) -> str:
     """Read a variable that the gateway sets for scaling commands. Raises BadDocument if it is missing or empty."""
     if value := os.environ.get(name):
         return value
-    raise BadDocument.at(name, "is not set: this command is called by a gateway, see docs/scaling.md")
+    raise BadDocument.at(
+        name, "is not set: this command is called by a gateway, see docs/guides/autoscaling.md"
+    )
 
 
 COMPLETION_TIMEOUT = 1.0

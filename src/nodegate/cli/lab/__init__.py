@@ -1,4 +1,4 @@
-"""`nodegate lab`: simulated nodes, fault injection, and the lab as a scaling provider (see docs/scaling.md)."""
+"""`nodegate lab`: simulated nodes, fault injection, and the lab as a scaling provider (see docs/guides/autoscaling.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`nodegate openstack provider`: the OpenStack provider for autoscaling pools (docs/scaling.md)."""
+"""`nodegate openstack provider`: the OpenStack provider for autoscaling pools (docs/guides/autoscaling.md)."""
 
 from __future__ import annotations
 

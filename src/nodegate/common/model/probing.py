@@ -77,7 +77,7 @@ class Reading:
 
     `height` is the last block that the node has fully processed and serves; `claimed_tip` is its view of the network's
     head (IRI: latest milestone index). `syncing` is its own flag, trusted unless observations contradict it
-    (docs/health.md). `chain` identifies the network (EVM chain id, IRI coordinator address). `head_time` is the latest
+    (docs/concepts/health-checks.md). `chain` identifies the network (EVM chain id, IRI coordinator address). `head_time` is the latest
     block's timestamp. `exposed` names commands that respond but should not be public. `expected` is False if the
     response (status, body) is not what the kind expects; `note` explains why. `healthy` is the node's own overall
     health flag. Data (EVM: state) is pruned up to height `pruned`; blocks start at `first_block`, receipts and logs at

@@ -1,4 +1,4 @@
-"""Health evaluation: from probe observations to each node's status. Pure. docs/health.md explains the limits.
+"""Health evaluation: from probe observations to each node's status. Pure. docs/concepts/health-checks.md explains the limits.
 
 There are single-node rules (`rules`), stateful rules (`memory`) and pool rules (`pool`). `assess` applies the
 single-node rules; `evaluate_health` adds the pool rules and the hysteresis (rise, fall).

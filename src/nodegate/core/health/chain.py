@@ -1,7 +1,7 @@
 """A pool's chain: the configured one, else the remembered one, else the one that its nodes elect.
 
 The election happens once. No later majority changes the chain, because a transaction sent to another network cannot
-be undone. docs/health.md has the rules for operators.
+be undone. docs/concepts/health-checks.md has the rules for operators.
 """
 
 from __future__ import annotations

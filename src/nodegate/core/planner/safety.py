@@ -2,7 +2,7 @@
 
 Only two types of change are ever withheld: those made on health grounds, and removals of nodes that are missing from
 an unreliable inventory. An operator's drain or remove is always applied; the plan warns if it empties a pool.
-docs/health.md has the rules for operators.
+docs/concepts/health-checks.md has the rules for operators.
 """
 
 from __future__ import annotations

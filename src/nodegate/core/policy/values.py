@@ -1,6 +1,6 @@
 """The policy schema: which requests clients may send to one kind of node, and what they cost.
 
-Fields are the keys of the policy document (see docs/policies.md), and pydantic validates each. Checks that involve
+Fields are the keys of the policy document (see docs/concepts/firewall.md), and pydantic validates each. Checks that involve
 several fields are in `nodegate.core.policy.check`.
 """
 

@@ -275,7 +275,7 @@ def test_the_shipped_policy_can_be_asked_for_although_a_gateway_left_its_address
 
 # ---- the task page -------------------------------------------------------------------------------------
 
-PAGE = (Path(__file__).parents[4] / "docs" / "firewall.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[4] / "docs" / "guides/firewall.md").read_text(encoding="utf-8")
 
 
 BLOCKS = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL))

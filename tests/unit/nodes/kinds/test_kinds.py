@@ -23,6 +23,6 @@ def test_a_kind_of_full_node_has_what_all_tools_need(kind: str) -> None:
         "a question for checks and trials": typical_request(kind),
         "neighbours, or where they are": kind in set(NodeKind) or conventions.peers != "",
         "a name for owners": conventions.label != "",
-        "a section in the manual": f"\n## {kind}\n" in (ROOT / "docs/node-kinds.md").read_text(),
+        "a section in the manual": f"\n## {kind}\n" in (ROOT / "docs/reference/node-kinds.md").read_text(),
     }
     assert [what for what, there in has.items() if not there] == []

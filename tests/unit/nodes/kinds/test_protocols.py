@@ -115,7 +115,7 @@ def test_two_packages_cannot_claim_one_kind(installed: Any) -> None:
 
 @pytest.mark.parametrize("kind", ["iri", "evm", "hornet", "http", "rebased"])
 def test_every_option_of_a_kind_is_documented(kind: str) -> None:
-    page = (Path(__file__).parents[4] / "docs" / "node-kinds.md").read_text()
+    page = (Path(__file__).parents[4] / "docs" / "reference/node-kinds.md").read_text()
     section = page.split(f"\n## {kind}\n")[1].split("\n## ")[0]
     unknown = Node(id="n", url="http://192.0.2.1", kind=kind, options={"no-such": 1})
     (fault,) = protocols.adapter_of(kind).faults(unknown)

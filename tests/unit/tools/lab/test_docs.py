@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-PAGE = (Path(__file__).parents[4] / "docs" / "lab.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs" / "tools/lab.md").read_text()
 
 
 async def test_the_python_example_runs() -> None:

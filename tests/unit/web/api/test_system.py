@@ -12,7 +12,7 @@ from nodegate.common.model import Change, ChangeKind, Instant, Plan, Snapshot, S
 from nodegate.web.api.app import create_app
 from support.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 
-DOCS = Path(__file__).parents[4] / "docs" / "admin-api.md"
+DOCS = Path(__file__).parents[4] / "docs" / "reference/admin-api.md"
 
 
 async def test_the_plan_names_each_change_its_reason_and_what_is_withheld(
