@@ -2,7 +2,7 @@
 
 A node behind the pool would show the client older blocks than it has seen, and one whose last probe failed may not
 respond at all. Such nodes get the minimum weight while better ones serve: few clients hash to them, yet they take over
-immediately if all others fail. See docs/decisions/0021-affinity.md.
+immediately if all others fail. See docs/decisions/sticky-sessions.md.
 """
 
 from __future__ import annotations

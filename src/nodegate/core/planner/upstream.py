@@ -1,7 +1,7 @@
 """Upstream requests: the Host header, path and provider key that a node gets.
 
 HAProxy sends the chosen server's name as the Host header, so each value must also be a valid server name: letters,
-digits, dots, colons and dashes, and unique in the pool. See docs/decisions/0022-host-header.md.
+digits, dots, colons and dashes, and unique in the pool. See docs/decisions/providers.md.
 """
 
 from __future__ import annotations

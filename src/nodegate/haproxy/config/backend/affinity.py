@@ -2,7 +2,7 @@
 
 HAProxy hashes the client's key onto a ring of nodes. Nothing is stored, so all lanes, a reloaded HAProxy and other
 gateways pick the same node. A node that leaves service loses its clients at once and gets them back when it returns.
-See docs/decisions/0021-affinity.md.
+See docs/decisions/sticky-sessions.md.
 """
 
 from __future__ import annotations

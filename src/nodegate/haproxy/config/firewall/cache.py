@@ -5,7 +5,7 @@ later travels with the request, in a variable.
 
 HAProxy's rules see only what fits into its buffer. So a large hit is sent by a Lua applet, and a miss whose response is expected
 to be large takes the *fill* route: a backend with a Lua filter, and from there a second trip through HAProxy to a node. A filter
-in the lanes would slow down every request. See docs/decisions/0023-cache.md.
+in the lanes would slow down every request. See docs/decisions/caching.md.
 """
 
 from __future__ import annotations

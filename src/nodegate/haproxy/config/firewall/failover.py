@@ -3,7 +3,7 @@
 HAProxy retries only on a response's status, and drops its copy of the request once it has seen that. But `tcp-response`
 rules run earlier and can wait for the body. There `failover.lua` replaces the status with one that HAProxy retries on.
 So the next node's response streams at any size, and no `http-response` rule, the cache included, sees the discarded one.
-See docs/decisions/0030-failover.md.
+See docs/decisions/failover.md.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ uses a private socket, so that nothing else can connect.
 
 When two gateways write the same entry, the last write wins: 8 parallel clients got 717 requests through on a budget of
 500. So each gateway writes its own entries, with its suffix on the key, and adds those of the others: 502 got through.
-Tables that need no sum (bans) have no suffixes. docs/decisions/0011-shared-limits.md has the measurements.
+Tables that need no sum (bans) have no suffixes. docs/decisions/policy-enforcement.md has the measurements.
 """
 
 from __future__ import annotations

@@ -56,7 +56,7 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
 
 def _by_decision(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     """Route by the guard's decision. Refusals come before any pool, and a request is also refused if a rule failed to
-    evaluate (fail closed). See docs/decisions/0007-enforcement.md."""
+    evaluate (fail closed). See docs/decisions/policy-enforcement.md."""
     under = [(policy, gateway.under(policy)) for policy in gateway.policies]
     crowded = [(name, if_equals(Var.POOL, name)) for name in sorted(gateway.guarded.crowded)]
     if cache.is_enabled(gateway):

@@ -2,7 +2,7 @@
 
 These rules run in the frontend `providers`, after the node is chosen. A request that is held back gets a status that makes
 the pool's backend retry on another node: 425, which no node returns itself, in pools with provider limits, and 503 in
-others. See docs/decisions/0026-quotas.md.
+others. See docs/decisions/providers.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 HAProxy's rules finish before it chooses a server. So the servers of such nodes point to another frontend of the same
 HAProxy, where `txn.node` is the chosen node's id and a map describes the rewrite. All of this can change at run time.
-See docs/decisions/0025-providers.md.
+See docs/decisions/providers.md.
 """
 
 from __future__ import annotations

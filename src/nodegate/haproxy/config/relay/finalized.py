@@ -1,4 +1,4 @@
-"""Calls about finalized blocks: the relay serves them from its persistent cache. See docs/decisions/0023-cache.md.
+"""Calls about finalized blocks: the relay serves them from its persistent cache. See docs/decisions/caching.md.
 
 A miss returns through the frontend `calls`, where it is charged and logged like any request. Hits are charged and logged
 when the relay's response passes, by the decision that it attaches.

@@ -1,4 +1,4 @@
-"""The frontend's rules for service routes. See docs/decisions/0010-fabio-routes.md."""
+"""The frontend's rules for service routes. See docs/decisions/service-routes.md."""
 
 from __future__ import annotations
 
