@@ -69,7 +69,7 @@ def table() -> dict[str, dict[str, bool]]:
     """What may be done, by whom."""
     rows = [
         [cell.strip() for cell in line.strip("|").split("|")]
-        for line in PAGE.partition("| what |")[1:][1].partition("\n\n")[0].splitlines()
+        for line in PAGE.partition("| Action |")[1:][1].partition("\n\n")[0].splitlines()
     ]
     return {row[0]: dict(zip(WHO, (cell == "yes" for cell in row[1:]), strict=True)) for row in rows[2:]}
 
@@ -92,17 +92,17 @@ class Trials:
     def by_row(self) -> dict[str, Callable[[Visitor], Awaitable[bool]]]:
         bans = "/api/v1/registrations/bans"
         return {
-            "ask whether the gateway is ready": lambda visitor: visitor.api("GET", "/readyz"),
-            "read the metrics": lambda visitor: visitor.api("GET", "/metrics"),
-            "see nodes, events and alerts": lambda visitor: visitor.shown("/ui/nodes", self._name),
-            "change nodes": self._change,
-            "see API keys and their usage": lambda visitor: visitor.shown("/ui/keys", "Calls this month"),
-            "add, change and revoke API keys": self._add_key,
-            "see the e-mail addresses of owners": self._see_owners,
-            "approve and ban owners": lambda visitor: visitor.api("POST", bans, {"subject": "@else.example"}),
-            "pause and resume the owner's node": self._pause,
-            "resume a node that an operator has drained": self._resume,
-            "bring back a node that an operator has removed": self._bring_back,
+            "Check readiness": lambda visitor: visitor.api("GET", "/readyz"),
+            "Read metrics": lambda visitor: visitor.api("GET", "/metrics"),
+            "See nodes, events and alerts": lambda visitor: visitor.shown("/ui/nodes", self._name),
+            "Change nodes": self._change,
+            "See API keys and usage": lambda visitor: visitor.shown("/ui/keys", "Calls this month"),
+            "Change API keys": self._add_key,
+            "See owners' e-mail addresses": self._see_owners,
+            "Approve and ban owners": lambda visitor: visitor.api("POST", bans, {"subject": "@else.example"}),
+            "Pause and resume the owner's node": self._pause,
+            "Undo an operator's drain": self._resume,
+            "Undo an operator's removal": self._bring_back,
         }
 
     async def _intent(self) -> str | None:
