@@ -23,6 +23,7 @@ from nodegate.nodes.kinds.policies import load_policy
 from support import free_port
 from support.access_lines import raw, refused
 from support.daemon_double import Command, DaemonDouble
+from support.manual import Page
 
 HONEST = [
     '{"command":"getNodeInfo"}',
@@ -275,10 +276,7 @@ def test_the_shipped_policy_can_be_asked_for_although_a_gateway_left_its_address
 
 # ---- the task page -------------------------------------------------------------------------------------
 
-PAGE = (Path(__file__).parents[4] / "docs" / "guides/firewall.md").read_text(encoding="utf-8")
-
-
-BLOCKS = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL))
+BLOCKS = "".join(Page.read("guides/firewall.md").blocks("sh"))
 
 
 @pytest.mark.parametrize("text", re.findall(r"^nodegate (.+?)(?:\s+#.*)?$", BLOCKS, re.MULTILINE))
@@ -293,8 +291,9 @@ def test_every_command_of_the_page_exists_with_its_options(text: str):
     assert {word for word in rest if word.startswith("--")} <= known
 
 
-def test_the_page_names_every_rule_that_is_not_the_guards():
-    assert [rule for rule in sorted(GATEWAY_RULES - {"connections"}) if f"`{rule}`" not in PAGE] == []
+def test_troubleshooting_names_every_rule_that_is_not_the_guards():
+    page = Page.read("troubleshooting.md").text
+    assert [rule for rule in sorted(GATEWAY_RULES - {"connections"}) if f"`{rule}`" not in page] == []
 
 
 # ---- with a gateway ------------------------------------------------------------------------------------
