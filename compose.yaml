@@ -17,7 +17,7 @@ services:
     restart: unless-stopped
     stop_grace_period: 40s
 
-  docker: # Shows the gateway which containers there are. Who may open the socket itself is root on this machine.
+  docker: # A read-only proxy for service discovery, because access to Docker's socket is equivalent to root.
     image: tecnativa/docker-socket-proxy
     environment:
       CONTAINERS: 1
@@ -29,7 +29,7 @@ services:
   node-1:
     image: nodegate
     command: [lab, nodes, --count=1, --base-port=15265]
-    network_mode: service:gateway # simulated nodes talk to their own machine only
+    network_mode: service:gateway # simulated nodes listen on localhost only
     labels:
       nodegate.kind: iri
       nodegate.port: 15265

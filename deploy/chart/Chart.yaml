@@ -1,6 +1,6 @@
 apiVersion: v2
 name: nodegate
-description: One address in front of many blockchain full nodes
+description: A load balancer and API firewall for blockchain nodes
 type: application
 version: 0.3.0
 appVersion: 0.3.0

@@ -53,7 +53,7 @@ imagePullSecrets: []
 # The Service for clients.
 service:
   type: ClusterIP
-  # For NodePort and LoadBalancer. With Cluster, all clients have the address of a machine, and share its limits.
+  # For NodePort and LoadBalancer. With Cluster, client addresses are lost to SNAT, so clients share rate limits.
   externalTrafficPolicy: Local
   port: 14267
   # Used with tls.secretName.
@@ -93,7 +93,7 @@ httpRoute:
 
 # Networks of the HTTP proxies in front, such as the Ingress controller's pods.
 trustedProxies: []
-# The header in which they name the client; empty: X-Forwarded-For.
+# The header with the client's address; empty: X-Forwarded-For.
 clientHeader: ""
 # Networks of the load balancers that send the PROXY protocol.
 proxyProtocol: []
@@ -103,7 +103,7 @@ cache:
   enabled: true
   # A Valkey or Redis server that the gateways share, such as redis://valkey:6379. Empty: each uses its volume.
   url: ""
-  # A Secret with that URL in its key `url`, for one with a password.
+  # A Secret with that URL in its key `url`. Use it if the URL contains a password.
   existingSecret: ""
   # Size limit in MiB. 0: half of persistence.size, or 1024 on a server.
   maxSizeMb: 0
@@ -114,7 +114,7 @@ drainDelay: 10
 
 persistence:
   enabled: true
-  # Kubernetes does not let an upgrade change it.
+  # Kubernetes does not allow changing this in an upgrade.
   size: 1Gi
   storageClass: ""
 
@@ -164,7 +164,7 @@ rbac:
   # False: you create the Roles of templates/rbac.yaml yourself.
   create: true
 
-# Of the pods. Set a key to null to remove it, such as runAsUser, runAsGroup and fsGroup on OpenShift.
+# The pods' security context. Set a key to null to remove it, such as runAsUser, runAsGroup and fsGroup on OpenShift.
 securityContext:
   runAsNonRoot: true
   runAsUser: 14267
@@ -172,7 +172,7 @@ securityContext:
   fsGroup: 14267
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
-# The same under the name that `helm create` uses; its keys take precedence.
+# An alias of securityContext, named as by `helm create`; its keys take precedence.
 podSecurityContext: {}
 containerSecurityContext:
   allowPrivilegeEscalation: false
@@ -197,10 +197,10 @@ extraContainers: []
 # minAvailable or maxUnavailable; empty: maxUnavailable 1.
 podDisruptionBudget: {}
 updateStrategy: {}
-# A constraint's missing keys are those of the default: spread the gateways across machines where possible.
+# Omitted keys keep their defaults, which spread the gateways across machines where possible.
 topologySpreadConstraints: []
 priorityClassName: ""
-# Of the StatefulSet.
+# Annotations of the StatefulSet.
 annotations: {}
 podAnnotations: {}
 podLabels: {}
