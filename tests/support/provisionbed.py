@@ -108,7 +108,7 @@ def commands(heading: str, page: str = GUIDE) -> list[str]:
     return found
 
 
-def documents(heading: str = "3. Write the document") -> list[str]:
+def documents(heading: str = "3. Write the fleet file") -> list[str]:
     """What a section of the guide has people write: at first fleet.toml and nodegate.toml."""
     return [text for language, text in _blocks(heading, GUIDE) if language == "toml"]
 
