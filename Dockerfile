@@ -1,12 +1,14 @@
 # nodegate with Debian's HAProxy, the dashboard and `nodegate top`, for amd64 and arm64. The state directory is a volume.
 
-# The wheel has the guard for both architectures, so the compiler never runs under emulation.
+# The guard is cross-compiled, so the compiler never runs under emulation.
 FROM --platform=$BUILDPLATFORM debian:trixie-slim AS wheel
 
+ARG TARGETARCH
 RUN --mount=type=bind,target=/src \
     apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates python3-pip \
-    && pip wheel --no-cache-dir --no-deps --wheel-dir /wheel /src \
+    && GUARD_MACHINE="$(echo "$TARGETARCH" | sed 's/amd64/x86_64/; s/arm64/aarch64/')" \
+        pip wheel --no-cache-dir --no-deps --wheel-dir /wheel /src \
     && cp /src/constraints.txt /wheel
 
 FROM debian:trixie-slim

@@ -63,9 +63,10 @@ bench: .venv/.ready-bench $(LIBRARY) ## figures, as a table and in bench/results
 fuzz: .venv/.ready-dev $(LIBRARY) ## look for requests that the guard fails on, for an hour or ARGS seconds
 	@$(VENV)/python scripts/fuzz_guard.py $(ARGS)
 
-dist: .venv/.ready-run ## the file of a release, for pipx: dist/nodegate-VERSION-py3-none-any.whl
-	@$(VENV)/python -m pip --disable-pip-version-check wheel --quiet --no-deps --wheel-dir dist .
-	@ls dist/*.whl
+dist: .venv/.ready-check ## the files of a release, in dist/: a wheel for each architecture, and the sdist
+	@rm -rf dist
+	@$(VENV)/hatchling build --target sdist
+	@for machine in x86_64 aarch64; do GUARD_MACHINE=$$machine $(VENV)/hatchling build --target wheel || exit; done
 
 IMAGE = nodegate:$(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' src/nodegate/__init__.py)
 

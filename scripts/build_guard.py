@@ -1,8 +1,10 @@
 """Builds the native guard with the Zig compiler from the build requirements, so no machine needs its own.
 
-Hatchling runs it for every server architecture, so that one wheel fits all. An editable install, or `python
-scripts/build_guard.py` after editing the sources, builds for this machine only. The libraries stay beside the sources,
-because pipx installs a checkout twice, first only to learn its name.
+Hatchling runs it for each wheel, which gets one library and the matching platform tag. The library is built for this
+machine, or cross-compiled for the architecture in GUARD_MACHINE (x86_64 or aarch64). On systems other than Linux, which
+cannot run a gateway, an installation gets no library. After editing the sources, run `python scripts/build_guard.py`.
+
+The libraries stay beside the sources, so that installing a checkout again does not compile them again.
 """
 
 from __future__ import annotations
@@ -18,25 +20,28 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SOURCES = "src/nodegate/haproxy/guard"
-MACHINES = ("x86_64", "aarch64")
 GLIBC = "2.28"
 """The oldest supported glibc: Debian 10's."""
 
 
 class NativeGuard(BuildHookInterface[Any]):
-    """Adds the libraries to the wheel."""
+    """Adds the library to the wheel, and tags the wheel with its platform."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Build before the files are collected. An editable install finds the library among the sources."""
         root = Path(self.root)
         self._temporary = tempfile.TemporaryDirectory()  # for read-only checkouts
         folder = root / SOURCES if os.access(root / SOURCES, os.W_OK) else Path(self._temporary.name)
-        if version == "editable":
-            _ensure_built(root, platform.machine(), folder)
+        machine = os.environ.get("GUARD_MACHINE")
+        if not machine and sys.platform != "linux":
             return
-        for machine in sorted({platform.machine(), *MACHINES}):
-            library = _ensure_built(root, machine, folder)
+        machine = machine or platform.machine()
+        library = _ensure_built(root, machine, folder)
+        if version != "editable":
             build_data["force_include"][str(library)] = f"{SOURCES.removeprefix('src/')}/{library.name}"
+            # The library is loaded with ctypes, so it fits every Python version.
+            build_data["tag"] = f"py3-none-manylinux_{GLIBC.replace('.', '_')}_{machine}"
+            build_data["pure_python"] = False
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Clean up."""

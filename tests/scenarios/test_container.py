@@ -18,6 +18,7 @@ import aiohttp
 import psutil
 import pytest
 
+from nodegate.haproxy.guard import library
 from nodegate.tools.lab.lab import Lab
 from support import free_port, until
 from support.hostimage import NEXT, base, overlay
@@ -136,14 +137,14 @@ def test_the_image_has_debians_haproxy(image: Buildah) -> None:
     assert "+deb13" in image("run", "--isolation", "chroot", container, "--", "nodegate", "version")
 
 
-def test_the_image_has_a_numeric_user_and_the_guard_for_both_architectures(image: Buildah) -> None:
+def test_the_image_has_a_numeric_user_and_only_the_guard_of_its_architecture(image: Buildah) -> None:
     assert (
         image("inspect", "--type", "image", "--format", "{{.OCIv1.Config.User}}", "nodegate") == "14267:14267"
     )
     container = image("from", "--pull-never", *LIMITS, "nodegate")
     find = ("find", "/opt/nodegate", "-name", "libguard-*.so", "-printf", "%f\n")
     libraries = image("run", "--isolation", "chroot", container, "--", *find)
-    assert sorted(libraries.split()) == ["libguard-aarch64.so", "libguard-x86_64.so"]
+    assert libraries.split() == [library.FILE.name]
 
 
 def test_a_container_that_cannot_keep_its_state_says_so(image: Buildah, tmp_path: Path) -> None:

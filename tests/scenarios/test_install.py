@@ -1,27 +1,27 @@
-"""The first screen of the README and the page about services, word for word on a fresh Debian 13."""
+"""The first screen of the README and the installation guide, word for word on a fresh Debian 13."""
 
 from __future__ import annotations
 
 import json
 import re
-import shutil
 from pathlib import Path
 
 import pytest
 
 from support import hostimage, hostlab, netlab, until_sync
-from support.provisionbed import HOME, INSTALLS, LARGE, commands
+from support.checkout import bring_checkout
+from support.manual import Page
+from support.provisionbed import HOME, INSTALLS, LARGE
 from support.wayout import way_out
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
 
-ROOT = Path(__file__).parents[2]
-README, OPERATING = ((ROOT / page).read_text() for page in ("README.md", "docs/guides/install.md"))
+README, GUIDE, ALERTS = map(Page.read, ("../README.md", "guides/install.md", "guides/alerts.md"))
 NODES = {"192.0.2.1:8545": "127.0.0.1:8545", "192.0.2.2:8545": "127.0.0.1:8546"}
 """The README's nodes, and those of the test."""
 
 
-def test_who_follows_the_readme_has_a_gateway_and_then_services(tmp_path: Path) -> None:
+def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: Path) -> None:
     with (
         netlab.network(1) as net,
         way_out(net.address) as way,
@@ -29,11 +29,10 @@ def test_who_follows_the_readme_has_a_gateway_and_then_services(tmp_path: Path) 
         hostlab.host(net.hosts[0], tmp_path, suite=hostimage.NEXT, more=LARGE) as host,
     ):
         way.show(host.root)
-        _bring_checkout(host)
-        packages, _demo, _test, install, up, curl = commands("Start", README)
-        host.must("apt-get", "update", "--quiet")
-        _typed(host, packages)
-        _typed(host, install)
+        bring_checkout(host)
+        for start in ("sudo apt update", "pipx install uv", "uv tool install"):
+            _typed(host, _command(README, start))
+        up, curl = _command(README, "nodegate up"), _command(README, "curl")
         lab = f"/{HOME}/.local/bin/nodegate"
         host.must(
             "systemd-run",
@@ -57,7 +56,12 @@ def test_who_follows_the_readme_has_a_gateway_and_then_services(tmp_path: Path) 
         _typed(host, "nodegate down")
 
         assert "the user nodegate may not enter /home/ops" in host.ssh(lab, "render", "systemd").stderr
-        init, services = commands("As services", OPERATING)
+        for start in ("sudo apt update", "pipx install uv"):
+            _typed(host, _command(GUIDE, start))
+        init, services = (
+            _command(GUIDE, "nodegate init"),
+            _command(GUIDE, 'sudo "$(command -v nodegate)" install'),
+        )
         _typed(host, init, f"{' '.join(f'http://{place}' for place in NODES.values())}\n\n\n")
         assert "2   2         0     0        0        2" in _typed(host, services), "status"
         _answers(host, curl)
@@ -68,21 +72,20 @@ def test_who_follows_the_readme_has_a_gateway_and_then_services(tmp_path: Path) 
             host.must("readlink", f"/proc/{traffic.strip().partition('=')[2]}/exe") == "/usr/sbin/haproxy\n"
         )
         assert host.inside("systemctl", "is-active", "haproxy").stdout == "inactive\n"
-        _typed(host, services.removesuffix(" nodegate.toml"))
+        # Adding an extra is the same as an upgrade.
+        _typed(host, _command(ALERTS, "uv tool install --reinstall"))
+        _typed(host, _command(ALERTS, 'sudo "$(command -v nodegate)" install'))
         assert host.must("systemctl", "show", "nodegate-haproxy", "--property=MainPID") == traffic, (
             "an upgrade"
         )
+        host.must("/opt/nodegate/bin/python", "-c", "import apprise")
+        _typed(host, "uv tool uninstall nodegate")  # sudo has left nothing in it that its owner cannot remove
         _typed(host, "sudo nodegate status")
 
 
-def _bring_checkout(host: hostlab.Debian) -> None:
-    """What pipx needs of it, with the guard that `make demo` has built for this machine."""
-    place = host.root / HOME
-    (place / "scripts").mkdir()
-    for name in ("pyproject.toml", "README.md", "LICENSE", "scripts/build_guard.py"):
-        shutil.copy2(ROOT / name, place / name)
-    shutil.copytree(ROOT / "src", place / "src", ignore=shutil.ignore_patterns("__pycache__", "*.new"))
-    host.must("chown", "-R", f"{hostimage.USER}:", f"/{HOME}")
+def _command(page: Page, start: str) -> str:
+    """The page's first command that starts with these words."""
+    return next(line for line in page.commands() if line.startswith(start))
 
 
 def _typed(host: hostlab.Debian, line: str, answers: str = "") -> str:
@@ -97,7 +100,7 @@ def _typed(host: hostlab.Debian, line: str, answers: str = "") -> str:
 
 def _answers(host: hostlab.Debian, curl: str) -> None:
     """As the README shows it."""
-    documented = re.search(r'^\{"jsonrpc".*"result".*$', README, re.MULTILINE)
+    documented = re.search(r'^\{"jsonrpc".*"result".*$', README.text, re.MULTILINE)
     assert documented is not None
 
     def form() -> object:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import http.client
 import json
 import secrets
@@ -15,14 +14,12 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Self
 
-import pytest
-
 from nodegate.common.settings import RegistrySettings
 from nodegate.nodes.registry.kubernetes.layout import role_rules
 from support import free_port, until_sync
 from support.certificates import Authority
+from support.conda import conda_program
 from support.debianpackages import unpacked
-from support.hostimage import CACHE
 
 VERSION = "1.34"
 NAMESPACE = "default"
@@ -32,29 +29,7 @@ SERVER_NAME = "kubernetes.default.svc"
 @cache
 def api_server_binary() -> Path:
     """The path of `kube-apiserver`, from conda-forge. Skips the test, with the reason, where it cannot be installed."""
-    prefix = CACHE / f"kubernetes-{VERSION}"
-    binary = prefix / "bin" / "kube-apiserver"
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / "kubernetes.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not binary.exists():
-            install = [
-                "micromamba",
-                "create",
-                "--yes",
-                "--quiet",
-                "--channel",
-                "conda-forge",
-                "--prefix",
-                str(prefix),
-            ]
-            try:
-                subprocess.run(
-                    [*install, f"kubernetes-server={VERSION}"], check=True, capture_output=True, timeout=900
-                )
-            except (OSError, subprocess.SubprocessError) as error:
-                pytest.skip(f"kube-apiserver cannot be installed with micromamba: {error}")
-    return binary
+    return conda_program("kube-apiserver", f"kubernetes-{VERSION}", f"kubernetes-server={VERSION}")
 
 
 class ApiServer:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from nodegate.tools.host.provision.inputs import own_wheel
+from nodegate.tools.host.provision.wheel import own_wheel
 from support import hostimage, hostlab, hostprogram, netlab, until_sync
 from support.wayout import way_out
 
@@ -147,7 +147,7 @@ def bare_host(folder: Path) -> Iterator[Bed]:
 def _bring_files(bed: Bed) -> None:
     """What the guide has its readers put beside the document, for both; and for the test the documents as well."""
     home = bed.own.root / HOME
-    own_wheel(home)
+    own_wheel(home, releases=home)
     hostprogram.jar(home / "iri.jar")
     (bed.folder / "iri.jar").write_bytes((home / "iri.jar").read_bytes())
     for source, name in ((bed.host.key, "id_ed25519"), (bed.host.key.with_suffix(".pub"), "id_ed25519.pub")):

@@ -1,7 +1,7 @@
-"""A way out for hosts of `hostlab`: a web proxy on the test's own address, for apt and pip.
+"""A way out for hosts of `hostlab`: a web proxy on the test's own address, for apt, pip and uv.
 
     with way_out(net.address) as way:
-        way.show(root)          # apt and pip in that root file system use it from now on
+        way.show(root)          # apt, pip and uv in that root file system use it from now on
 
 What they ask is fetched from wherever this machine itself fetches Debian's and Python's packages.
 """
@@ -30,7 +30,8 @@ from support.hostimage import mirror
 
 PORTS = (80, 443)
 BLOCK = 1 << 16
-AUTHORITY = "/etc/way-out.pem"
+AUTHORITY = "/etc/ssl/certs/way-out.pem"
+"""uv trusts all files in this directory."""
 APT = """\
 Acquire::http::Proxy "{url}";
 Acquire::http::Pipeline-Depth "0";
@@ -46,7 +47,7 @@ class WayOut:
     url: str
 
     def show(self, root: Path) -> None:
-        """Tell apt and pip of it."""
+        """Configure apt, pip and uv to use it."""
         (root / "etc/apt/apt.conf.d/01way-out").write_text(APT.format(url=self.url))
         release = re.search(r"^VERSION_CODENAME=(\w+)", (root / "etc/os-release").read_text(), re.MULTILINE)
         assert release is not None
@@ -55,12 +56,23 @@ class WayOut:
             security
         )  # as every installed Debian has it
         pip = ["[global]", f"proxy = {self.url}", "timeout = 60"]
+        uv = [f'https-proxy = "{self.url}"', f'http-proxy = "{self.url}"', "system-certs = true"]
         if authority := _pip_option("cert"):
+            (root / AUTHORITY.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(authority, root / AUTHORITY.lstrip("/"))
             pip.append(f"cert = {AUTHORITY}")
         if index := _pip_option("index-url"):
             pip.append(f"index-url = {index}")
+            uv.append(f'index-url = "{index}"')
         (root / "etc/pip.conf").write_text("\n".join(pip) + "\n")
+        (root / "etc/uv").mkdir(exist_ok=True)
+        (root / "etc/uv/uv.toml").write_text("\n".join(uv) + "\n")
+
+
+def uv_environment() -> dict[str, str]:
+    """The variables that make uv on this machine use the same index and CA as its pip."""
+    options = {"UV_DEFAULT_INDEX": _pip_option("index-url"), "SSL_CERT_FILE": _pip_option("cert")}
+    return {name: value for name, value in options.items() if value}
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from html import unescape
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-COMMAND = re.compile(r"pipx? (?:install|inject nodegate) +(.+?)(?=</|[`#\n]|$)")
+COMMAND = re.compile(r"(?:pipx? install|pipx inject nodegate|uv tool install) +(.+?)(?=</|[`#\n]|$)")
 PLACES = [*(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html"), *(ROOT / "docs").rglob("*.md")]
 
 

@@ -99,6 +99,7 @@ def install(
     if os.geteuid() != 0:
         argv = ["sudo", str(own_program()), "install", *([str(given)] if given else [])]
         raise Refused(f"this needs root: {shlex.join(argv)}")
+    disown_bytecode(Path(sys.prefix))
     if not SYSTEMD.is_dir():
         raise Unavailable("systemd does not run here; `nodegate up` runs nodegate and its HAProxy without it")
     source = given or CONFIG
@@ -127,6 +128,21 @@ def install(
     _write_command(program, report)
     _start(changed, responds)
     report(f"{CONTROL} and {TRAFFIC} run, with {CONFIG}")
+
+
+def disown_bytecode(environment: Path) -> None:
+    """Give the bytecode directories that root has created in a user's installation to that user, and create no more.
+
+    uv installs without bytecode, so Python writes it at the first import, also under sudo. The user could not upgrade
+    or remove an installation that has directories of root's.
+    """
+    owner = environment.stat()
+    if owner.st_uid == 0:
+        return
+    sys.dont_write_bytecode = True
+    for folder in environment.rglob("__pycache__"):
+        with suppress(OSError):
+            os.chown(folder, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 def check_addresses(settings: Settings, state: Path) -> None:
@@ -205,10 +221,11 @@ def _runnable_program(report: Callable[[str], None]) -> Path:
     program, python = own_program(), Path(sys.executable).resolve()
     if not str(program).startswith(HIDDEN) and closed_to(USER, program) is None:
         return program
-    if sys.prefix == sys.base_prefix or closed_to(USER, python):
+    # The copy keeps using this Python, and uv puts those that it downloads into the home directory.
+    if sys.prefix == sys.base_prefix or str(python).startswith(HIDDEN) or closed_to(USER, python):
         raise Unsafe(
-            f"services may not run {program if sys.prefix == sys.base_prefix else python}: install nodegate with pipx and "
-            "the system's Python (pipx install --python /usr/bin/python3 …), and try again"
+            f"services may not run {program if sys.prefix == sys.base_prefix else python}: install nodegate with the "
+            "system's Python (uv tool install --reinstall --python /usr/bin/python3 …), and try again"
         )
     destination = Path(GATEWAY)
     if destination.exists() and not (destination / "pyvenv.cfg").exists():
@@ -246,6 +263,8 @@ def _populate(draft: Path, packages: Path, python: Path) -> None:
     elsewhere = shutil.ignore_patterns("pipx_shared.pth", "_editable_*")
     shutil.copytree(packages, target, ignore=elsewhere, dirs_exist_ok=True)
     shutil.copytree(Path(nodegate.__file__).parent, Path(target, "nodegate"), dirs_exist_ok=True)
+    # The services cannot write bytecode, and would compile what they import at every start.
+    subprocess.run([sys.executable, "-m", "compileall", "-qq", "-j0", target], check=False)
     program = draft / "bin/nodegate"
     program.write_text(f"#!{python}\nfrom nodegate.cli import main\n\nmain()\n")
     program.chmod(0o755)

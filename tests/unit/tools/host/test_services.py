@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable
+from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable, Unsafe
 from nodegate.tools.host import services
 from nodegate.tools.host.services import closed_to, copy_environment, install
 from nodegate.tools.render import Rendered
@@ -69,6 +69,14 @@ def test_without_a_configuration_nothing_is_installed(
         install(None, replace=False, report=print)
 
 
+def test_services_are_not_set_up_with_a_python_from_a_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """uv keeps the Pythons that it downloads there. The directory may be open to all, but the sandbox hides it."""
+    monkeypatch.setattr(services, "own_program", lambda: Path("/home/ops/.local/bin/nodegate"))
+    monkeypatch.setattr(sys, "executable", "/home/ops/.local/share/uv/python/cpython-3.13/bin/python3")
+    with pytest.raises(Unsafe, match=r"may not run /home/ops/\S+/python3: .*--python /usr/bin/python3"):
+        services._runnable_program(print)
+
+
 def test_a_copy_runs_without_what_it_was_made_from(tmp_path: Path) -> None:
     packages, place = tmp_path / "packages", tmp_path / "nodegate"
     for path in (packages, place):
@@ -78,7 +86,7 @@ def test_a_copy_runs_without_what_it_was_made_from(tmp_path: Path) -> None:
     (place / "former").touch()
     copy_environment(packages, place)
     there = {path.name for path in place.glob("lib/python*/site-packages/*")}
-    assert there == {"library.py", "nodegate"}
+    assert there == {"library.py", "__pycache__", "nodegate"}
     assert (place / "bin/nodegate").read_text().startswith(f"#!{place}/bin/python\n")
     assert [path.name for path in tmp_path.glob("nodegate*")] == ["nodegate"]
     assert not (place / "former").exists()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import codecs
 import hashlib
 import json
@@ -13,21 +12,20 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from importlib.metadata import PackageNotFoundError, distribution
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from itertools import chain
 from pathlib import Path
 from typing import TypeVar
 
-import nodegate
 from nodegate.common.documents import KeyPath
 from nodegate.common.documents.lines import explain_json_error
-from nodegate.common.errors import BadDocument, Fault, Unavailable
+from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.settings import Settings, load_settings
 from nodegate.common.systemfile.pem import check_plain
 from nodegate.common.systemfile.text import UnusableFile, read_bytes, read_text
 from nodegate.tools.host.provision.document import Fleet
 from nodegate.tools.host.provision.reading import FleetFile
+from nodegate.tools.host.provision.wheel import own_wheel
 
 T = TypeVar("T")
 _KEY = re.compile(r"((?:ssh|ecdsa|sk-ssh|sk-ecdsa)-[a-z0-9@.-]+) ([A-Za-z0-9+/=]{40,})( [^\x00-\x1f]*)?")
@@ -98,7 +96,7 @@ def read_inputs(source: FleetFile, folder: Path) -> Inputs:
     if faults:
         raise BadDocument(faults)
     if gateway is not None and gateway.own_extras is not None:
-        uploads[OWN] = _upload(own_wheel(folder))
+        uploads[OWN] = _upload(own_wheel(folder, releases=source.folder))
     return Inputs(
         keys=tuple(dict.fromkeys(chain(*keys))), own_key=own, settings=settings, gossip_key=(gossip or "").strip(),
         uploads=uploads, tor4=tuple(str(item) for item in tor if item.version == 4),
@@ -230,41 +228,3 @@ def check_settings(kind: str, path: Path, text: str) -> None:
         json.loads(text)
     except json.JSONDecodeError as error:
         raise UnusableFile(f"not JSON: {explain_json_error(error)}", error.lineno) from None
-
-
-_WHEEL_METADATA = "Wheel-Version: 1.0\nGenerator: nodegate\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
-_METADATA = ("METADATA", "entry_points.txt", "licenses/LICENSE")
-_FIXED_TIMESTAMP = (2020, 1, 1, 0, 0, 0)
-"""A fixed timestamp makes the wheel reproducible, so an unchanged one is not reinstalled. It is uncompressed for the
-same reason: compression libraries differ."""
-
-
-def own_wheel(folder: Path) -> Path:
-    """Build a wheel of the running nodegate in `folder`. Raises Unavailable if nodegate is not installed."""
-    try:
-        installed = distribution("nodegate")
-    except PackageNotFoundError as error:
-        message = "this nodegate was not installed by pip: name a wheel as gateway.package"
-        raise Unavailable(message) from error
-    about = f"nodegate-{installed.version}.dist-info"
-    package = Path(nodegate.__file__).parent
-    files = {
-        f"nodegate/{path.relative_to(package).as_posix()}": path.read_bytes()
-        for path in sorted(package.rglob("*")) if path.is_file() and "__pycache__" not in path.parts
-    }  # fmt: skip
-    for name, text in {
-        **{name: installed.read_text(name) for name in _METADATA},
-        "WHEEL": _WHEEL_METADATA,
-    }.items():
-        if text is not None:
-            files[f"{about}/{name}"] = text.encode()
-    record = []
-    wheel_path = folder / f"nodegate-{installed.version}-py3-none-any.whl"
-    with zipfile.ZipFile(wheel_path, "w") as wheel:
-        for name, content in files.items():
-            wheel.writestr(zipfile.ZipInfo(name, _FIXED_TIMESTAMP), content)
-            digest = base64.urlsafe_b64encode(hashlib.sha256(content).digest()).rstrip(b"=").decode()
-            record.append(f"{name},sha256={digest},{len(content)}\n")
-        record.append(f"{about}/RECORD,,\n")
-        wheel.writestr(zipfile.ZipInfo(f"{about}/RECORD", _FIXED_TIMESTAMP), "".join(record))
-    return wheel_path

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from nodegate import __version__
 from nodegate.common.errors import BadDocument, NotFound, Unavailable
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.tools.host.provision import run
-from nodegate.tools.host.provision.inputs import own_key, own_wheel, read_inputs
+from nodegate.tools.host.provision.inputs import own_key, read_inputs
 from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.variables import host_variables
 from support.certificates import Authority
@@ -163,36 +160,6 @@ def test_without_ansible_it_says_what_to_install(tmp_path: Path, monkeypatch: py
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Unavailable, match=r"pip install 'ansible-core"):
         run.provision(write(tmp_path), run.Options())
-
-
-def test_hosts_get_the_nodegate_that_runs_here_as_a_wheel_that_pip_takes(tmp_path: Path) -> None:
-    one, two = tmp_path / "one", tmp_path / "two"
-    for folder in (one, two):
-        folder.mkdir()
-    wheel = own_wheel(one)
-    assert wheel.read_bytes() == own_wheel(two).read_bytes()  # or each run would install it again
-    place = tmp_path / "there"
-    command = [
-        sys.executable,
-        "-m",
-        "pip",
-        "install",
-        "--quiet",
-        "--no-compile",
-        "--no-deps",
-        "--no-index",
-        "--target",
-        place,
-        wheel,
-    ]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    said = subprocess.run(
-        [sys.executable, "-c", "import nodegate; print(nodegate.__file__, nodegate.__version__)"],
-        capture_output=True, text=True, check=True, env={**os.environ, "PYTHONPATH": str(place)}, cwd=place,
-    )  # fmt: skip
-    assert said.stdout.split() == [str(place / "nodegate/__init__.py"), __version__]
-    assert (place / "nodegate/tools/host/provision/role/site.yml").exists()
 
 
 @pytest.mark.parametrize(

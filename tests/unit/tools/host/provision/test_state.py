@@ -175,6 +175,23 @@ def test_missing_software_is_refused(
     assert list(state.software_refusals({**document, "pip": ""})) == [java, interface]
 
 
+def test_a_host_of_another_architecture_is_refused_with_the_name_of_its_wheel(state: SimpleNamespace) -> None:
+    wheel = "/var/lib/nodehost/0123/nodegate-0.3.0-py3-none-{}.whl[dashboard]"
+    single, mixed = (
+        wheel.format("manylinux_2_28_x86_64"),
+        wheel.format("manylinux_2_28_aarch64.manylinux_2_28_x86_64"),
+    )
+    (reason,) = state.wheel_refusals(single, "aarch64")
+    assert (
+        "is for x86_64: put nodegate-0.3.0-py3-none-manylinux_2_28_aarch64.whl next to the fleet file"
+        in reason
+    )
+    assert not list(state.wheel_refusals(single, "x86_64"))
+    for requirement in (mixed, wheel.format("any"), "nodegate @ git+https://git.example.org/n.git", ""):
+        for machine in ("x86_64", "aarch64"):
+            assert not list(state.wheel_refusals(requirement, machine))
+
+
 def test_an_unknown_package_is_refused_only_if_the_lists_are_fresh(
     state: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,6 +6,7 @@ import fnmatch
 import ipaddress
 import json
 import os
+import platform
 import re
 import sys
 import time
@@ -34,6 +35,7 @@ def refusals(wanted: Item, packages: list[str]) -> Iterator[str]:
         yield "root privileges are needed"
     yield from room_refusals()
     yield from software_refusals(wanted)
+    yield from wheel_refusals(wanted["pip"], platform.machine())
     yield from package_refusals(packages)
     yield from firewall_refusals(wanted)
     yield from login_refusals(wanted)
@@ -69,6 +71,19 @@ def software_refusals(wanted: Item) -> Iterator[str]:
     for interface in wanted["needs"]["interfaces"]:
         if not re.search(rf"(?m)^\s*{re.escape(interface)}:", text_of("/proc/net/dev")):
             yield f"keepalived.interface is {interface}, and there is no such interface: see `ip link`"
+
+
+def wheel_refusals(requirement: str, machine: str) -> Iterator[str]:
+    """Check that a wheel has the guard for this architecture; pip would find that out only after other changes."""
+    found = re.search(r"([^/\s]+-manylinux_\d+_\d+_)([\w.]+)\.whl", requirement)
+    if found is None:
+        return
+    offered = re.sub(r"manylinux_\d+_\d+_", "", found[2]).split(".")
+    if machine not in offered:
+        yield (
+            f"this host's architecture is {machine}, and nodegate's wheel is for {' and '.join(offered)}: put "
+            f"{found[1]}{machine}.whl next to the fleet file, and name no wheel in gateway.package"
+        )
 
 
 def package_refusals(packages: list[str]) -> Iterator[str]:
