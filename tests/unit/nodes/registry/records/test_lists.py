@@ -120,8 +120,15 @@ peers others
     found = read_list(text, "haproxy.cfg", kind="iri")
     assert said(found) == [
         {"id": "a", "url": A, "kind": "iri", "weight": 10, "maxconn": 4},
-        {"id": "b", "url": "http://192.0.2.2:14265", "kind": "iri", "intent": "drain", "tier": 2},
-        {"id": "c", "url": f"{B}:14267", "kind": "iri", "tls_verify": False},
+        {
+            "id": "b",
+            "url": "http://192.0.2.2:14265",
+            "kind": "iri",
+            "weight": 1,
+            "intent": "drain",
+            "tier": 2,
+        },
+        {"id": "c", "url": f"{B}:14267", "kind": "iri", "weight": 1, "tls_verify": False},
     ]
     assert found.ignored == ("inter", "check")
 
@@ -137,9 +144,15 @@ http {
     found = read_list(text, "nginx.conf", kind="iri")
     assert said(found) == [
         {"url": A, "kind": "iri", "weight": 5, "maxconn": 9},
-        {"url": "http://192.0.2.2:14265", "kind": "iri", "intent": "drain", "tier": 2},
+        {"url": "http://192.0.2.2:14265", "kind": "iri", "weight": 1, "intent": "drain", "tier": 2},
     ]
     assert found.ignored == ("max_fails",)
+
+
+@pytest.mark.parametrize(("first", "weights"), [("", [100, 100]), (" weight=3", [3, 1])])
+def test_imported_servers_keep_their_share_of_the_requests(first: str, weights: list[int]) -> None:
+    found = read_list(f"server 192.0.2.1:14265{first}; server 192.0.2.2:14265;", "nginx.conf", kind="iri")
+    assert [node.node().weight for node in found.nodes] == weights
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,7 @@ from nodegate.common.settings.nodes import KEY, is_secret_header
 from nodegate.nodes.registry.records.lists.fields import BACKUP_TIER, Entry, Listing
 
 _VARIABLE = re.compile(r"\$\{(\w+)\}|\$(\w+)")
+_ERPC_FALLBACK_TAG = "tier:fallback"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,6 +112,9 @@ def _erpc(data: Mapping[str, Any]) -> Iterator[_Upstream]:
         for path, rest in _tables(project, "upstreams"):
             evm, rpc = _table(rest.pop("evm", None)), _table(rest.pop("jsonRpc", None))
             rest.pop("type", None)
+            tags = _list(rest, "tags")
+            if tags == [_ERPC_FALLBACK_TAG]:  # it is imported, so it must not be reported as ignored
+                del rest["tags"]
             yield _Upstream(
                 path=(*project_path, *path),
                 fields={
@@ -120,7 +124,7 @@ def _erpc(data: Mapping[str, Any]) -> Iterator[_Upstream]:
                     "max_batch": rpc.pop("batchMaxSize", None),
                 },
                 chain=evm.pop("chainId", None),
-                backup=rest.pop("group", None) == "fallback" or "tier:fallback" in _list(rest, "tags"),
+                backup=rest.pop("group", None) == "fallback" or _ERPC_FALLBACK_TAG in tags,
                 rest=rest | evm | rpc,
             )
 

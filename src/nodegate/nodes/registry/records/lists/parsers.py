@@ -224,7 +224,12 @@ def has_servers(text: str) -> bool:
 
 def read_servers(text: str, file: str) -> Listing:
     """Parse all `server` lines; parameters without a node field go into `ignored`. Raises BadDocument."""
-    return _nginx(text) if _NGINX.search(text) else _haproxy(text, file)
+    listing = _nginx(text) if _NGINX.search(text) else _haproxy(text, file)
+    servers = [(fields, line) for fields, line in listing.entries if not isinstance(fields, str)]
+    if not any("weight" in fields for fields, _ in servers):
+        return listing
+    # The default weight is 1 in both programs, but 100 here, which would invert the ratios.
+    return listing._replace(entries=[Entry({"weight": 1, **fields}, line) for fields, line in servers])
 
 
 def _nginx(text: str) -> Listing:
