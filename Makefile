@@ -51,10 +51,10 @@ check: .venv/.ready-check ## types, style, import contracts, the Ansible role
 	@$(VENV)/lint-imports --no-logo
 	@PATH="$(CURDIR)/$(VENV):$$PATH" ansible-lint --offline -qq src/nodegate/tools/host/provision/role
 
-format: .venv/.ready-check ## put the code into its form, the settings into the manual, the dashboards into the chart
+format: .venv/.ready-check ## put the code into its form, the references into the manual, the dashboards into the chart
 	@$(VENV)/ruff format .
 	@$(VENV)/ruff check --fix .
-	@$(VENV)/python scripts/settings_tables.py
+	@$(VENV)/python scripts/reference.py
 	@$(VENV)/nodegate render grafana --output deploy/chart > /dev/null 2>&1 && rm -r deploy/chart/provisioning
 
 bench: .venv/.ready-bench $(LIBRARY) ## figures, as a table and in bench/results/

@@ -1,4 +1,4 @@
-"""The manual has every setting as its field describes it, and the example in docs runs."""
+"""The generated reference pages are current and complete, and the example configuration loads."""
 
 from __future__ import annotations
 
@@ -10,34 +10,29 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.settings import Settings, load_settings
+from nodegate.core.policy.reasons import GATEWAY_RESPONSES, RULES
+from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-TABLES = runpy.run_path(str(ROOT / "scripts" / "settings_tables.py"))
-SECTIONS = TABLES["sections"]()
+GENERATOR = runpy.run_path(str(ROOT / "scripts" / "reference.py"))
+SECTIONS = GENERATOR["sections"]()
 
 
-def test_the_manual_has_the_settings_as_they_are() -> None:
-    stale = [path.name for path, text in TABLES["pages"]() if path.read_text("utf-8") != text]
-    assert stale == [], "run `make format`"
+@pytest.mark.parametrize("name", GENERATOR["PAGES"])
+def test_a_generated_page_is_current_and_describes_every_item(name: str) -> None:
+    page = GENERATOR["page"](name)
+    assert re.findall(r"^\|.*\| +\|$", page, re.MULTILINE) == [], "these rows have no description"
+    assert re.findall(r"^#.*\n\n\n", page, re.MULTILINE) == [], "these sections have no description"
+    is_current = (DOCS / "reference" / name).read_text("utf-8") == page
+    assert is_current, "run `make format`"
 
 
-def test_each_table_of_the_file_is_on_one_page_which_configuration_names() -> None:
-    headings = [
-        name
-        for path in DOCS.rglob("*.md")
-        for name in re.findall(r"^#+ [^\n]*`(\[[^`\n]+\])`\n", path.read_text("utf-8"), re.MULTILINE)
-    ]
-    assert sorted(headings) == sorted(SECTIONS)
-    index = (DOCS / "reference/configuration.md").read_text("utf-8")
-    assert [name for name in SECTIONS if f"[`{name}`](" not in index] == []
-
-
-@pytest.mark.parametrize("section", SECTIONS)
-def test_every_setting_has_a_meaning(section: str) -> None:
-    rows = TABLES["table"](SECTIONS[section]).splitlines()[2:]
-    assert rows
-    assert [row for row in rows if row.count(" | ") != 3 or len(row.rpartition(" | ")[2]) < 10] == []
+def test_the_error_codes_include_rules_from_every_source() -> None:
+    """The rules of providers are read from Lua, and those of node failures from an HAProxy expression."""
+    rules = re.findall(r"^\| `([a-z0-9-]+)` \|", GENERATOR["page"]("error-codes.md"), re.MULTILINE)
+    assert len(rules) == len(set(rules))
+    assert {*RULES, *GATEWAY_RESPONSES, *PERMANENT_RULES, "queue", "no-node", "timeout"} <= set(rules)
 
 
 def test_the_example_loads_and_shows_every_section() -> None:
@@ -48,8 +43,7 @@ def test_the_example_loads_and_shows_every_section() -> None:
     assert loaded.pools
 
 
-def test_every_line_that_the_example_has_commented_out_could_be_used(tmp_path: Path) -> None:
-    """Lines such as `# haproxy = …` are settings too; a name that is not one any more must not stand there."""
+def test_the_settings_that_the_example_comments_out_exist() -> None:
     text = (DOCS / "nodegate.example.toml").read_text(encoding="utf-8")
     section = ""
     checked = 0

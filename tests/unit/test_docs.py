@@ -1,58 +1,54 @@
-"""The documentation says what is true: its command lines are taken, its documents load, its links lead somewhere."""
+"""Checks of every Markdown page: command lines parse, TOML examples are valid, and links resolve."""
 
 from __future__ import annotations
 
 import re
 import shlex
 import tomllib
-from collections.abc import Iterator
 from functools import reduce
 from importlib import import_module
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
 import pytest
+import tomlkit
 from typer.main import get_command
 
 from nodegate.cli import COMMANDS, application, load
 from nodegate.common.documents import parse
 from nodegate.common.errors import Malformed
-from nodegate.common.settings import Settings
+from nodegate.common.settings import Settings, load_settings
 from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.document import merge
+from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.registry.records.lists.read import read_list
 from nodegate.tools.host.doctor.document import DoctorDocument
 from nodegate.tools.host.provision.document import Fleet
+from support.manual import Page
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
-FENCE = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)#\s]+)(?:#[^)]*)?\)")
 
 
-def blocks(*languages: str) -> Iterator[tuple[str, str]]:
-    """Each fenced block in one of the languages, with the page it is on."""
-    for page in PAGES:
-        for language, text in FENCE.findall(page.read_text("utf-8")):
-            if language in languages:
-                yield str(page.relative_to(ROOT)), text
+TEXTS = {str(path.relative_to(ROOT)): Page(path.read_text("utf-8")) for path in PAGES}
 
 
 def command_lines() -> list[tuple[str, str]]:
-    """Every `nodegate …` that a reader is told to type."""
-    lines = []
-    for page, text in blocks("console", "sh"):
-        for line in text.replace("\\\n", " ").splitlines():
-            typed = line.removeprefix("$ ")
-            if typed.startswith("nodegate "):
-                lines.append((page, typed))
-    return lines
+    """Every `nodegate …` command in a `console` or `sh` block, also under sudo, with its page."""
+    return [
+        (name, line)
+        for name, page in TEXTS.items()
+        for text in page.blocks("console", "sh")
+        for line in re.findall(r"^(?:\$ )?(?:sudo )?(nodegate .*)", text.replace("\\\n", " "), re.MULTILINE)
+    ]
 
 
 @pytest.mark.parametrize(("page", "line"), command_lines())
-def test_a_documented_command_line_is_one_that_nodegate_takes(page: str, line: str) -> None:
-    words = shlex.split(re.split(r" [|&;<>]+ ?", line)[0], comments=True)[1:]
+def test_a_documented_command_line_parses(page: str, line: str) -> None:
+    _, *words = takewhile(lambda word: word[:1] not in tuple("|&;<>"), shlex.split(line, comments=True))
     command: Any = get_command(application())
     context = command.make_context("nodegate", list(words))
     while words := [*context._protected_args, *context.args] if hasattr(command, "commands") else []:
@@ -66,20 +62,46 @@ def test_the_documentation_has_command_lines() -> None:
 
 
 def tables() -> dict[str, list[dict[str, Any]]]:
-    """The documents in TOML of each page that has some."""
-    found: dict[str, list[dict[str, Any]]] = {}
-    for page, text in blocks("toml"):
-        found.setdefault(page, []).append(tomllib.loads(text))
-    return found
+    """The parsed TOML blocks of each page that has some."""
+    found = {name: list(map(tomllib.loads, page.blocks("toml"))) for name, page in TEXTS.items()}
+    return {name: documents for name, documents in found.items() if documents}
 
 
-@pytest.mark.parametrize(("page", "documents"), tables().items())
-def test_what_a_page_writes_into_nodegate_toml_is_valid_together(
-    page: str, documents: list[dict[str, Any]]
-) -> None:
-    settings = [each for each in documents if each.keys() <= Settings.model_fields.keys()]
-    assert settings or not page.startswith("docs/configuration")
-    Settings.model_validate(reduce(merge, settings, {}))
+def is_settings(document: dict[str, Any]) -> bool:
+    return document.keys() <= Settings.model_fields.keys()
+
+
+def is_policy(document: dict[str, Any]) -> bool:
+    return not is_settings(document) and document.keys() <= {*Policy.model_fields, "unset"}
+
+
+@pytest.mark.parametrize("page", tables())
+def test_the_settings_on_a_page_are_valid_together(page: str, tmp_path: Path) -> None:
+    path = tmp_path / "nodegate.toml"
+    path.write_text(tomlkit.dumps(reduce(merge, filter(is_settings, tables()[page]), {})), "utf-8")
+    load_settings(path, {}, try_files=False)
+
+
+@pytest.mark.parametrize("page", tables())
+def test_the_policies_on_a_page_are_valid(page: str) -> None:
+    """A fragment without `kind` is taken to be for EVM nodes."""
+    for text in TEXTS[page].blocks("toml"):
+        if is_policy(data := tomllib.loads(text)):
+            document = parse(text if "kind" in data else f'kind = "evm"\n{text}', file=page)
+            require_valid(load_policy(document.data["kind"], document))
+
+
+def test_no_toml_block_escapes_validation() -> None:
+    """A mistyped table name would otherwise exempt its block. Host tools, node lists and plug-ins have other formats."""
+    unknown = [
+        (page, list(document))
+        for page, documents in tables().items()
+        for document in documents
+        if not (is_settings(document) or is_policy(document) or "project" in document)
+        and not page.startswith(("docs/tools/", "docs/reference/node-lists.md"))
+    ]
+    assert unknown == []
+    assert sum(is_policy(each) for documents in tables().values() for each in documents) >= 3
 
 
 def test_the_documents_for_hosts_are_valid() -> None:
@@ -93,24 +115,10 @@ def test_the_documents_for_hosts_are_valid() -> None:
     DoctorDocument.model_validate(audit)
 
 
-@pytest.mark.parametrize("page", ["docs/guides/firewall.md", "docs/concepts/firewall.md"])
-def test_the_documented_policies_are_sound(page: str) -> None:
-    documents = [text for place, text in blocks("toml") if place == page and "kind = " in text]
-    assert documents
-    for text in documents:
-        document = parse(text, file=page)
-        require_valid(load_policy(document.data["kind"], document))
-
-
 @pytest.mark.parametrize(
-    ("language", "text"),
-    [
-        found
-        for found in FENCE.findall((ROOT / "docs/reference/node-lists.md").read_text("utf-8"))
-        if found[0] != "console"
-    ],
+    "text", TEXTS["docs/reference/node-lists.md"].blocks("text", "csv", "yaml", "json", "toml", "haproxy")
 )
-def test_the_documented_lists_all_mean_the_same_two_nodes(language: str, text: str) -> None:
+def test_the_documented_lists_all_mean_the_same_two_nodes(text: str) -> None:
     found = read_list(text, "-", kind="iri")
     assert [(node.url, node.kind) for node in found.nodes] == [
         ("http://192.0.2.1:14265", "iri"),
@@ -120,12 +128,12 @@ def test_the_documented_lists_all_mean_the_same_two_nodes(language: str, text: s
 
 def test_every_link_leads_to_a_file() -> None:
     dead = [
-        f"{page.name}: {link}"
+        f"{page.relative_to(ROOT)}: {link}"
         for page in PAGES
         for link in LINK.findall(page.read_text("utf-8"))
         if "://" not in link and not (page.parent / link).exists()
     ]
-    assert dead == []
+    assert not dead, "\n".join(dead)
 
 
 def anchors(page: Path) -> set[str]:
@@ -137,12 +145,12 @@ def anchors(page: Path) -> set[str]:
 
 def test_every_anchor_leads_to_a_heading() -> None:
     dead = [
-        f"{page.name}: {link}#{anchor}"
+        f"{page.relative_to(ROOT)}: {link}#{anchor}"
         for page in PAGES
         for link, anchor in re.findall(r"\]\(([^)#\s]*)#([^)\s]+)\)", page.read_text("utf-8"))
         if "://" not in link and anchor not in anchors((page.parent / link) if link else page)
     ]
-    assert dead == []
+    assert not dead, "\n".join(dead)
 
 
 def test_contributing_names_files_that_are_there() -> None:
@@ -157,7 +165,7 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
     ahead = [ROOT / "README.md"]
     while ahead:
         page = ahead.pop()
-        if page in seen or page.suffix != ".md":
+        if page in seen or page not in PAGES:
             continue
         seen.add(page)
         ahead += [
@@ -169,8 +177,9 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
 
 
 def test_the_table_of_contents_has_every_page() -> None:
-    contents = LINK.findall((ROOT / "docs/README.md").read_text("utf-8"))
-    assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"README.md", *contents} == set()
+    docs = ROOT / "docs"
+    pages = {str(page.relative_to(docs)) for page in docs.rglob("*.md")}
+    assert pages - {"README.md", *LINK.findall(TEXTS["docs/README.md"].text)} == set()
 
 
 def test_modules_that_the_manual_names_are_there() -> None:
@@ -183,7 +192,7 @@ def test_modules_that_the_manual_names_are_there() -> None:
     assert gone == []
 
 
-def test_names_that_earlier_pages_told_programs_to_import_go_on_working() -> None:
+def test_import_paths_from_earlier_manuals_still_work() -> None:
     assert import_module("nodegate.errors").Malformed is Malformed
     (place,) = import_module("nodegate.host.provision").__path__
     assert (Path(place) / "role").is_dir()

@@ -7,7 +7,6 @@ import re
 from collections.abc import Iterator
 from dataclasses import replace
 from decimal import Decimal
-from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -39,6 +38,7 @@ from nodegate.core.views.api_keys import KeyRow
 from nodegate.core.views.cache import CacheSummary, PersistentCacheView, PoolCacheRow
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
+from nodegate.monitoring.telemetry.catalog import METRICS
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
 from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_reconciliation, record
 from nodegate.monitoring.telemetry.metrics import Telemetry
@@ -46,7 +46,6 @@ from nodegate.monitoring.telemetry.state import Figures, LabelValues
 from nodegate.relay.monitor import parse_relay_state
 from support.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 
-DOCS = Path(__file__).parents[3] / "docs" / "reference/metrics.md"
 HELD = Withheld(
     change=Change(kind=ChangeKind.SET_STATE, why="a is down", server=a_server("a")),
     rule="last server",
@@ -280,18 +279,14 @@ def test_before_the_first_pass_nothing_is_claimed():
     assert "nodegate_registry_up" not in found
 
 
-def test_docs_metrics_lists_every_metric_with_its_type_and_labels_and_no_other():
+def test_the_catalog_has_exactly_the_exported_metrics_with_their_types_and_labels():
     exported = {}
     for family in text_string_to_metric_families(busy().telemetry.exposition()[0].decode()):
         if family.name.startswith("nodegate_") and not family.name.endswith("_created"):
             name = f"{family.name}_total" if family.type == "counter" else family.name
             keys = {key for sample in family.samples for key in sample.labels} - {"le"}
             exported[name] = (family.type, {key.replace("label_zone", "label_NAME") for key in keys})
-    rows = re.findall(
-        r"^\| `(nodegate_\w+)` \| (\w+) \| ([^|]*)\|", DOCS.read_text(encoding="utf-8"), re.MULTILINE
-    )
-    documented = {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows}
-    assert documented == exported
+    assert exported == {name: (each.type, set(each.labels)) for name, each in METRICS.items()}
 
 
 @pytest.fixture

@@ -68,28 +68,30 @@ def channel_class(kind: str) -> Any:
 
 
 class ChannelSettings(Section):
-    """`[alerts.channels.NAME]`: one notification channel."""
+    """A notification channel for [alerts](guides/alerts.md)."""
 
     kind: str
-    """`email` uses the server in `[mail]`, `slack` works with Slack, Mattermost and Rocket.Chat, `apprise` supports many more services; also `webhook`, `command`, and kinds from plug-ins"""
+    """Type of the channel: `email` (through [`[mail]`](#mail)), `webhook`, `slack` (also for Mattermost and
+    Rocket.Chat), `apprise` (many other services), `command`, or one from a plug-in."""
     to: tuple[Mailbox, ...] = ()
-    """For email: the recipients"""
+    """Recipients of an `email` channel."""
     url: SecretStr | None = None
-    """For webhook and slack: the http or https URL to POST alerts to; for apprise: its service URL"""
+    """The HTTP or HTTPS URL to which a `webhook` or `slack` channel posts, or the service URL of an `apprise`
+    channel."""
     url_file: Path | None = None
-    """File that holds the URL, for secret URLs such as Slack's"""
+    """File with the URL. Use it instead of `url` if the URL is a secret, as Slack's is."""
     secret: SecretStr | None = None
-    """For webhook: the signing key; prefer `secret_file` or a variable"""
+    """Key with which a `webhook` channel signs its requests. Prefer `secret_file` or an environment variable."""
     secret_file: Path | None = None
-    """File that holds the signing key"""
+    """File with the signing key."""
     command: tuple[str, ...] = ()
-    """For command: program and arguments; it gets the alert as JSON on standard input"""
+    """Program and arguments of a `command` channel. The program receives the alert as JSON on standard input."""
     timeout: float = Field(10.0, gt=0, le=300)
-    """Timeout per attempt, in seconds"""
+    """Seconds that each delivery attempt may take."""
     severity: SeverityName = "warning"
-    """Only alerts of at least this severity"""
+    """Lowest severity that the channel receives."""
     resolved: bool = True
-    """Also notify when an alert is resolved"""
+    """Also send a notification when an alert is resolved."""
 
     @field_validator("kind")
     @classmethod
@@ -126,36 +128,41 @@ class ChannelSettings(Section):
 
 
 class RuleSettings(Section):
-    """`[alerts.rules.NAME]`: when to alert. A rule named like a shipped one overrides only the keys that it sets."""
+    """A rule that raises an [alert](guides/alerts.md). A rule with the name of a shipped one overrides only the
+    keys that it sets."""
 
     enabled: bool = True
-    """False disables a shipped rule"""
+    """Set it to false to disable a shipped rule."""
     on: tuple[str, ...] = ()
-    """Signals or events that trigger the rule; required for a new rule"""
+    """Signals or events that trigger the rule. Required for a new rule."""
     severity: SeverityName | None = None
-    """None: that of the shipped rule, else warning"""
+    """Severity of the alert. If unset, it is that of the shipped rule, or `warning` for a new one."""
     above: float | None = None
-    """The signal's value must be greater"""
+    """Fire only while the signal's value is greater than this."""
     below: float | None = None
-    """The signal's value must be smaller"""
+    """Fire only while the signal's value is less than this."""
     hold: float | None = Field(None, ge=0, le=604_800)
-    """Seconds the condition must last before the alert fires; none: 0. Does not apply to events"""
+    """Seconds that the condition must last before the alert fires. It does not apply to events. A new rule has 0."""
     clear: float | None = Field(None, ge=0, le=604_800)
-    """Seconds the condition must be gone before the alert resolves; none: 30, so that a flapping signal is one alert"""
+    """Seconds that the condition must be absent before the alert resolves. A new rule has 30, so that a flapping
+    signal causes only one alert."""
     group: float | None = Field(None, ge=0, le=86_400)
-    """Seconds to collect alerts before sending them together; none: `alerts.group`. An alert that fires and resolves within this time is not sent"""
+    """Seconds for which alerts are collected into one notification. An alert that fires and resolves within this
+    time is not sent. If unset, `alerts.group` applies."""
     repeat: float | None = Field(None, ge=60, le=2_592_000)
-    """Seconds after which it is sent again; none: `alerts.repeat`"""
+    """Seconds after which an alert that is still firing is sent again. If unset, `alerts.repeat` applies."""
     subjects: tuple[str, ...] = ()
-    """Patterns such as `node/eu-*`, as `nodegate events` shows subjects; empty: any"""
+    """Limit the rule to subjects that match these patterns, such as `node/eu-*`. `nodegate events --json` shows the
+    subjects."""
     pools: tuple[str, ...] = ()
-    """Pools that the rule applies to; empty: all"""
+    """Limit the rule to these pools."""
     node_kinds: tuple[Kind, ...] = ()
-    """Node kinds that the rule applies to; empty: all"""
+    """Limit the rule to these node kinds."""
     channels: tuple[str, ...] = ()
-    """Names of channels; empty: all"""
+    """Channels that receive the alert. If empty, all do."""
     mutes: tuple[str, ...] = ()
-    """Rules to inhibit: while this one fires, they send nothing about the same subject, its pool, or the nodes of that pool"""
+    """Rules to inhibit. While this rule fires, they send nothing about the same subject, its pool, or the nodes of
+    that pool."""
 
     @field_validator("on")
     @classmethod
@@ -167,24 +174,27 @@ class RuleSettings(Section):
 
 
 class AlertsSettings(Section):
-    """`[alerts]`: the event log, and defaults for all alerts."""
+    """Retention of [events](reference/events.md), and defaults for all [alerts](guides/alerts.md)."""
 
     keep_events: int = Field(100_000, ge=100, le=10_000_000)
-    """Events kept, and as many audit entries of each type of actor; the oldest are deleted first. 100,000 take about 30 MB"""
+    """Number of events to keep; the oldest are deleted first. The same number of audit log entries is kept for each
+    type of actor. 100,000 events take about 30 MB."""
     keep_days: float = Field(90.0, gt=0, le=3650)
-    """Days that events are kept"""
+    """Days for which events are kept."""
     default_rules: bool = True
-    """Use the shipped rules, whose thresholds come from the IRI playbook; false: only yours"""
+    """Use the shipped alert rules, whose thresholds come from the IRI playbook. If false, only your own rules
+    apply."""
     group: float = Field(10.0, ge=0, le=3600)
-    """Seconds that a rule collects alerts before it sends them together"""
+    """Seconds for which a rule collects alerts before it sends them in one notification."""
     repeat: float = Field(86_400.0, ge=60, le=2_592_000)
-    """Seconds after which an alert that is still firing is sent again"""
+    """Seconds after which an alert that is still firing is sent again."""
     keep_undelivered: float = Field(259_200.0, ge=60, le=2_592_000)
-    """Seconds for which an alert is kept while its channel fails; older ones are dropped"""
+    """Seconds for which an alert is retried while its channel fails. Older alerts are dropped."""
     queue: int = Field(1000, ge=1, le=100_000)
-    """Maximum alerts queued per channel; the oldest are dropped first"""
+    """Maximum number of queued alerts per channel. The oldest are dropped first."""
     still_after: float | None = Field(None, gt=0, le=86_400)
-    """Seconds without a new height after which a pool counts as stalled; none: 20 times its block time, between 1 and 30 minutes"""
+    """Seconds without a new block after which a pool counts as stalled. If unset, it is 20 times the pool's block
+    time, but between 1 and 30 minutes."""
     channels: Mapping[Name, ChannelSettings] = Field(default_factory=dict)
     rules: Mapping[Name, RuleSettings] = Field(default_factory=dict)
 

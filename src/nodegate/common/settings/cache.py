@@ -27,11 +27,13 @@ def _checked_server(url: SecretStr) -> SecretStr:
 
 
 class CacheSettings(Section):
-    """`[cache]`: where finalized data is cached, and how much of it."""
+    """Storage of the [persistent cache](guides/caching.md), which holds finalized data. The in-memory response cache
+    is configured in the [policy](reference/policy-keys.md#cache)."""
 
     enabled: bool = True
-    """Cache finalized data across restarts"""
+    """Cache finalized data, and keep it across restarts."""
     max_size_mb: int = Field(1024, ge=1, le=100_000_000)
-    """Size limit in MiB, after compression; the least recently used entries are evicted"""
+    """Size limit in MiB, after compression. The least recently used entries are evicted first."""
     url: Annotated[SecretStr, AfterValidator(_checked_server)] | None = None
-    """A Valkey or Redis 7 server that gateways share, as `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS; none: a file in the state directory"""
+    """Valkey or Redis 7 server that several gateways share, as `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, or
+    `rediss://…` for TLS. If unset, the cache is a file in the state directory."""

@@ -29,43 +29,51 @@ Network = Annotated[str, AfterValidator(_checked_network)]
 
 
 class AuthScheme(Section):
-    """`[fabio.auth.NAME]`: who may use routes with `auth=NAME`."""
+    """HTTP basic authentication for routes with the option `auth=NAME`."""
 
     file: Path
-    """Htpasswd file with bcrypt ($2y$), Apache's MD5 ($apr1$) or crypt ($5$, $6$) passwords; read at startup"""
+    """An htpasswd file with bcrypt (`$2y$`), Apache MD5 (`$apr1$`) or crypt (`$5$`, `$6$`) hashes. It is read at
+    startup and at each reload."""
     realm: str = Field("", max_length=100, pattern=r"^[ !#-\[\]-~]*$")
-    """Realm that browsers show; empty: the scheme's name"""
+    """Realm that browsers show. If empty, it is `NAME`."""
 
 
 class FabioSettings(Section):
-    """Routing of services with `urlprefix-` tags. Applies only with a Consul registry."""
+    """Routing by [Fabio's tags](reference/fabio-tags.md) on Consul services. It takes effect only with a Consul
+    registry."""
 
     enabled: bool = True
-    """Understand `urlprefix-` tags"""
+    """Create routes from `urlprefix-` tags."""
     predecessor: bool = True
-    """Understand `haproxy.` tags, as the HAProxy and Consul balancer for IRI used them"""
+    """Also accept the `haproxy.` tags of nodegate's predecessor, the HAProxy and Consul load balancer for IRI."""
     strict: bool = False
-    """Behave like Fabio where nodegate deliberately differs: a failing check takes an instance out at once and without damping, Consul's Weights are ignored, a port in the Host header must be in the route, an invalid redirect is proxied"""
+    """Behave like Fabio where nodegate deliberately differs: a failing check removes an instance at once, without
+    damping; Consul's `Weights` are ignored; a port in the `Host` header must also be in the route; and a route with
+    an invalid redirect is proxied."""
     tag_prefix: str = Field("urlprefix-", min_length=1, pattern=r"^\S+$")
-    """Prefix of routing tags"""
+    """Prefix of the routing tags."""
     service_status: tuple[Literal["passing", "warning", "critical", "unknown"], ...] = Field(
         ("passing",), min_length=1
     )
-    """Statuses of a Consul check that let an instance serve"""
+    """Statuses of a Consul check that allow an instance to serve."""
     checks_required: Literal["one", "all"] = "one"
-    """How many of an instance's own checks must have such a status"""
+    """Whether one or all of an instance's own checks must have such a status."""
     unchecked: bool = False
-    """Also route instances without a check of their own, which Fabio never does; nodegate's probes determine their health"""
+    """Also route to instances that have no check of their own, which Fabio never does. nodegate's probes then
+    determine their health."""
     matcher: Literal["prefix", "iprefix", "glob"] = "prefix"
-    """How a route's path is matched: as a prefix, as a case-insensitive prefix, or as a glob of the whole path"""
+    """How a route's path is matched: as a prefix, as a case-insensitive prefix, or as a glob over the whole path."""
     glob_hosts: bool = True
-    """Hosts of routes may be globs such as *.example.com"""
+    """Allow globs, such as `*.example.com`, in the hosts of routes."""
     no_route_status: int = Field(404, ge=200, le=599)
-    """HTTP status for requests that match no route"""
+    """HTTP status for requests that match no route."""
     max_header_bytes: int = Field(65_536, ge=16_384, le=1_048_576)
-    """Maximum bytes of request headers once there are service routes; Fabio allows 1048576, which triples HAProxy's CPU time per request"""
+    """Maximum size of the request headers in bytes, once there are service routes. Fabio allows 1,048,576, which
+    would triple HAProxy's CPU time per request."""
     trusted_proxies: tuple[Network, ...] = Field((), max_length=24)
-    """Networks whose Forwarded, X-Forwarded-* and X-Real-Ip headers are kept and extended; those of all others are replaced. Nodes of the kinds `rebased` and `rebased-grpc` get one address in X-Forwarded-For in any case"""
+    """Networks whose `Forwarded`, `X-Forwarded-*` and `X-Real-Ip` headers are kept and extended. For all other
+    clients, these headers are replaced. Nodes of the kinds `rebased` and `rebased-grpc` always get a single address
+    in `X-Forwarded-For`."""
     auth: Mapping[Name, AuthScheme] = Field(default_factory=dict)
 
 

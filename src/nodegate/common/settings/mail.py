@@ -49,19 +49,20 @@ Mailbox = Annotated[str, AfterValidator(checked_mailbox)]
 
 
 class MailSettings(Section):
-    """`[mail]`: outgoing mail."""
+    """The SMTP server for [alerts](guides/alerts.md) and the [registration page](guides/registration-page.md)."""
 
     server: Address | None = None
-    """SMTP server as HOST:PORT; none: no mails. Port 587 is usual with STARTTLS, 465 with TLS"""
+    """SMTP server as `HOST:PORT`. The usual port is 587 with STARTTLS and 465 with TLS. If unset, no email is sent."""
     security: Literal["starttls", "tls", "none"] = "starttls"
-    """Connection encryption; use none only for a server on this machine or a private network"""
+    """Encryption of the connection. Use `none` only for a server on this machine or in a private network."""
     tls_ca: Path | None = None
-    """CA bundle (PEM) to verify the server's certificate; none: the system's"""
+    """CA bundle (PEM) that verifies the server's certificate. If unset, the system's bundle is used."""
     sender: Mailbox = "nodegate@localhost"
-    """From address"""
+    """Address in the `From` header."""
     username: str | None = None
-    """SMTP user name; none: no login"""
+    """SMTP user name. If unset, nodegate does not log in."""
     password_file: Path | None = None
-    """File that holds the password; none: the environment variable NODEGATE_MAIL_PASSWORD"""
+    """File with the SMTP password. If unset, the password is read from the environment variable
+    `NODEGATE_MAIL_PASSWORD`."""
     timeout: float = Field(20.0, gt=0, le=300)
-    """Timeout for each SMTP step, in seconds"""
+    """Seconds that each SMTP step may take."""

@@ -176,26 +176,27 @@ MethodPattern = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.:*-]{1,64}$")]
 
 
 class ProviderSettings(Section):
-    """`[nodes.provider]`: a provider's limits; an omitted key means no limit."""
+    """The limits and the price of a node that is run by an RPC provider. A limit that is not set does not apply."""
 
     model_config = ConfigDict(strict=True)
 
     requests_per_second: int | None = Field(None, ge=1)
-    """Rate limit in calls per second"""
+    """Maximum number of calls per second."""
     requests_per_day: int | None = Field(None, ge=1)
-    """Daily quota in calls; resets at 00:00 UTC"""
+    """Daily quota in calls. It resets at 00:00 UTC."""
     requests_per_month: int | None = Field(None, ge=1)
-    """Monthly quota in calls; resets on the first at 00:00 UTC"""
+    """Monthly quota in calls. It resets on the first of the month at 00:00 UTC."""
     methods: Annotated[tuple[MethodPattern, ...], Field(strict=False)] = ()
-    """Methods that it serves, with `*` as a wildcard, such as `["eth_*", "net_version"]`; empty: all"""
+    """Methods that the provider serves, with `*` as a wildcard, such as `["eth_*", "net_version"]`. If empty, it
+    serves all."""
     max_block_range: int | None = Field(None, ge=1)
-    """Maximum block range of one `eth_getLogs`"""
+    """Maximum number of blocks in one `eth_getLogs` call."""
     max_batch: int | None = Field(None, ge=1)
-    """Maximum calls in one batch"""
+    """Maximum number of calls in one batch."""
     price: Annotated[Decimal | None, Field(strict=False)] = Field(None, ge=0)
-    """Price of 1,000,000 calls"""
+    """Price of one million calls, for cost reports."""
     currency: str = Field("", max_length=12, pattern=r"^[\p{L}\p{N}\p{Sc}]*$")
-    """Currency of the price, such as `EUR`"""
+    """Currency of the price, such as `EUR`."""
 
 
 def provider_value(name: str, text: object) -> object:
@@ -208,40 +209,44 @@ def provider_value(name: str, text: object) -> object:
 
 
 class NodeSettings(Section):
-    """`[[nodes]]`: a node declared in the file. The field descriptions are for the admin API, which shares them."""
+    """A [node](guides/nodes.md) that is declared in the file. The admin API takes the same fields."""
 
     url: NodeUrl
-    """The node's API endpoint: scheme, host, port, path and query, with `{key}` in place of a key"""
+    """URL of the node's API: scheme, host, port, path and query. Write `{key}` in place of a provider's API key."""
     kind: Kind
-    """[Kind](node-kinds.md) of the node, such as `iri` or `evm`"""
+    """[Kind](reference/node-kinds.md) (protocol) of the node, such as `evm` or `iri`."""
     id: Name | None = None
-    """Name in the registry, in HAProxy and in metrics; none: made from the URL's host and port, `http://192.0.2.1:14265` → `192.0.2.1-14265`"""
+    """Name of the node in the registry, in HAProxy and in metrics. If unset, it is made from the URL:
+    `http://192.0.2.1:14265` becomes `192.0.2.1-14265`."""
     pool: Name = "main"
-    """Pool of the node"""
+    """Pool that the node belongs to."""
     weight: int = Field(100, ge=0, le=256)
-    """Share of requests relative to the pool's other nodes; 0: no new requests"""
+    """Share of the requests, relative to the weights of the pool's other nodes. A node with weight 0 gets no new
+    requests."""
     maxconn: int | None = Field(None, ge=1, description="concurrent requests; null: the pool's setting")
-    """Maximum concurrent requests; none: the pool's setting"""
+    """Maximum number of concurrent requests. If unset, the pool's `maxconn` applies."""
     tls_verify: bool = True
-    """Verify the node's certificate, for https"""
+    """Verify the node's certificate if its URL is HTTPS."""
     tier: int = Field(1, ge=1, le=9, description="nodes of a higher tier serve when lower ones have too few")
-    """Failover [tier](nodes.md#own-nodes-first-others-on-standby): 2 and up are backups, which serve only while lower tiers have too few healthy nodes"""
+    """Failover [tier](guides/fallback-provider.md#failover-tiers). Tiers 2 and up are backups, which serve only
+    while the lower tiers have too few healthy nodes."""
     provider: ProviderSettings | None = Field(
         None, description="the provider's limits and price; null: a self-hosted node"
     )
     labels: Labels = Field(default_factory=dict, description="free name-value pairs, such as the region")
-    """Free [labels](nodes.md#labels) for filters, tables and metrics, such as `{ region = "eu" }`"""
+    """Your own labels for filters, tables and metrics, such as `{ region = "eu" }`. A node can have 16."""
     options: Mapping[str, Scalar] = Field(default_factory=dict)
-    """The [kind's own options](node-kinds.md)"""
+    """Options that are specific to the node's [kind](reference/node-kinds.md)."""
     headers: Headers = Field(
         default_factory=dict, description="added to each request to the node; {key} stands for its key"
     )
-    """Headers for each request to the node, such as `{ Authorization = "Bearer {key}" }`"""
+    """Headers to add to each request to the node, such as `{ Authorization = "Bearer {key}" }`."""
     key: NodeKey | None = Field(
         None, validate_default=True, repr=False,
         description="what {key} stands for in `url` and `headers`: file:PATH or env:NAME, on the gateway",
     )  # fmt: skip
-    """What `{key}` stands for in `url` and `headers`: `"file:keys/example"` or `"env:EXAMPLE_KEY"` ([keys](nodes.md#providers-and-keys))"""
+    """Where to read the secret that replaces `{key}` in `url` and `headers`: `"file:keys/example"` or
+    `"env:EXAMPLE_KEY"`."""
 
     @model_validator(mode="before")
     @classmethod

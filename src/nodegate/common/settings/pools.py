@@ -14,32 +14,33 @@ Command = Annotated[tuple[CommandArgument, ...], Field(min_length=1)]
 
 
 class ScalingSettings(Section):
-    """`[pools.NAME.scaling]`: autoscaling through start and stop commands."""
+    """[Autoscaling](guides/autoscaling.md) of a pool, through commands that start and stop nodes."""
 
     size: int = Field(ge=1, le=10_000)
-    """Healthy nodes to keep, whatever the load"""
+    """Minimum number of healthy nodes, whatever the load."""
     start: Command
-    """Program and arguments that start one node; no shell"""
+    """Program and arguments that start one node. They are run without a shell."""
     stop: Command
-    """Program and arguments that stop one node; no shell"""
+    """Program and arguments that stop one node. They are run without a shell."""
     max_started: int = Field(5, ge=1, le=10_000)
-    """Maximum nodes started by nodegate that may exist at once, including broken ones; caps the cost of a malfunction"""
+    """Maximum number of nodes started by nodegate that may exist at once, including broken ones. It caps the cost of
+    a malfunction."""
     load_per_node: float | None = Field(None, gt=0)
-    """Target requests per second per node; above it, nodes are added. None: load is ignored"""
+    """Target load in requests per second per node; above it, nodes are added. If unset, load is ignored."""
     max_size: int | None = Field(None, ge=1, le=10_000)
-    """Maximum healthy nodes when scaling for load; none: no limit"""
+    """Maximum number of healthy nodes when scaling for load. If unset, only `max_started` limits it."""
     cooldown: float = Field(60.0, ge=0, le=86_400)
-    """Seconds between two actions; doubles after each failed one, up to an hour"""
+    """Seconds between two actions. It doubles after each failed action, up to an hour."""
     timeout: float = Field(300.0, ge=0.1, le=3600)
-    """Seconds a command may take; a cloud needs a minute or two for a machine"""
+    """Seconds that a command may take. A cloud provider typically needs a minute or two to create a machine."""
     join_timeout: float = Field(900.0, gt=0, le=604_800)
-    """Seconds a started node has to become healthy; a full node has to sync first"""
+    """Seconds within which a started node must become healthy. Allow for the time that it needs to sync."""
     replace_after: float = Field(300.0, ge=0, le=604_800)
-    """Seconds a node started by nodegate must have been out before it is replaced"""
+    """Seconds that a node started by nodegate must have been out of service before it is replaced."""
     idle_for: float = Field(600.0, ge=0, le=604_800)
-    """Seconds a node must have been superfluous before it is stopped"""
+    """Seconds that a node must have been surplus before it is stopped."""
     dry_run: bool = False
-    """Log and show decisions, but run no commands"""
+    """Log and show the decisions, but run no commands."""
 
     @model_validator(mode="after")
     def _sizes_fit(self) -> Self:
@@ -49,76 +50,101 @@ class ScalingSettings(Section):
 
 
 class PoolSettings(Section):
-    """`[pools.NAME]`: a set of interchangeable nodes. A pool that is only named by nodes has the defaults."""
+    """A pool is a group of interchangeable nodes of one kind. A pool that has nodes but no table uses the defaults.
+
+    A name has 1 to 63 letters, digits, `.`, `_` or `-`, and begins with a letter or digit. No two pools may have the
+    same route, which is a host name and a path prefix.
+    """
 
     kind: Kind | None = None
-    """Kind of the nodes; none: that of the pool's first node"""
+    """[Kind](reference/node-kinds.md) of the pool's nodes. If unset, it is that of the first node."""
     hosts: tuple[HostName, ...] = ()
-    """Host names routed to this pool"""
+    """Host names that are routed to this pool."""
     paths: tuple[PathPrefix, ...] | None = None
-    """Path prefixes routed to this pool; none: /NAME, and everything that matches nothing else for the pool `main`"""
+    """Path prefixes that are routed to this pool. If unset, a pool with `hosts` gets all paths, the pool `main` gets
+    every request that matches no other pool, and any other pool gets `/NAME`."""
     policy: PolicyChoice | None = None
-    """Firewall policy: `"default"` (the shipped [policy](policies.md) with the changes of `nodegate policy apply`), `"off"`, or the path of a policy file. None: `"default"`, but `"off"` for http"""
+    """Firewall [policy](concepts/firewall.md): `"default"` is the shipped policy plus the changes made with
+    `nodegate policy apply`, `"off"` disables the firewall, and anything else is the path of a policy file. If unset,
+    it is `"off"` for the kind `http` and `"default"` for all others."""
     strip_path: bool = True
-    """Strip the matched prefix before forwarding the request"""
+    """Remove the matched path prefix before forwarding a request."""
     upstream_path: PathPrefix = ""
-    """Usual path of the API on the pool's nodes, such as /api; empty: that of most nodes' URLs. Requests to other nodes are rewritten, which costs some CPU"""
+    """Path of the API on most of the pool's nodes, such as `/api`. If empty, it is the most common path in their
+    URLs. Requests to nodes with another path are rewritten, which costs some CPU."""
     upstream_host: HostName | None = None
-    """One Host header for all nodes; none: each gets the host and port of its own URL, with [these exceptions](configuration.md#the-host-header-that-nodes-get)"""
+    """`Host` header to send to all nodes. If unset, each node gets [the host and port of its own
+    URL](reference/configuration.md#the-host-header)."""
     preserve_host: bool = False
-    """Send nodes the client's Host header instead of their own name"""
+    """Forward the client's `Host` header instead of sending the node's own name."""
     balance: Literal["leastconn", "roundrobin", "source", "first"] = "leastconn"
-    """Load-balancing algorithm; leastconn: the node with the fewest requests in flight"""
+    """[Load-balancing](concepts/load-balancing.md) algorithm. `leastconn` picks the node with the fewest requests in
+    flight, `roundrobin` takes turns, `source` hashes the client's address, and `first` fills each node up to its
+    `maxconn` before it uses the next."""
     affinity: bool | None = None
-    """Sticky sessions: keep each client on one node, so that it never sees the chain [go back](health.md#one-view-of-the-chain). None: true, but false for http and where `balance` is set to something else"""
+    """[Sticky sessions](concepts/load-balancing.md#sticky-sessions): keep each client on one node, so that it never
+    sees the chain go backwards. If unset, they are on, except for the kind `http` and when `balance` is not
+    `leastconn`."""
     websocket: bool = True
-    """Let WebSocket upgrades through"""
+    """Allow WebSocket upgrades."""
     degraded_weight: float = Field(0.1, ge=0, le=1)
-    """Share of its weight that a degraded node keeps"""
+    """Fraction of its weight that a degraded node keeps."""
     tier_min_healthy: int = Field(1, ge=1)
-    """Minimum healthy nodes in the preferred [tiers](nodes.md#own-nodes-first-others-on-standby); with fewer, the next tier serves too"""
+    """Minimum number of healthy nodes in the preferred [tiers](guides/fallback-provider.md#failover-tiers). With
+    fewer, the next tier serves too."""
     tier_recovery: float = Field(30.0, ge=0)
-    """Seconds that nodes must have been healthy before traffic fails back from a backup tier"""
+    """Seconds that nodes must have been healthy before traffic fails back to them from a backup tier."""
     tier_max_wait: float | None = Field(None, ge=0)
-    """Seconds for which requests may queue for preferred tiers before the next one serves too; none: no limit"""
+    """Seconds that requests may queue for the preferred tiers before the next tier serves too. If unset, queuing
+    never activates a backup tier."""
     recent_state: int = Field(128, ge=1)
-    """Number of recent blocks whose state every node has; calls for [older state](node-kinds.md#old-state-and-traces) go to archive nodes"""
+    """Number of recent blocks for which every node has the state. Calls for [older state](reference/node-kinds.md)
+    go to archive nodes."""
     checks: Literal["all", "forks", "none"] = "all"
-    """How nodes are [compared](consensus.md): `forks` leaves out the spot checks of logs, receipts and state"""
+    """How the nodes' data is [compared](concepts/fork-detection.md): `all` runs fork detection and spot checks of
+    logs, receipts and state, `forks` omits the spot checks, and `none` disables both."""
     finality_depth: int = Field(128, ge=1, le=1_000_000)
-    """Blocks below the head that count as finalized, on a chain whose nodes have no `finalized` tag"""
+    """Number of blocks below the head from which a block counts as finalized, on chains whose nodes have no
+    `finalized` tag."""
     maxconn: int | None = Field(None, ge=1)
-    """Maximum concurrent requests per node, unless the node has its own `maxconn`; none: no limit"""
+    """Maximum number of concurrent requests per node, for nodes without a `maxconn` of their own. If unset, there is
+    no limit."""
     connect_timeout: float = Field(2.0, gt=0, le=60)
-    """Seconds to connect to a node"""
+    """Seconds allowed for connecting to a node."""
     server_timeout: float = Field(30.0, gt=0, le=3600)
-    """Seconds a node may be silent before the request ends in 504; a policy has its own for each method"""
+    """Seconds that a node may stay silent before the request fails with status 504. In a pool with a policy, each
+    method's `timeout` applies instead."""
     queue_timeout: float = Field(5.0, gt=0, le=600)
-    """Seconds a request waits for a free node"""
+    """Seconds that a request may wait for a node with free capacity."""
     tunnel_timeout: float = Field(3600.0, gt=0, le=2_000_000)
-    """Seconds a WebSocket may be idle; HAProxy's timers are limited to 24 days"""
+    """Seconds that a WebSocket may be idle. The upper bound comes from HAProxy's timers, which end at 24 days."""
     drain_timeout: float = Field(30.0, ge=0, le=2_000_000)
-    """Seconds that WebSockets, gRPC streams and event streams may stay on a node that is [drained or removed](nodes.md); then they are closed, so that clients reconnect to another one"""
+    """Seconds that WebSockets, gRPC streams and event streams may stay on a node that is [drained or
+    removed](guides/nodes.md). They are then closed, so that their clients reconnect to another node."""
     retries: int = Field(5, ge=0, le=10)
-    """Retries on other nodes when a node refuses the connection; for idempotent requests also when it is lost before the response"""
+    """Number of retries on other nodes when a node refuses the connection. Idempotent requests are also retried when
+    the connection is lost before the response."""
     tls_ca: Path | None = None
-    """CA bundle (PEM) to verify the nodes' certificates; none: the system's"""
+    """CA bundle (PEM) that verifies the nodes' certificates. If unset, the system's bundle is used."""
     chain: str | None = None
-    """Chain that every node must be on; none: the one that the pool [remembers](health.md#one-chain-per-pool), at first that of most nodes"""
+    """Chain that every node must be on, such as an EVM chain id. If unset, the pool adopts the chain of most of its
+    nodes, and remembers it."""
     max_lag: int | None = Field(None, ge=0)
-    """Blocks (or slots, checkpoints, milestones) a node may be behind; none: the kind's default"""
+    """Number of blocks (or slots, checkpoints or milestones) that a node may be behind. If unset, the kind's default
+    applies."""
     min_peers: int | None = Field(None, ge=0)
-    """Peers a node must have; none: the kind's default"""
+    """Number of peers that a node must have. If unset, the kind's default applies."""
     min_version: str | None = None
-    """Oldest version that may serve; none: any"""
+    """Oldest version of the node software that may serve. If unset, any version may."""
     app: str | None = None
-    """Name the software must report; none: the kind's default"""
+    """Name that the node software must report. If unset, the kind's default applies."""
     max_latency: float | None = Field(None, gt=0)
-    """Maximum probe latency in seconds; a slower node is degraded. None: the kind's default"""
+    """Probe latency in seconds above which a node is degraded. If unset, the kind's default applies."""
     max_head_age: float | None = Field(None, gt=0)
-    """Maximum age of the latest block in seconds; none: the kind's default"""
+    """Maximum age of a node's latest block in seconds. If unset, the kind's default applies."""
     max_stall: float | None = Field(None, gt=0)
-    """Seconds a node's height may stall while the pool advances; none: derived from the pool's block time"""
+    """Seconds for which a node's height may stall while the pool advances. If unset, it is derived from the pool's
+    block time."""
     scaling: ScalingSettings | None = None
 
 

@@ -75,46 +75,66 @@ RegistryUrl = Annotated[str, AfterValidator(_checked_registry_url)]
 
 
 class RegistrySettings(Section):
-    """The node registry: a local file, or a store that all gateways share."""
+    """The registry, which stores the list of nodes: a local file, or a store that all gateways of a
+    [cluster](guides/high-availability.md) share.
+
+    `url` selects it:
+
+    - `"sqlite"`: a file in the state directory.
+    - `consul://HOST:PORT`, or `consuls://` for TLS: [Consul](guides/consul.md). Several addresses are tried in
+      order, so list the local agent first.
+    - `kubernetes://NAMESPACE/NAME`: the [Kubernetes API](reference/kubernetes-registry.md). `NAME` defaults to
+      `nodegate`.
+    - `gateways://HOST:PORT`: the gateways to which the host name resolves replicate the registry among themselves.
+    """
 
     url: Annotated[tuple[RegistryUrl, ...], BeforeValidator(_as_list)] = Field((SQLITE,), min_length=1)
-    """"sqlite"; Consul as consul://HOST:PORT (consuls:// with TLS), several are tried in turn, so list the local agent first; [Kubernetes](kubernetes-registry.md) as kubernetes://NAMESPACE/NAME, where NAME defaults to nodegate; or gateways://NAME:PORT: the gateways that the name resolves to replicate the registry among themselves"""
+    """URL of the registry, or a list of URLs."""
     kubeconfig: Path | None = None
-    """Credentials for a registry in Kubernetes; none: the variable KUBECONFIG, the pod's service account, or ~/.kube/config"""
+    """Credentials for a Kubernetes registry. If unset, nodegate tries the variable `KUBECONFIG`, the pod's service
+    account, and `~/.kube/config`."""
     migrate_from: Annotated[tuple[RegistryUrl, ...], BeforeValidator(_as_list)] = ()
-    """With a registry in Kubernetes: the former gateways:// URL, whose state is [taken over](kubernetes-registry.md#migrate-from-gateways) during a rolling upgrade"""
+    """The former `gateways://` URL, whose state a [Kubernetes registry](reference/kubernetes-registry.md) takes over
+    during a rolling upgrade."""
     token: SecretStr | None = None
-    """Consul's ACL token; prefer `token_file` or the variable CONSUL_HTTP_TOKEN"""
+    """Consul's ACL token. Prefer `token_file` or the variable `CONSUL_HTTP_TOKEN`."""
     token_file: Path | None = None
-    """File that holds the token; a change takes effect with the next request. none: no file"""
+    """File with Consul's ACL token. A changed file takes effect with the next request."""
     tls_ca: Path | None = None
-    """CA bundle (PEM) to verify Consul's certificate; none: the system's"""
+    """CA bundle (PEM) that verifies Consul's certificate. If unset, the system's bundle is used."""
     tls_certificate: Path | None = None
-    """PEM file with the client certificate and key for Consul; none: no client certificate"""
+    """PEM file with a client certificate and its key, if Consul requires one."""
     datacenter: str | None = Field(None, pattern=r"^[a-z0-9_-]+$")
-    """Consul data centre to read and write; none: the agent's own"""
+    """Consul datacenter to read and write. If unset, it is the agent's own."""
     timeout: float = Field(5.0, gt=0, le=60)
-    """Seconds to wait for Kubernetes, or for Consul before the next address is tried"""
+    """Seconds to wait for a response from Kubernetes or Consul. After that, the next Consul address is tried."""
     services: tuple[str, ...] = ()
-    """Names of services to watch, `*` and `?` allowed; empty: all. Services without tags or meta for nodegate are ignored"""
+    """Names of the Consul services to watch, with `*` and `?` as wildcards. If empty, all are watched. Services
+    without tags or metadata for nodegate are ignored."""
     service: Annotated[str, AfterValidator(_checked_service)] = "nodegate-{kind}"
-    """Name of the service under which `nodegate nodes add` registers a node; {kind} and {pool} are the node's"""
+    """Name of the Consul service under which `nodegate nodes add` registers a node. `{kind}` and `{pool}` are
+    replaced by the node's kind and pool."""
     check: Literal["http", "script", "none"] = "http"
-    """Consul check of such a service: http sends the kind's first probe request, script runs `nodegate check` (the agent needs enable_script_checks), none leaves it to nodegate's probes"""
+    """Consul check for such a service. `http` sends the kind's first probe request, `script` runs `nodegate check`
+    (the agent needs `enable_script_checks`), and `none` relies on nodegate's own probes."""
     check_command: tuple[str, ...] = Field(("nodegate", "check"), min_length=1)
-    """Command line of the script check, before the node's URL"""
+    """Command of the `script` check. The node's URL is appended to it."""
     check_interval: float = Field(10.0, ge=1, le=3600)
-    """Seconds between two runs of such a check"""
+    """Seconds between two runs of that check."""
     publish_verdict: bool = False
-    """Publish nodegate's health state for each service of the local agent to Consul, as a TTL check, so that Fabio, Traefik and Consul DNS follow it"""
+    """Publish the health state of each service of the local agent to Consul as a TTL check, so that Fabio, Traefik
+    and Consul DNS follow nodegate's health checks."""
     verdict_ttl: float = Field(60.0, ge=3, le=3600)
-    """Seconds after which that check turns critical in Consul unless it is refreshed"""
+    """Seconds after which that TTL check turns critical unless nodegate refreshes it."""
     take_over_after: float = Field(60.0, ge=5, le=86400)
-    """Seconds a Consul agent must be gone before another gateway registers its nodes (those of `nodegate nodes add`)"""
+    """Seconds that a Consul agent must have been absent before another gateway registers the nodes that `nodegate
+    nodes add` had registered there."""
     max_vanish: float = Field(0.5, ge=0, le=1)
-    """Share of all service instances that may vanish from Consul at once; more are kept for a while"""
+    """Largest fraction of all service instances that may disappear from Consul at once. If more disappear, they are
+    kept for `vanish_hold`."""
     vanish_hold: float = Field(30.0, ge=0, le=3600)
-    """Seconds for which they are kept, and for which checks keep their state after a restart of their agent; 0: not at all"""
+    """Seconds for which those instances are kept, and for which checks keep their state after their agent restarts;
+    0 disables both."""
 
     @model_validator(mode="after")
     def _fits_together(self) -> Self:
@@ -172,17 +192,19 @@ def _checked_source(text: str) -> str:
 
 
 class SourceSettings(Section):
-    """`[[sources]]`: service discovery. All other keys are options that the source validates."""
+    """A [service discovery](guides/service-discovery.md) source, such as Kubernetes, Docker, DNS or a file. Keys
+    that are not listed here are options of the source, which validates them."""
 
     model_config = ConfigDict(extra="allow")
     __pydantic_extra__: dict[str, Scalar | list[Scalar]]
 
     url: Annotated[str, AfterValidator(_checked_source)]
-    """Service discovery URL, such as `kubernetes://NAMESPACE`; plug-ins may add schemes"""
+    """URL of the source, such as `kubernetes://NAMESPACE`. Plug-ins can add schemes."""
     pool: Name = "main"
-    """Pool of the nodes for which the source names none"""
+    """Pool of the nodes for which the source names no pool."""
     kind: Kind | None = None
-    """[Kind](node-kinds.md) of the nodes for which the source names none; without it the kind is detected by probing"""
+    """[Kind](reference/node-kinds.md) of the nodes for which the source names no kind. If unset, it is detected by
+    probing."""
 
     @property
     def scheme(self) -> str:

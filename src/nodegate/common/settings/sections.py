@@ -1,6 +1,7 @@
 """The root model of nodegate.toml, and its shorter tables.
 
-Field docstrings are copied into the manual: give the unit, the meaning of "none", and the reason for the default.
+The docstrings of all tables and fields in this package are the text of docs/reference/settings.md. Give the unit, what
+happens if the key is unset, and the reason for the default. Links are relative to docs/.
 """
 
 from __future__ import annotations
@@ -35,92 +36,108 @@ DAY = 86_400.0
 
 
 class PortalSettings(Section):
-    """`[portal]`: the node registration portal's listener, admission rules and rate limits."""
+    """The [registration page](guides/registration-page.md), on which node owners add their own nodes."""
 
     listen: Address | None = None
-    """Listen address of the portal, plain HTTP; none: disabled"""
+    """Address on which the page is served over plain HTTP. If unset, the page is disabled."""
     public_url: Url | None = None
-    """Public URL of the portal, such as https://nodes.example.org, for links in mails. Required with listen"""
+    """URL at which owners reach the page, such as `https://nodes.example.org`, for the links in emails. Required
+    with `listen`."""
     path: PathPrefix = ""
-    """Path on the addresses in gateway.listen that is also routed to the portal, such as /join; empty: none"""
+    """Path, such as `/join`, under which the gateway's client addresses also serve the page. If empty, they do not."""
     trusted_proxies: tuple[Network, ...] = ("127.0.0.0/8", "::1/128")
-    """Networks of the proxies whose X-Forwarded-For is trusted; the gateway's own HAProxy connects from the loopback"""
+    """Networks of the proxies whose `X-Forwarded-For` header is trusted. The gateway's own HAProxy connects from the
+    loopback address."""
     title: str = Field("Node registration", min_length=1, max_length=60)
-    """Name of the fleet, as pages and mails show it"""
+    """Title of the pages and emails, such as the name of your fleet."""
     contact: str = Field("", max_length=200)
-    """Where owners ask for help, shown as text on pages and in mails"""
+    """Where owners can get help. Pages and emails show it as plain text."""
     pools: tuple[Name, ...] = Field(("main",), min_length=1)
-    """Pools that nodes may join; the kind of each must be declared"""
+    """Pools that registered nodes may join. Each needs a declared `kind`, so that owners cannot choose it."""
     approval: bool = False
-    """Confirmed nodes wait until an operator approves them"""
+    """Keep confirmed nodes waiting until an operator approves them."""
     networks: tuple[Network, ...] = ()
-    """Private networks in which nodes may be, such as your own 10.0.0.0/8"""
+    """Private networks in which registered nodes are allowed, such as your own `10.0.0.0/8`."""
     nodes_per_address: int = Field(1, ge=1, le=1000)
-    """Nodes that may be registered at one IP address (IPv6: at one /64)"""
+    """Maximum number of registered nodes per IP address (per /64 for IPv6)."""
     nodes_per_owner: int = Field(5, ge=1, le=1000)
-    """Nodes that may be registered with one e-mail address"""
+    """Maximum number of registered nodes per email address."""
     weight: int = Field(100, ge=1, le=256)
-    """Weight of a node after its probation"""
+    """Weight of a registered node after its probation."""
     probation: float = Field(3 * DAY, ge=0)
-    """Seconds a node must have been up, in total, before it gets its full weight; 0: at once"""
+    """Seconds that a node must have been up in total before it gets its full weight; 0 gives it at once. The default
+    is three days."""
     first_weight: float = Field(0.1, gt=0, le=1)
-    """Share of the weight that a node has at first"""
+    """Fraction of `weight` with which a node starts its probation."""
     tell_after: float = Field(1800.0, ge=1)
-    """Seconds a node must have been out before its owner gets a mail"""
+    """Seconds that a node must have been out of service before its owner is notified by email."""
     remove_after: float | None = Field(14 * DAY, ge=60)
-    """Seconds a node must have been out before it is removed; none: never"""
+    """Seconds that a node must have been out of service before it is removed. The default is 14 days."""
     link_life: float = Field(DAY, ge=60)
-    """Seconds for which a link in a mail is valid"""
+    """Seconds for which a link in an email stays valid."""
     session_life: float = Field(DAY / 2, ge=60)
-    """Seconds an owner's browser session lasts after a link was used"""
+    """Seconds for which an owner stays logged in after following a link."""
     client_checks: int = Field(10, ge=1)
-    """Node checks per hour, per client (IPv6: per /64) and per checked IP address"""
+    """Maximum number of node checks per hour, both per client (per /64 for IPv6) and per checked IP address."""
     domain_registrations: int = Field(50, ge=1)
-    """Registrations per day from e-mail addresses of one domain"""
+    """Maximum number of registrations per day from the email addresses of one domain."""
     recipient_mails: int = Field(6, ge=1)
-    """Mails per hour that the portal's forms may trigger to one e-mail address"""
+    """Maximum number of emails per hour that the page's forms may trigger for one address."""
     badges: Literal["registered", "all", "off"] = "registered"
-    """Nodes with a public status badge: registered ones, all, or none"""
+    """Which nodes have a public status badge: the registered ones, all, or none."""
 
 
 HostOrIp = Annotated[str, AfterValidator(checked_host_or_ip)]
 
 
 class ClusterSettings(Section):
-    """High availability: how gateways find each other and what they share. Requires a shared registry."""
+    """How several gateways form a [cluster](guides/high-availability.md), and what they share. It takes effect only
+    with a shared [registry](#registry)."""
 
     enabled: bool = True
-    """Join the other gateways on a shared registry, and share policies and bans with them"""
+    """Join the other gateways that use the same registry, and share policies and bans with them."""
     service: Name = "nodegate"
-    """Service under which the gateways register; Consul DNS resolves SERVICE.service.consul to the live ones"""
+    """Name of the service under which the gateways register. Consul DNS resolves `SERVICE.service.consul` to the
+    live ones."""
     name: Name | None = None
-    """This gateway's unique name; none: host name and a hash of the state directory"""
+    """Unique name of this gateway. If unset, it is made from the host name and a hash of the state directory."""
     address: HostOrIp | None = None
-    """Address at which clients and the other gateways reach this one; none: that of the Consul agent, or the one at which the others find it"""
+    """Host name or IP address at which clients and other gateways reach this one. If unset, it is the address of the
+    Consul agent, or the one at which the other gateways find it."""
     check: Literal["http", "ttl"] | None = None
-    """How Consul checks this gateway. http: it polls /readyz; ttl: nodegate reports to it. None: http if the agent can reach the admin address"""
+    """How Consul checks this gateway: with `http` it polls `/readyz`, and with `ttl` nodegate reports to it. If
+    unset, `http` is used if the agent can reach the admin address."""
     check_interval: float = Field(1.0, ge=1, le=60)
-    """Seconds between Consul's checks; determines how fast its DNS drops a dead gateway"""
+    """Seconds between Consul's checks. It determines how quickly Consul DNS drops a dead gateway."""
     forget_after: float = Field(3600.0, ge=60, le=2_592_000)
-    """Seconds after which a gateway that is gone is forgotten; until then it may come back without a reload of HAProxy"""
+    """Seconds after which an absent gateway is forgotten. Until then, it can rejoin without a reload of HAProxy."""
     peers: Address | None = None
-    """Address on which HAProxy receives bans and counters from the other gateways; none: limits and automatic bans are per gateway"""
+    """Address on which HAProxy receives bans and rate limit counters from the other gateways. If unset, rate limits
+    and automatic bans apply per gateway."""
     peers_certificate: Path | None = None
-    """PEM file with certificate and key for the connections between HAProxies; none: one derived from the cluster's secret"""
+    """PEM file with the certificate and key for the connections between the HAProxy processes. If unset, they are
+    derived from the cluster's secret."""
     peers_ca: Path | None = None
-    """CA bundle (PEM) to verify the gateways' certificates"""
+    """CA bundle (PEM) that verifies the other gateways' certificates. Set it together with `peers_certificate`."""
     share_limits: bool = True
-    """With `peers`: a client's budget and rate limits apply across all gateways; false: only bans are shared"""
+    """Apply each client's budget and rate limits across all gateways; this needs `peers`. If false, only bans are
+    shared."""
     share_alerts: bool = True
-    """Deduplicate alerts: one gateway sends an alert that all of them have, and silences apply to all; false: each gateway sends its own"""
+    """Deduplicate alerts: only one gateway sends an alert that several have, and silences apply to all. If false,
+    each gateway sends its own."""
     lease: str | None = Field(None, pattern=r"^[a-z0-9-]+/[a-z0-9.-]+$")
-    """Kubernetes Lease as NAMESPACE/NAME: the gateway that holds it sends alerts and scales pools; none: the gateways agree on a leader themselves"""
+    """Kubernetes Lease for leader election, as `NAMESPACE/NAME`. The gateway that holds it sends alerts and runs
+    autoscaling. If unset, the gateways agree on a leader among themselves."""
     exchange: Address | None = None
-    """Address on which this gateway shares its probe results, so that not every gateway has to probe every node; none: it probes all nodes itself"""
+    """Address on which this gateway shares its probe results, so that not every gateway has to probe every node. A
+    `gateways://` registry is replicated through it too. If unset, this gateway probes all nodes itself."""
     secret_file: Path | None = None
-    """File with the secret that signs the exchange and secures `peers`, the same on all gateways; none: the first gateway generates one and stores it in Consul"""
+    """File with the secret that authenticates `exchange` and secures `peers`. It must be the same on all gateways.
+    If unset, the first gateway generates a secret and stores it in the registry; a `gateways://` registry requires
+    the file."""
     word_intervals: float = Field(2.0, ge=1, le=10)
-    """Maximum age of another gateway's probe result, in probe intervals; after that this gateway probes the node itself"""
+    """Maximum age of a probe result from another gateway, in probe intervals. Once it is older, this gateway probes
+    the node itself."""
 
     @model_validator(mode="after")
     def _certificate_and_ca(self) -> Self:
@@ -130,12 +147,13 @@ class ClusterSettings(Section):
 
 
 class CertificateSettings(Section):
-    """`[[gateway.certificates]]`: a further certificate, for clients that ask for one of its names (SNI)."""
+    """Additional certificates, at most 24. A client gets the certificate that matches the name it requests (SNI),
+    wildcards included, and otherwise `gateway.tls_certificate`."""
 
     certificate: Path
-    """PEM file with the certificate chain"""
+    """PEM file with the certificate chain."""
     key: Path | None = None
-    """PEM file with the private key; none: it is in the certificate's file"""
+    """PEM file with the private key. If unset, the key is read from `certificate`."""
 
     @property
     def files(self) -> tuple[Path, ...]:
@@ -143,53 +161,70 @@ class CertificateSettings(Section):
 
 
 class GatewaySettings(Section):
-    """`[gateway]`: listeners and HAProxy."""
+    """Listen addresses, TLS, HAProxy and the access log.
+
+    Addresses are written as `HOST:PORT`. The host `*` means all addresses of this machine, and IPv6 addresses go in
+    brackets.
+    """
 
     listen: tuple[ClientAddress, ...] = Field(("127.0.0.1:14267",), min_length=1)
-    """Addresses for clients; 14267 is where the IRI playbook put its public API. They use HTTPS if `tls_certificate` is set and `tls_listen` is not"""
+    """Addresses on which clients connect. They serve HTTPS if `tls_certificate` is set and `tls_listen` is not. The
+    default port is the one that the IRI playbook used for its public API."""
     tls_listen: tuple[ClientAddress, ...] = ()
-    """Addresses for [HTTPS](https.md), beside plain HTTP on those of `listen`"""
+    """Addresses that serve [HTTPS](guides/https.md), while those in `listen` serve plain HTTP."""
     admin: AdminAddress = "127.0.0.1:9780"
-    """Address of the admin API; keep it off the internet"""
+    """Address of the admin API, the dashboard and the metrics. It has no TLS, so keep it off the internet."""
     tls_certificate: Path | None = None
-    """PEM file with the default certificate chain; none: plain HTTP. A changed file takes effect without a reload"""
+    """PEM file with the default certificate chain. A renewed file takes effect without a reload. If unset, the
+    gateway serves plain HTTP."""
     tls_key: Path | None = None
-    """PEM file with its private key; none: the key is in the file of `tls_certificate`"""
+    """PEM file with the certificate's private key. If unset, the key is read from `tls_certificate`."""
     certificates: tuple[CertificateSettings, ...] = Field((), max_length=24)
     trusted_proxies: tuple[Network, ...] = ()
-    """Networks of the [proxies in front](proxies.md), whose `client_header` names the client"""
+    """Networks of the [proxies in front of the gateway](guides/behind-a-proxy.md). For their requests, the client's
+    address is read from `client_header`."""
     client_header: str = Field("X-Forwarded-For", pattern=r"^[A-Za-z0-9-]+$")
-    """Header with the client's address, such as CF-Connecting-IP or X-Real-IP. A list is read from the right, past at most four trusted proxies"""
+    """Header in which trusted proxies send the client's address, such as `CF-Connecting-IP` or `X-Real-IP`. A list
+    of addresses is read from the right, skipping at most four trusted proxies."""
     proxy_protocol: tuple[Network, ...] = ()
-    """Networks of the load balancers that begin each connection with a PROXY protocol header, version 1 or 2"""
+    """Networks of the load balancers that begin each connection with a PROXY protocol header (version 1 or 2)."""
     acme: Address | None = None
-    """Address on which HAProxy answers ACME challenges, such as Let's Encrypt's, over plain HTTP: `"*:80"`. The file of `tls_certificate` may be missing then, until there is [a certificate](first-node.md#certificate). None: disabled"""
+    """Address on which HAProxy serves ACME HTTP challenges, usually `"*:80"`. While it is set, `tls_certificate` may
+    be missing until the first [certificate](guides/https.md) is issued. If unset, no challenges are served."""
     health: Address | None = None
-    """Address on which HAProxy reports whether it has ready nodes, over plain HTTP, for health checks by [keepalived](shared-address.md), cloud load balancers and DNS. None: disabled"""
+    """Address of a plain HTTP health check endpoint that reports whether HAProxy has nodes to send requests to, for
+    [keepalived](guides/virtual-ip.md), cloud load balancers and DNS. If unset, there is no such endpoint."""
     node_header: Header = "X-Nodegate-Node"
-    """Response header that names the serving node; empty: none"""
+    """Response header that names the node that served the request. An empty string disables it."""
     node_alias: bool = True
-    """Show an [alias](nodes.md#what-clients-see) in that header for a node whose id reveals an address; false: show the id"""
+    """Show an alias in `node_header` if the node's id would reveal its address. If false, the id is always shown."""
     request_id_header: Header = "X-Request-Id"
-    """Header that carries the request id to node and client; empty: none"""
+    """Header that carries the request id to the node and back to the client. An empty string disables it."""
     maxconn: int = Field(4000, ge=1, le=1_000_000)
-    """Maximum concurrent connections over all listeners; more wait in the kernel's queue. Above three quarters of it, connections close after their response"""
+    """Maximum number of concurrent client connections on all listeners. Further ones wait in the kernel's queue.
+    Above three quarters of the limit, connections are closed after each response, to make room for other clients."""
     haproxy: Path | None = None
-    """HAProxy binary, 2.8 or newer; none: [the system's if it is 2.8 to 3.2](operating.md#which-haproxy), else the one that comes with nodegate"""
+    """HAProxy binary to run, version 2.8 or newer. If unset, nodegate uses the system's HAProxy if its version is
+    2.8 to 3.2, and otherwise the bundled one."""
     guard_binding: Literal["auto", "lua"] = "auto"
-    """How HAProxy calls the [guard](decisions/0006-guard.md). `auto`: directly if a self-test passes, else through Lua. `lua`: always through Lua, which uses only HAProxy's documented interface and costs more CPU"""
+    """How HAProxy calls the [guard](decisions/guard.md), which validates requests. `auto` calls it directly if a
+    self-test passes, and through Lua otherwise. `lua` relies only on HAProxy's documented interface, but costs more
+    CPU."""
     start_haproxy: bool = True
-    """Start HAProxy when it does not run. False: a service manager starts and stops it, with `nodegate haproxy` ([operating](operating.md#as-services))"""
+    """Start HAProxy if it is not running. Set it to false if a service manager runs `nodegate haproxy` as [a
+    separate service](guides/install.md#run-as-a-systemd-service)."""
     client_timeout: float = Field(30.0, gt=0, le=3600)
-    """Seconds a client may be silent in the middle of a request; enough for slow phones, too few for slowloris"""
+    """Seconds that a client may stay silent in the middle of a request. The default is long enough for slow mobile
+    networks, and short enough to limit Slowloris attacks."""
     max_body: int = Field(16_384, ge=1024, le=4_194_304)
-    """Bytes of a request body that HAProxy buffers to retry it on another node. Larger bodies are not retried. Pools with a policy do not need it"""
+    """Bytes of a request body that HAProxy buffers in order to retry the request on another node. Larger requests
+    are not retried. Only pools without a policy need it."""
     access_log: bool = True
-    """Write one JSON line per request to `access.log` in the state directory"""
+    """Write one JSON line per request to `access.log` in the state directory."""
     access_log_bytes: int = Field(50_000_000, ge=10_000)
-    """Size at which the access log is rotated; three older ones are kept"""
+    """Size in bytes at which the access log is rotated. Three older files are kept."""
     log_bodies: int = Field(0, ge=0, le=2048)
-    """Bytes of each request body to log, with long runs of trytes shortened; 0: none"""
+    """Bytes of each request body to include in the access log; 0 logs none. Long runs of IOTA trytes are shortened."""
 
     @property
     def listen_addresses(self) -> tuple[str, ...]:
@@ -214,72 +249,84 @@ class GatewaySettings(Section):
 
 
 class ProbeSettings(Section):
-    """`[probe]`: health probes."""
+    """How often and how long nodes are probed. Probes are the active [health checks](concepts/health-checks.md)."""
 
     interval: float = Field(2.0, ge=0.1, le=3600)
-    """Seconds between two probes of one node. Unless you set it, fleets of more than 1,000 nodes are probed less often: 500 probes per second in total"""
+    """Seconds between two probes of a node. If you leave it at its default, a fleet of more than 1,000 nodes is
+    probed less often, at 500 probes per second in total."""
     timeout: float = Field(3.0, ge=0.05, le=300)
-    """Timeout in seconds for one probe, including all its requests"""
+    """Seconds that one probe may take, including all of its requests."""
     max_bytes: int = Field(1_048_576, ge=1024)
-    """Maximum bytes read of one response; a getNodeInfo has about 1,000"""
+    """Maximum size of a probe response in bytes. A typical one has about 1,000."""
     concurrency: int = Field(512, ge=1, le=10_000)
-    """Probes in flight at once"""
+    """Maximum number of probes in flight."""
     jitter: float = Field(0.1, ge=0, le=0.5)
-    """Share of the interval by which probes are spread, so that nodes are not all probed at once"""
+    """Random variation of the interval, as a fraction of it, so that nodes are not all probed at the same moment."""
     backoff_after: float = Field(120.0, ge=0)
-    """Seconds a node must have been failing before it is probed less often"""
+    """Seconds that a node must have been failing before it is probed less often."""
     backoff_max: float = Field(30.0, ge=0.1)
-    """Longest interval in seconds for nodes that keep failing; a repaired node may wait that long"""
+    """Longest probe interval, in seconds, for a node that keeps failing. A repaired node may wait this long for its
+    next probe."""
 
 
 class HealthSettings(Section):
-    """`[health]`: when a node changes its status."""
+    """How many probes it takes to change a node's [status](concepts/health-checks.md)."""
 
     rise: int = Field(2, ge=1, le=100)
-    """Good probes in a row that bring a node back; for a new node the first one is enough"""
+    """Consecutive successful probes that bring a node back. A new node needs only one."""
     fall: int = Field(3, ge=1, le=100)
-    """Failed probes in a row that take a node out; more than one, so that a lost packet does not"""
+    """Consecutive failed probes that mark a node as down. The default is above 1 so that a lost packet does not
+    remove a node."""
     max_age: float = Field(60.0, gt=0)
-    """Seconds after which the last probe result is stale and the status becomes unknown"""
+    """Seconds after which the last probe result is stale, and the node's status becomes `unknown`."""
 
 
 class SafetySettings(Section):
-    """`[safety]`: safety checks on a plan before it is applied."""
+    """[Safety checks](concepts/health-checks.md#safety-checks) that block ("withhold") changes which would take too
+    many nodes out of service."""
 
     panic_threshold: float = Field(0.5, ge=0, le=1)
-    """Share of a pool that may be taken out because of bad health; beyond it the least bad keep serving"""
+    """Largest fraction of a pool that may be taken out of service for bad health. If more nodes are unhealthy, the
+    least unhealthy ones keep serving."""
     max_inventory_age: float = Field(300.0, gt=0)
-    """Maximum age in seconds of the last registry read for nodes to be removed; with an older one, none is removed"""
+    """Nodes are removed only if the registry was read within this many seconds, so that an outdated list removes
+    none."""
 
 
 class DashboardSettings(Section):
-    """Dashboard access and sessions."""
+    """Access to the [dashboard](guides/dashboard.md), and its login sessions."""
 
     enabled: bool = True
-    """Serve the dashboard under /ui on the admin address; with fewer than 2,000 nodes, it is loaded only when first opened"""
+    """Serve the dashboard under `/ui` on the admin address. With fewer than 2,000 nodes, it is not loaded until
+    someone opens it."""
     public_url: Url | None = None
-    """Public URL of the dashboard, such as https://gateway.example.org, for the links in alerts; none: `http://` and `gateway.admin`"""
+    """URL at which operators reach the dashboard, such as `https://gateway.example.org`, for the links in alerts. If
+    unset, links point to `gateway.admin` over HTTP."""
     trusted_proxies: tuple[Network, ...] = ("127.0.0.0/8", "::1/128")
-    """Networks of the proxies whose X-Forwarded-For and X-Forwarded-Proto are trusted"""
+    """Networks of the proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted."""
     session_idle: float = Field(3600.0, ge=10, le=604_800)
-    """Seconds without a click after which you have to log in again. An open page without clicks, such as a wall display, times out, too"""
+    """Seconds without a click after which a session expires. This also applies to a page that is left open, such as
+    a wall display."""
     session_max: float = Field(43_200.0, ge=10, le=604_800)
-    """Seconds after which you have to log in again in any case"""
+    """Seconds after which a session expires, however active it is."""
 
 
 class RemoteFirewallSettings(Section):
-    """`[remote_firewall]`: the listener for nodes' block requests, which nodes are trusted, and their limits."""
+    """The [remote firewall](guides/remote-firewall.md), through which nodes ask the gateways to block clients."""
 
     listen: Address | None = None
-    """Address on which nodes report clients to block, plain HTTP; none: disabled"""
+    """Address on which nodes report the clients to block, over plain HTTP. If unset, the remote firewall is
+    disabled."""
     networks: tuple[Network, ...] = ()
-    """Networks of your own nodes that connect from other addresses than those at which they serve"""
+    """Additional networks from which reports are accepted, for nodes of your own that connect from another address
+    than the one they serve on."""
     registered_nodes: bool = False
-    """Also accept blocks from nodes that owners registered. Each of them could lock clients out of the whole fleet"""
+    """Also accept reports from nodes that were added on the registration page. Each of their owners could then lock
+    clients out of the whole fleet."""
     max_ttl: float = Field(86_400.0, ge=1, le=86_400 * 24)
-    """Maximum duration of one block in seconds; a node may renew it"""
+    """Maximum duration of a block in seconds. A node may renew it."""
     max_blocks: int = Field(1000, ge=1, le=50_000)
-    """Clients that one node may have blocked at a time"""
+    """Maximum number of clients that one node may have blocked at a time."""
 
 
 class Settings(Section):

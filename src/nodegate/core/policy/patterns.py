@@ -1,9 +1,12 @@
-"""Three small pattern languages that behave the same in every engine and never backtrack.
+r"""Policies use three small pattern languages. None of them backtracks, so matching always takes linear time.
 
-- **class patterns** for values: atoms such as `[A-Z9]{81}`, `0x`, `[0-9]+`. Atoms match possessively, so matching
-  takes linear time and all engines agree by construction;
-- **globs** for user agents and bodies: literals separated by `*`, matched from left to right;
-- **path patterns**: `/api/blocks/{id}`, `{id:[0-9a-f]{64}}`, and a final `/**` for any remainder.
+- **Value patterns** consist of characters and character classes with repetitions, such as `[A-Z9]{81}`, `0x[0-9a-f]+`
+  or `[0-9.]{1,16}`. A repetition is possessive: it takes as much as it can and never gives anything back. There are no
+  groups, alternatives, negated classes or wildcard dots; write `\.` for a dot.
+- **Globs**, for user agents and bodies, are literal text in which `*` matches anything, from left to right.
+- **Path patterns** have variables, as in `/api/blocks/{id}`, which may have a value pattern, as in
+  `/api/blocks/{id:0x[0-9a-f]{64}}`. A final `/**` matches everything below a path. Paths without variables are tried
+  first, and then the others in the order of the document.
 """
 
 from __future__ import annotations

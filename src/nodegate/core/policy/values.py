@@ -1,7 +1,8 @@
 """The policy schema: which requests clients may send to one kind of node, and what they cost.
 
-Fields are the keys of the policy document (see docs/concepts/firewall.md), and pydantic validates each. Checks that involve
-several fields are in `nodegate.core.policy.check`.
+Fields are the keys of the policy document, and pydantic validates each. Checks that involve several fields are in
+`nodegate.core.policy.check`. The docstrings of tables and fields are the text of docs/reference/policy-keys.md; their links
+are relative to docs/.
 """
 
 from __future__ import annotations
@@ -54,7 +55,9 @@ class Rate(Section):
     """
 
     per_10s: int | None = Field(None, ge=1)
+    """Limit for a sliding window of 10 seconds."""
     per_1m: int | None = Field(None, ge=1)
+    """Limit for a sliding window of one minute."""
 
     @property
     def bounded(self) -> bool:
@@ -121,50 +124,78 @@ class ItemRule(Section):
     """Constraints on each item of a list argument."""
 
     type: ArgType = "any"
+    """Type of the value. A `quantity` is a hex number such as `"0x1a"`, a `block` is a quantity or a tag such as
+    `"latest"`, and a `duration` is written as in Go, such as `"1m30s"`."""
     min_length: int | None = Field(None, ge=0)
+    """Minimum length of a string in bytes."""
     max_length: int | None = Field(None, ge=0)
+    """Maximum length of a string in bytes."""
     pattern: Pattern | None = None
+    """[Pattern](#patterns) that a string must match."""
 
 
 class ArgRule(ItemRule):
-    """Constraints on one argument. `min` and `max` limit an integer, quantity or duration (seconds); the lengths limit
-    a string (bytes). `single` accepts a bare item as a list of one. `fields` are the only keys allowed in an object.
-    `hint` ends the message of a refusal."""
+    """Constraints on one argument of a method.
+
+    The argument's name is a JSON field, such as `depth`. For JSON-RPC, it is a position, such as `0`, or a field of
+    the object at that position, such as `"0.fromBlock"`. For JSON-RPC, `null` counts as omitted. For IRI, `null` is
+    refused, because the node fails on it.
+    """
 
     required: bool = False
+    """The argument must be given."""
     forbidden: bool = False
+    """The argument must not be given."""
     min: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
+    """Minimum of an integer or a quantity, or of a duration in seconds. With the type `any`, it allows only integers
+    and quantities."""
     max: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
+    """Maximum, like `min`."""
     one_of: tuple[Glob, ...] | None = None
+    """The only strings that are allowed."""
     fields: tuple[FieldName, ...] | None = None
+    """The only fields that an object may have."""
     min_items: int | None = Field(None, ge=0)
+    """Minimum number of items in a list."""
     max_items: int | None = Field(None, ge=0)
+    """Maximum number of items in a list."""
     items: ItemRule | None = None
     single: bool = False
+    """Accept a single item in place of a list of one."""
     hint: Annotated[str, Field(max_length=200), _matching(_PRINTABLE, "a text of printable ASCII")] | None = (
         None
     )
+    """Text to append to the error message when the argument is refused."""
 
 
 class BlockRange(Section):
-    """A limit on the distance between two block arguments. Tags count as the chain's head; if the head is unknown,
-    an open range is refused because its size is unknown too."""
+    """A limit on the number of blocks between two arguments, as in `eth_getLogs`. A missing end, or a tag such as
+    `latest`, counts as the pool's head. While the head is unknown, such a range is refused, because its size is
+    unknown too."""
 
     start: ArgPath
+    """Argument that names the first block."""
     end: ArgPath
+    """Argument that names the last block."""
     max: int = Field(ge=0, le=MAX_INTEGER)
-    unless: ArgPath | None = None  # argument that makes the range irrelevant (blockHash)
+    """Maximum number of blocks."""
+    unless: ArgPath | None = None
+    """Argument that makes the range irrelevant when it is given, such as `"0.blockHash"`."""
     split: int | None = Field(None, ge=0)
-    """A larger range is split into parts if a node refuses it whole."""
+    """A range of more blocks than this is requested in parts if a node or provider refuses it as a whole."""
 
 
 class Price(Section):
-    """The cost of a call in units: base + per_item * items + per_value * value + blocks / per_blocks."""
+    """A cost in compute units that depends on the arguments. It is the sum of the following parts."""
 
     base: int = Field(1, ge=0, le=1_000_000)
+    """Units for every call."""
     per_item: Mapping[ArgPath, Annotated[int, Field(ge=1, le=100_000)]] = Field(default_factory=dict)
+    """Units for each item of a list argument, such as `{ hashes = 2 }`."""
     per_value: Mapping[ArgPath, Annotated[int, Field(ge=1, le=100_000)]] = Field(default_factory=dict)
-    per_blocks: int | None = Field(None, ge=1)  # blocks of the range for one unit
+    """Units that are multiplied by the value of a numeric argument, such as `{ depth = 10 }`."""
+    per_blocks: int | None = Field(None, ge=1)
+    """Number of blocks of the method's `range` that cost one unit."""
 
 
 def _parse_price(value: Any) -> Any:
@@ -175,63 +206,101 @@ Quorum = Annotated[int, Field(ge=1, le=5)]
 
 
 class Method(Section):
-    """One method (command, JSON-RPC method, or REST path)."""
+    """Rules for one method: a JSON-RPC method, an IRI command, or a REST endpoint. Keys that name an argument use
+    the notation of [`args`](#methodsnameargsname)."""
 
     deny: bool = False
+    """Refuse the method."""
     restricted: bool = False
-    """Only for clients with an API key, and for trusted or local non-browser clients (see `ClientRules.local`)."""
+    """Allow the method only for [certain clients](concepts/firewall.md#restricted-methods): those with an API key,
+    and those in `client.trusted` or `client.local` that do not use a browser. Use it for methods that change a
+    node's state without a signature."""
     class_: Class = Field("read", alias="class")
+    """[Class](#classesname) of the method, which selects its lane."""
     cost: Annotated[Price, BeforeValidator(_parse_price)] = Field(default_factory=Price)
-    rate: Rates = Field(default_factory=Rate)  # per client
-    rate_overall: Rates = Field(default_factory=Rate)  # all clients together
-    timeout: float = Field(10.0, gt=0, le=3600)  # seconds until 504
-    concurrency: int | None = Field(None, ge=1)  # per node; None: the class's
+    """Cost of a call in compute units: an integer, or a [table](#methodsnamecost) if it depends on the arguments."""
+    rate: Rates = Field(default_factory=Rate)
+    """Rate limit per client, in calls per sliding window: `"20/10s"`, `"60/1m"`, or a list of both."""
+    rate_overall: Rates = Field(default_factory=Rate)
+    """Rate limit for all clients together, written like `rate`."""
+    timeout: float = Field(10.0, gt=0, le=3600)
+    """Seconds without a response after which the call fails with status 504."""
+    concurrency: int | None = Field(None, ge=1)
+    """Maximum number of concurrent calls per node. Setting it gives the method a lane of its own. If unset, the
+    limit of its class applies."""
     idempotent: bool = False
+    """The call is safe to repeat, so it may be [retried on another node](concepts/failover.md)."""
     nodes: int = Field(1, ge=1, le=9)
-    """Nodes that get the call in parallel; the first good response wins (JSON-RPC)."""
+    """Minimum number of nodes to which the call is broadcast; the first good response is returned. Use it for
+    transactions, so that one stuck node does not delay them. EVM JSON-RPC only."""
     quorum: Quorum = 1
-    """Nodes that must return the same response (JSON-RPC)."""
-    cache: int = Field(0, ge=0, le=86_400)  # cache TTL in seconds
-    final: bool = False  # responses are immutable: cache entries survive a new head
+    """Number of nodes that must return the same result ([quorum reads](concepts/failover.md#quorum-reads)).
+    Idempotent JSON-RPC methods only."""
+    cache: int = Field(0, ge=0, le=86_400)
+    """Seconds for which a response may be served from the [response cache](concepts/caching.md); 0 disables caching."""
+    final: bool = False
+    """The response can never change, like a block that is requested by its hash. Other cache entries also expire
+    when the pool's head moves, and after one block time."""
     stale: int = Field(0, ge=0, le=86_400)
-    """Seconds for which a stale response may be served while it is revalidated."""
+    """Seconds for which an expired response is still served while it is refreshed (stale-while-revalidate)."""
     height: FieldName | None = None
-    """Response field that holds the node's height."""
+    """Field of the response that holds the node's height, such as `result` for `eth_blockNumber`. A response from
+    below the pool's head is not cached, and one from above it expires all older entries."""
     block: ArgPath | None = None
-    """Argument that names a block: only responses for the latest block are cached."""
+    """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
+    the response cache."""
     state: ArgPath | None = None
-    """Argument that names the block whose state is read: old ones are routed to nodes that have it (JSON-RPC)."""
+    """Argument that names the block whose state is read. Calls for old state go to the [archive
+    nodes](reference/node-kinds.md) that have it. JSON-RPC only."""
     blocks: ArgPath | None = None
-    """Argument that names the (first) block that is read: old ones are routed to nodes that have them (JSON-RPC)."""
+    """Argument that names the block that is read, or the first of several. Calls for old blocks, and for blocks so
+    new that some nodes lack them, go to nodes that have them. JSON-RPC only."""
     receipts: ArgPath | None = None
-    """The same for the transaction or (first) block whose receipts or logs are read (JSON-RPC)."""
+    """Like `blocks`, for the argument that names the transaction or block whose receipts, logs or transactions are
+    read."""
     persist: ArgPath | Literal[False] = False
-    """Argument, or path segment counted from 0 (REST), that names the block, the last block of a range, or the
-    transaction. Once that is final, the result goes into the persistent cache."""
-    batch: bool | None = None  # allowed in a batch; None: yes, unless it has a rate limit
+    """Argument that names the block, the last block of a range, or the transaction; for REST, the number of the path
+    segment, counted from 0. Once that is finalized, the result is stored in the [persistent
+    cache](guides/caching.md)."""
+    batch: bool | None = None
+    """Whether the call may be sent to a node together with other calls of its batch, instead of separately. If
+    unset, it may, unless the method has a rate limit."""
     args: Mapping[ArgPath, ArgRule] = Field(default_factory=dict)
-    any_of: tuple[ArgPath, ...] = ()  # at least one of these must be given
+    any_of: tuple[ArgPath, ...] = ()
+    """Arguments of which at least one must be given."""
     unknown_args: Literal["deny", "allow"] = "deny"
+    """Whether arguments without a rule in `args` are refused or allowed."""
     range: BlockRange | None = None
-    http: tuple[Token, ...] = ("get",)  # HTTP methods (REST)
-    path: PathPattern | None = None  # decoded path (REST), such as /api/blocks/{id}
-    query: bool = False  # a query string may follow the path (REST)
-    types: tuple[ContentType, ...] = ()  # types that the body may have (REST); empty: any
+    http: tuple[Token, ...] = ("get",)
+    """Allowed HTTP methods. REST only."""
+    path: PathPattern | None = None
+    """[Pattern](#patterns) for the decoded path, such as `/api/blocks/{id}`. REST only, and required there."""
+    query: bool = False
+    """Allow a query string. REST only."""
+    types: tuple[ContentType, ...] = ()
+    """Allowed content types of the body. If empty, any type is allowed. REST only."""
     without_pow: MethodName | None = None
-    """The method whose cost and limits apply when a block is submitted without proof of work (REST)."""
-    websocket: bool | None = None  # the path accepts WebSockets (REST); None: as `head.websocket`
-    token: bool = False  # needs a bearer token (JWT), and goes to the node that issued it (REST)
+    """The method whose cost and limits apply when an IOTA block is submitted without proof of work. REST only."""
+    websocket: bool | None = None
+    """Whether the path accepts WebSockets. If unset, `head.websocket` applies. REST only."""
+    token: bool = False
+    """Require a bearer token (JWT), and send the request to the node that issued it, identified by its option
+    `peer_id`. REST only."""
     history: bool = False
-    """On "not found", retry on the least-pruned nodes before returning the result."""
+    """When a node responds with "not found", retry on the least-pruned nodes before returning the result."""
     retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()
-    """HTTP statuses with which one node may lack what another has: an idempotent call is retried on the others."""
+    """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. They do not
+    count against the first node, which may simply lack the data."""
     feature: Feature | None = None
-    """Prefer nodes that offer this. Nodes with unknown features count as offering it, and so do all if none does."""
+    """Send the call to nodes that offer this feature, as `nodegate nodes show` lists it, and to nodes whose features
+    are unknown. If no node qualifies, all get it. The node option `features` adds to what a node reports."""
     feature_only: bool = False
-    """Only nodes that are known to offer `feature` get the call, even if there is none."""
+    """Send the call only to nodes that are known to offer `feature`, and fail with `no-node` if there is none. It
+    has no effect in pools of more than 1,000 nodes."""
 
     subscription: bool = False
-    """Handled by the gateway itself, which manages subscriptions and filters (EVM JSON-RPC)."""
+    """The gateway serves the method itself, from its own [subscriptions and filters](concepts/subscriptions.md). EVM
+    JSON-RPC only."""
 
     @property
     def history_lanes(self) -> tuple[str, ...]:
@@ -247,36 +316,51 @@ class Method(Section):
 
 
 class ClassLimits(Section):
-    """A class's bulkhead: its concurrency limit per node, and how long further requests are queued."""
+    """Limits for one class of methods: `read`, `heavy`, `write`, `pow` or `admin`. Each class has its own queue and
+    concurrency limit, called a lane (a bulkhead), so that slow methods do not hold up fast ones."""
 
-    concurrency: int | None = Field(None, ge=1)  # per node; None: the node's maxconn
-    queue_timeout: float = Field(5.0, gt=0, le=600)  # seconds
+    concurrency: int | None = Field(None, ge=1)
+    """Maximum number of concurrent requests of this class per node. If unset, the node's `maxconn` applies."""
+    queue_timeout: float = Field(5.0, gt=0, le=600)
+    """Seconds that further requests may wait in the queue before they are refused."""
 
 
 class HeaderRule(Section):
-    """Constraints on one header. `required` does not apply to the HTTP methods in `except_methods`."""
+    """Constraints on one request header."""
 
     required: bool = False
+    """Refuse requests without the header."""
     forbidden: bool = False
+    """Refuse requests with the header."""
     pattern: Pattern | None = None
+    """[Pattern](#patterns) that the value must match."""
     max_length: int = Field(1024, ge=1, le=16_384)
+    """Maximum length of the value in bytes."""
     except_methods: tuple[Token, ...] = ("options",)
+    """HTTP methods to which `required` does not apply."""
 
 
 class HeadRules(Section):
-    """The request line and the headers."""
+    """Rules for the request line and the headers."""
 
     http: tuple[Token, ...] = Field(("post", "options"), min_length=1)
+    """Allowed HTTP methods."""
     paths: tuple[PathPattern, ...] = Field(("/",), min_length=1)
-    """For command and jsonrpc; REST has paths per method."""
+    """Allowed [paths](#patterns), for the forms `command` and `jsonrpc`. A REST policy has a `path` for each method
+    instead."""
     query: bool = False
-    max_bytes: int = Field(8192, ge=512, le=32_768)  # all header lines together
+    """Allow a query string."""
+    max_bytes: int = Field(8192, ge=512, le=32_768)
+    """Maximum size of all header lines together, in bytes."""
     max_url_bytes: int | None = Field(None, ge=512, le=131_072)
-    """Path and query together; HAProxy's buffers grow to hold it. None: whatever fits into them."""
+    """Maximum size of the path and query together, in bytes. HAProxy's buffers grow to hold it, for all pools of the
+    gateway: 64 KiB adds about 9 µs of CPU time to each request. If unset, the limit is what fits into a buffer."""
     websocket: bool = False
-    """Accept WebSockets. The calls in them are validated if the policy has subscriptions."""
+    """Allow WebSockets; in a REST policy, on all paths. Their messages are validated only if the policy has
+    [subscriptions](concepts/subscriptions.md)."""
     headers: Mapping[Token, HeaderRule] = Field(default_factory=dict)
     user_agents_denied: tuple[Glob, ...] = ()
+    """Denylist of patterns for the whole `User-Agent` header. `*` matches any text, and case is ignored."""
 
 
 MAX_INSPECTED_BODY_BYTES = 4_194_304
@@ -284,53 +368,81 @@ MAX_INSPECTED_BODY_BYTES = 4_194_304
 
 
 class BodyRules(Section):
-    """The body as a whole."""
+    """Limits on the request body as a whole."""
 
     max_bytes: int = Field(65_536, ge=64, le=268_435_456)
+    """Maximum size in bytes. It can exceed 4 MiB only in a REST policy without `denied`, because the guard inspects
+    all other bodies. A body without `Content-Length` is always limited to 4 MiB, except that gRPC calls are streamed
+    and not counted."""
     max_depth: int = Field(8, ge=1, le=64)
-    max_values: int = Field(2500, ge=16, le=100_000)  # JSON values in all: bounds the guard's work
-    denied: tuple[Glob, ...] = ()  # patterns on the raw body; * is anything
-    named_params: bool = False  # JSON-RPC params may be an object
-    max_batch: int = Field(0, ge=0, le=1000)  # elements of a batch; 0: no batches
+    """Maximum nesting depth of the JSON."""
+    max_values: int = Field(2500, ge=16, le=100_000)
+    """Maximum number of JSON values. It bounds the work of validating a request."""
+    denied: tuple[Glob, ...] = ()
+    """Denylist of patterns that may not occur anywhere in the raw body. `*` matches any text."""
+    named_params: bool = False
+    """Allow JSON-RPC `params` to be an object instead of a list."""
+    max_batch: int = Field(0, ge=0, le=1000)
+    """Maximum number of calls in a batch; 0 forbids batches."""
     split_batches: bool | Annotated[int, Field(ge=1, le=1000)] = False
-    """Maximum calls per batch sent to a node; true: one at a time, false: no splitting."""
-    max_cost: int = Field(10_000, ge=1, le=1_000_000_000)  # units one request may cost
+    """Maximum number of calls of a batch that are sent to a node together. `true` sends them one by one, for nodes
+    that accept no batches. With `false`, a node gets [as many as it
+    accepts](concepts/load-balancing.md#large-batches)."""
+    max_cost: int = Field(10_000, ge=1, le=1_000_000_000)
+    """Maximum cost of one call in compute units. A batch that costs more is split into parts that do not."""
 
 
 class CacheRules(Section):
-    """Size limits of the response cache in HAProxy's memory; 0 disables it."""
+    """Size of the [response cache](concepts/caching.md) in HAProxy's memory, for all nodes of this kind. Each
+    method's `cache` key says whether it is cached."""
 
     max_answers: int = Field(50_000, ge=0, le=100_000)
-    max_bytes: int = Field(67_108_864, ge=0)  # keys and responses together
+    """Maximum number of cached responses; 0 disables the cache."""
+    max_bytes: int = Field(67_108_864, ge=0)
+    """Maximum size of all cache keys and responses in bytes; 0 disables the cache. The default is 64 MiB."""
 
 
 class Cors(Section):
-    """CORS settings. The gateway answers OPTIONS requests itself."""
+    """CORS headers for browsers. The gateway responds to preflight (`OPTIONS`) requests itself, and replaces the
+    CORS headers of the nodes."""
 
     origins: tuple[Glob, ...] = ("*",)
+    """Origins that may call the gateway from a browser. `*` matches any text."""
     headers: tuple[Token, ...] = ("content-type",)
-    max_age: int = Field(86_400, ge=0, le=604_800)  # seconds for which a browser caches the preflight
+    """Request headers that pages may send. `Authorization`, `X-Api-Key` and `Cache-Control` are always allowed."""
+    max_age: int = Field(86_400, ge=0, le=604_800)
+    """Seconds for which a browser may cache the preflight response."""
 
 
 PRIVATE_NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1/128", "fc00::/7")
 
 
 class ClientRules(Section):
-    """Client access. The most specific network wins. `trusted` clients are exempt from rate limits, budgets and bans,
-    but never from the guard."""
+    """Which clients may send requests, and how many at once. Networks are written in CIDR notation. If an address is
+    in several of `allowed`, `denied` and `trusted`, the most specific network decides."""
 
-    allowed: tuple[Network, ...] = ()  # empty: everybody who is not denied
+    allowed: tuple[Network, ...] = ()
+    """IP allowlist: only these networks may send requests. If empty, all may that are not denied."""
     denied: tuple[Network, ...] = ()
+    """IP denylist: these networks may not send requests."""
     trusted: tuple[Network, ...] = ()
-    trusted_proxies: tuple[Network, ...] = ()  # their X-Forwarded-For is trusted
+    """Networks that are exempt from rate limits, budgets and bans. Their requests are still validated."""
+    trusted_proxies: tuple[Network, ...] = ()
+    """Networks whose `X-Forwarded-For` header is trusted. It is read from the right, for at most four hops.
+    [`gateway.trusted_proxies`](reference/settings.md#gateway) does the same for all pools."""
     local: tuple[Network, ...] = PRIVATE_NETWORKS
-    """Networks that may call restricted methods, unless the request comes from a browser or through a proxy."""
+    """Networks that may call `restricted` methods without an API key, unless the request comes from a browser or
+    through a proxy."""
     key_required: bool = False
+    """Refuse requests without an API key. A browser's `OPTIONS` request needs none."""
     max_connections: int | None = Field(None, ge=1)
-    """Concurrent connections per client; None: limited only by capacity."""
+    """Maximum number of concurrent connections per client. If unset, there is no limit until half of
+    `gateway.maxconn` is in use, and then it is 300."""
     max_concurrent: int | None = Field(None, ge=1)
-    """Concurrent requests per client; None: limited only by capacity."""
-    max_subscriptions: int = Field(100, ge=0)  # subscriptions and filters per client at once
+    """Maximum number of concurrent requests per client. If unset, it is 2,000, and exceeding that does not lead to a
+    ban."""
+    max_subscriptions: int = Field(100, ge=0)
+    """Maximum number of [subscriptions and filters](concepts/subscriptions.md) per client."""
 
     @property
     def networks(self) -> Mapping[str, tuple[str, ...]]:
@@ -343,19 +455,38 @@ class ClientRules(Section):
 
 
 class Budget(Rate):
-    """Cost per client in units. A ban follows `ban_after` refusals for limits within a minute (0: never)."""
+    """The [rate limit](concepts/firewall.md#rate-limits-and-compute-units) for each client, in compute units, and
+    automatic bans. IPv6 clients are counted per /64.
+
+    If neither window is set, there is no limit. If only one is set, the other is 6,000 units per 10 seconds or
+    18,000 per minute.
+    """
 
     ban_after: int = Field(100, ge=0)
+    """Number of refusals within a minute after which a client is banned; 0 disables automatic bans. Only [some
+    refusals](reference/error-codes.md) count."""
     ban_seconds: int = Field(300, ge=1, le=86_400)
+    """Duration of an automatic ban in seconds."""
 
 
 class ApiKey(Rate):
-    """One API key, stored hashed. A None field means the same as for other clients."""
+    """An API key that is stored in the policy. For customers, prefer the keys that
+    [`nodegate keys`](guides/api-keys.md) manages.
+
+    `per_10s` and `per_1m` are the key's own budget in compute units. If unset, those of [`[budget]`](#budget) apply.
+    """
 
     hash: KeyHash
+    """SHA-256 hash of the key in hex, as `nodegate policy keygen` prints it."""
     methods: tuple[MethodName, ...] | None = None
-    quorum: Quorum = 1  # for the methods that `quorum.is_comparable`
+    """The only methods that the key may call. Each call of a batch is then sent separately, and WebSockets are
+    refused unless the gateway [serves them itself](concepts/subscriptions.md). If unset, the key may call all
+    methods."""
+    quorum: Quorum = 1
+    """Number of nodes that must agree on the key's reads ([quorum reads](concepts/failover.md#quorum-reads)), for
+    the methods whose results can be compared."""
     disabled: bool = False
+    """Refuse the key."""
 
 
 KEY_HEADER = "x-api-key"
@@ -367,11 +498,14 @@ def key_hash(secret: bytes) -> str:
 
 
 class Policy(Section):
-    """The whole document of one kind."""
+    """The policy for one kind of node."""
 
     kind: MethodName
+    """[Kind](reference/node-kinds.md) of node that the policy applies to."""
     form: Form
+    """Request format: `command` (IRI), `jsonrpc` or `rest`. Your document inherits it from the shipped policy."""
     default: Literal["deny", "allow"] = "deny"
+    """What happens to methods that are not listed. With `deny`, the listed methods are an allowlist."""
     head: HeadRules = Field(default_factory=HeadRules)
     body: BodyRules = Field(default_factory=BodyRules)
     client: ClientRules = Field(default_factory=ClientRules)
@@ -380,7 +514,9 @@ class Policy(Section):
     budget: Budget = Field(default_factory=Budget)
     keys: Mapping[MethodName, ApiKey] = Field(default_factory=dict)
     classes: Mapping[Class, ClassLimits] = Field(default_factory=dict)
-    unlisted: Method = Field(default_factory=Method)  # what unlisted methods get when default is allow
+    unlisted: Method = Field(default_factory=Method)
+    """With `default = "allow"`, the rules for all methods that are not listed. It has the keys of
+    [`[methods.NAME]`](#methodsname)."""
     methods: Mapping[MethodName, Method] = Field(default_factory=dict)
 
     # Hash by identity: equal policies are rarely different objects, and hashing all fields is slower than a guard decision.

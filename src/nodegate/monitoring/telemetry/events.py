@@ -1,6 +1,7 @@
 """All kinds of events, with severity and meaning.
 
 An `Event` is stored in the event log and shown to operators; `nodegate.monitoring.telemetry.logs.LogEvent` names log lines.
+The docstrings of the kinds are the text of docs/reference/event-kinds.md; their links are relative to docs/.
 """
 
 from __future__ import annotations
@@ -42,70 +43,136 @@ class Kind(StrEnum):
         kind._value_, kind.severity, kind.topic = value, severity, topic
         return kind
 
-    NODE_UP = "node-up", _I, "status"  # a node is up
-    NODE_DEGRADED = "node-degraded", _W, "status"  # a node is degraded and keeps a small share of the traffic
-    NODE_DOWN = "node-down", _W, "status"  # a node is down
-    NODE_UNKNOWN = "node-unknown", _W, "status"  # nothing recent is known of a node
-    NODE_ADDED = "node-added"  # a node was declared
-    NODE_REMOVED = "node-removed"  # a node's record is gone
-    NODE_CHANGED = "node-changed"  # a field of a node other than its intent was changed
-    INTENT = "intent", _I, "intent"  # an operator set a node to serve, drain or be removed
-    NEIGHBOURS_LOST = "neighbours-lost", _W, "neighbours"  # a node has fewer than two neighbours
-    NEIGHBOURS_BACK = "neighbours-back", _I, "neighbours"  # it has two or more again
-    NEIGHBOUR_DEAD = "neighbour-dead", _W  # a watch at a node saw a neighbour die
-    NEIGHBOUR_BACK = "neighbour-back"  # that neighbour is active again
-    POOL_EMPTY = "pool-empty", _C, "service"  # no node of a pool gets requests
-    POOL_SERVING = "pool-serving", _I, "service"  # a pool has a node for requests again
-    POOL_STILL = "pool-still", _C, "motion"  # a pool is stalled: milestones or blocks have stopped
-    POOL_MOVING = "pool-moving", _I, "motion"  # a pool's height rises again
-    QUORUM_FAILED = "quorum-failed", _W  # too few nodes agreed on a quorum read
-    QUORUM_OUTVOTED = "quorum-outvoted"  # a quorum read succeeded, but a node disagreed
-    WITHHELD = "withheld", _W, "safety"  # a safety check withholds changes to a pool
-    RELEASED = "released", _I, "safety"  # none of its changes are withheld any more
-    REFUSED = "refused", _W  # HAProxy rejected a change
-    REGISTRY_LOST = "registry-lost", _W, "link"  # the registry cannot be read
-    REGISTRY_BACK = "registry-back", _I, "link"  # the registry can be read again
-    REGISTRY_FAULT = "registry-fault", _W  # a registry record is malformed
-    NODES_LOST = "nodes-lost", _C, "loss"  # the registry has lost nodes; they are kept until somebody decides
-    NODES_SETTLED = "nodes-settled", _I, "loss"  # no node that the registry has lost waits for a decision
-    LOSS_RESOLVED = "loss-resolved"  # an operator restored the lost nodes, or confirmed their removal
-    HAPROXY_LOST = "haproxy-lost", _C, "link"  # HAProxy does not respond
-    HAPROXY_BACK = "haproxy-back", _I, "link"  # HAProxy responds again
-    HAPROXY_RESTARTED = "haproxy-restarted", _W  # HAProxy was restarted: its counters are reset
-    RELAY_RESTARTED = "relay-restarted", _W  # the relay died or hung, and was replaced
-    BANNED = "banned", _I, "ban"  # a client is banned
-    UNBANNED = "unbanned", _I, "ban"  # a client's ban is over or was lifted
-    BLOCK_REFUSED = "block-refused", _W  # a node wants a client blocked that it may not block
-    POLICY_APPLIED = "policy-applied", _I, "policy"  # another version of a policy is active
-    POLICY_FAULT = "policy-fault", _W  # a policy document could not be applied
-    KEY_CHANGED = "key-changed"  # an API key was added, changed, rotated or revoked
-    TOKEN_CHANGED = "token-changed"  # noqa: S105 -- the admin token or the metrics token was rotated
-    PASSWORD_CHANGED = "password-changed"  # noqa: S105 -- a password of the dashboard was set or removed
-    CACHE_PURGED = "cache-purged"  # cached responses were purged
-    CERTIFICATE_ENDING = "certificate-ending", _W, "certificate"  # the listener's certificate expires soon
-    CERTIFICATE_GOOD = "certificate-good", _I, "certificate"  # it no longer expires soon
-    CERTIFICATE_REFUSED = "certificate-refused", _W  # a changed certificate file cannot be used
-    STORAGE_FAULT = "storage-fault", _W  # log lines or bans cannot be written to disk
-    TASK_RESTARTED = "task-restarted", _W  # a task of the daemon failed and was restarted
-    STARTED = "started"  # nodegate was started
-    STOPPED = "stopped"  # nodegate was stopped gracefully
-    RELOADED = "reloaded"  # nodegate.toml was reloaded
-    RELOAD_FAILED = "reload-failed", _W  # it could not be applied; the previous configuration stays active
-    DOMINANT_CLIENT = "dominant-client", _W  # nearly all requests come from one private address
-    PEER_LOST = "peer-lost", _W, "peer"  # another gateway of the cluster is gone
-    PEER_BACK = "peer-back", _I, "peer"  # another gateway of the cluster is alive
-    CHANGE_AT_RISK = "change-at-risk", _W  # a change was made while other gateways were unreachable
-    CHANGE_LOST = "change-lost", _W  # a concurrent change on another gateway has overwritten it
-    SCALED = "scaled"  # a pool was made larger or smaller
-    SCALING_FAILED = "scaling-failed", _W  # the provider could not start or stop a node
-    REGISTERED = "registered"  # an owner registered a node and confirmed it
-    REGISTRATION = "registration"  # a registration was approved, or ended: rejected, banned, left, removed
-    REGISTRATION_BAN = "registration-ban"  # a ban from registering was added or lifted
-    SILENCE = "silence"  # alerts were silenced, or a silence was ended early
-    ALERT_FIRING = "alert-firing", _W  # an alert fires
-    ALERT_RESOLVED = "alert-resolved"  # an alert is resolved
-    CHANNEL_FAILED = "channel-failed", _W, "channel"  # a channel fails; its alerts wait and are tried again
-    CHANNEL_BACK = "channel-back", _I, "channel"  # a channel works again
+    NODE_UP = "node-up", _I, "status"
+    """A node is healthy."""
+    NODE_DEGRADED = "node-degraded", _W, "status"
+    """A node is degraded, and keeps a small share of the traffic. The event's text gives the reasons."""
+    NODE_DOWN = "node-down", _W, "status"
+    """A node is down. The event's text gives the reasons."""
+    NODE_UNKNOWN = "node-unknown", _W, "status"
+    """There is no recent probe result for a node."""
+    NODE_ADDED = "node-added"
+    """A node was added."""
+    NODE_REMOVED = "node-removed"
+    """A node was deleted from the registry."""
+    NODE_CHANGED = "node-changed"
+    """A node's weight, or another field except its intent, was changed."""
+    INTENT = "intent", _I, "intent"
+    """A node's desired state (intent) was set to serve, drain or remove."""
+    NEIGHBOURS_LOST = "neighbours-lost", _W, "neighbours"
+    """A node has fewer than two neighbours."""
+    NEIGHBOURS_BACK = "neighbours-back", _I, "neighbours"
+    """A node has two or more neighbours again."""
+    NEIGHBOUR_DEAD = "neighbour-dead", _W
+    """[`nodegate neighbours watch`](tools/neighbours.md) reported a dead neighbour of a node."""
+    NEIGHBOUR_BACK = "neighbour-back"
+    """That neighbour is active again."""
+    POOL_EMPTY = "pool-empty", _C, "service"
+    """A pool has no node that can take requests."""
+    POOL_SERVING = "pool-serving", _I, "service"
+    """A pool can serve requests again."""
+    POOL_STILL = "pool-still", _C, "motion"
+    """A pool is stalled: its height has not risen for [`alerts.still_after`](reference/settings.md#alerts)."""
+    POOL_MOVING = "pool-moving", _I, "motion"
+    """A stalled pool's height is rising again."""
+    QUORUM_FAILED = "quorum-failed", _W
+    """Too few nodes agreed on a [quorum read](concepts/failover.md#quorum-reads)."""
+    QUORUM_OUTVOTED = "quorum-outvoted"
+    """A quorum read succeeded, but one node disagreed."""
+    WITHHELD = "withheld", _W, "safety"
+    """A [safety check](concepts/health-checks.md#safety-checks) is blocking changes to a pool."""
+    RELEASED = "released", _I, "safety"
+    """No change to that pool is blocked any more."""
+    REFUSED = "refused", _W
+    """HAProxy rejected a change."""
+    REGISTRY_LOST = "registry-lost", _W, "link"
+    """The registry cannot be read."""
+    REGISTRY_BACK = "registry-back", _I, "link"
+    """The registry can be read again."""
+    REGISTRY_FAULT = "registry-fault", _W
+    """A record in the registry is malformed."""
+    NODES_LOST = "nodes-lost", _C, "loss"
+    """[Nodes are missing from the registry](troubleshooting.md#nodes-are-missing-from-the-registry). They keep
+    serving until an operator decides."""
+    NODES_SETTLED = "nodes-settled", _I, "loss"
+    """No missing node is waiting for a decision any more."""
+    LOSS_RESOLVED = "loss-resolved"
+    """An operator restored the missing nodes, or confirmed their removal."""
+    HAPROXY_LOST = "haproxy-lost", _C, "link"
+    """HAProxy does not respond."""
+    HAPROXY_BACK = "haproxy-back", _I, "link"
+    """HAProxy responds again."""
+    HAPROXY_RESTARTED = "haproxy-restarted", _W
+    """HAProxy was restarted, which resets its counters."""
+    RELAY_RESTARTED = "relay-restarted", _W
+    """The relay crashed or hung, and was replaced."""
+    BANNED = "banned", _I, "ban"
+    """A client was banned by the policy, by an operator, or [by a node](guides/remote-firewall.md)."""
+    UNBANNED = "unbanned", _I, "ban"
+    """A client's ban expired or was lifted."""
+    BLOCK_REFUSED = "block-refused", _W
+    """A node asked to block a client, and the [remote firewall](guides/remote-firewall.md) refused."""
+    POLICY_APPLIED = "policy-applied", _I, "policy"
+    """Another version of a policy became active."""
+    POLICY_FAULT = "policy-fault", _W
+    """A policy document could not be applied."""
+    KEY_CHANGED = "key-changed"
+    """An [API key](guides/api-keys.md) was added, changed, rotated or revoked."""
+    TOKEN_CHANGED = "token-changed"  # noqa: S105
+    """The admin token or the metrics token was rotated."""
+    PASSWORD_CHANGED = "password-changed"  # noqa: S105
+    """A dashboard password was set or removed."""
+    CACHE_PURGED = "cache-purged"
+    """Cached responses were purged."""
+    CERTIFICATE_ENDING = "certificate-ending", _W, "certificate"
+    """The gateway's certificate expires within two weeks."""
+    CERTIFICATE_GOOD = "certificate-good", _I, "certificate"
+    """The certificate is no longer close to its expiry."""
+    CERTIFICATE_REFUSED = "certificate-refused", _W
+    """A changed certificate file cannot be used."""
+    STORAGE_FAULT = "storage-fault", _W
+    """The access log or the bans cannot be written to disk."""
+    TASK_RESTARTED = "task-restarted", _W
+    """A task inside the daemon failed and was restarted."""
+    STARTED = "started"
+    """nodegate was started."""
+    STOPPED = "stopped"
+    """nodegate was stopped gracefully."""
+    RELOADED = "reloaded"
+    """nodegate.toml was [reloaded](reference/configuration.md#reload). The event lists the changes."""
+    RELOAD_FAILED = "reload-failed", _W
+    """A reload failed, and the previous configuration stays active. The event gives the reason."""
+    DOMINANT_CLIENT = "dominant-client", _W
+    """Nearly all requests come from one private address, which is probably [a proxy](guides/behind-a-proxy.md)."""
+    PEER_LOST = "peer-lost", _W, "peer"
+    """Another gateway of the cluster is unreachable."""
+    PEER_BACK = "peer-back", _I, "peer"
+    """That gateway is reachable again."""
+    CHANGE_AT_RISK = "change-at-risk", _W
+    """A change to a [`gateways://` registry](concepts/clustering.md#the-replicated-registry) was made while other
+    gateways were unreachable."""
+    CHANGE_LOST = "change-lost", _W
+    """Such a change was overwritten by a concurrent change on another gateway."""
+    SCALED = "scaled"
+    """[Autoscaling](guides/autoscaling.md) started, drained or stopped a node."""
+    SCALING_FAILED = "scaling-failed", _W
+    """Autoscaling could not start or stop a node."""
+    REGISTERED = "registered"
+    """An owner confirmed a node on the [registration page](guides/registration-page.md)."""
+    REGISTRATION = "registration"
+    """A registration was approved, or it ended: rejected, banned, withdrawn or removed."""
+    REGISTRATION_BAN = "registration-ban"
+    """A ban from registering nodes was added or lifted."""
+    SILENCE = "silence"
+    """Alerts were silenced, or a silence was ended early."""
+    ALERT_FIRING = "alert-firing", _W
+    """An [alert](guides/alerts.md) started firing."""
+    ALERT_RESOLVED = "alert-resolved"
+    """An alert was resolved."""
+    CHANNEL_FAILED = "channel-failed", _W, "channel"
+    """An alert channel is failing. Its alerts are queued and retried."""
+    CHANNEL_BACK = "channel-back", _I, "channel"
+    """That channel works again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

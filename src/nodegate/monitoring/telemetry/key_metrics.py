@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from heapq import nlargest
 
-from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from nodegate.core.views.api_keys import KeyRow
+from nodegate.monitoring.telemetry.catalog import Family, family
 
 MAX_LABELLED_KEYS = 50
 OTHER_KEYS = "(other)"
@@ -22,29 +22,23 @@ class KeyCollector(Collector):
     def __init__(self) -> None:
         self.rows: Sequence[KeyRow] = ()
 
-    def collect(self) -> Iterator[GaugeMetricFamily]:
+    def collect(self) -> Iterator[Family]:
         if not (rows := self.rows):
             return
-        states = GaugeMetricFamily("nodegate_api_keys", "API keys by state.", labels=("state",))
         counts = Counter(row.status for row in rows)
-        for state in ("active", "exhausted", "expired", "revoked"):
-            states.add_metric((state,), counts[state])
-        yield states
+        states = {state: counts[state] for state in ("active", "exhausted", "expired", "revoked")}
+        yield family("nodegate_api_keys", states)
 
-        text = "Calls of the busiest API keys in the whole cluster, today and in this month."
-        calls = GaugeMetricFamily("nodegate_api_key_calls", text, labels=("key", "period"))
+        calls = {}
         for period, field in (("day", "calls_today"), ("month", "calls_this_month")):
             by_name = Counter({row.name: getattr(row, field) for row in rows})
             busiest = (+by_name).most_common(MAX_LABELLED_KEYS)
             for name, count in (*busiest, (OTHER_KEYS, by_name.total() - sum(count for _, count in busiest))):
-                calls.add_metric((name, period), count)
-        yield calls
+                calls[name, period] = count
+        yield family("nodegate_api_key_calls", calls)
 
-        text = "Used share of the daily or monthly quota, for the active API keys that are closest to it."
-        quotas = GaugeMetricFamily("nodegate_api_key_quota_used_ratio", text, labels=("key",))
         shares = (
             (used, row.name) for row in rows if row.state == "active" and (used := row.quota_used) is not None
         )
-        for share, name in nlargest(MAX_LABELLED_KEYS, shares):
-            quotas.add_metric((name,), share)
-        yield quotas
+        closest = {name: share for share, name in nlargest(MAX_LABELLED_KEYS, shares)}
+        yield family("nodegate_api_key_quota_used_ratio", closest)

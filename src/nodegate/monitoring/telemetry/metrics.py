@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import platform
 from collections.abc import Iterable, Mapping
+from typing import Any, TypeVar
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 from prometheus_client.exposition import choose_encoder
@@ -13,6 +14,7 @@ from prometheus_client.process_collector import ProcessCollector
 from nodegate.common.model import Observation, Reading, Snapshot
 from nodegate.common.ports import Clock
 from nodegate.monitoring.telemetry.calls import CallCollector
+from nodegate.monitoring.telemetry.catalog import METRICS
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.monitoring.telemetry.key_metrics import KeyCollector
 from nodegate.monitoring.telemetry.logs import status_changes
@@ -21,6 +23,8 @@ from nodegate.monitoring.telemetry.state import StateCollector
 PROBE_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 LATENESS_BUCKETS = (0.001, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 RECONCILE_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10)
+
+M = TypeVar("M", Counter, Gauge, Histogram)
 
 
 class Telemetry:
@@ -38,49 +42,32 @@ class Telemetry:
         own.register(self.api_keys)
         ProcessCollector(registry=own)
         GCCollector(registry=own)
-        text = "Always 1; the labels give the versions."
-        build = Gauge("nodegate_build_info", text, ("version", "python"), registry=own)
-        build.labels(version, platform.python_version()).set(1)
+        self._register(Gauge, "nodegate_build_info").labels(version, platform.python_version()).set(1)
 
-        text = "Nodes that changed their status."
-        self._verdicts = Counter("nodegate_verdict_changes", text, ("pool", "was", "now"), registry=own)
-        text = "Probe duration, from the first request to the last byte, by kind of node."
-        self._probes = Histogram(
-            "nodegate_probe_duration_seconds", text, ("kind",), buckets=PROBE_BUCKETS, registry=own
-        )
-        text = "Probes by kind of node and outcome: ok, or the kind of failure."
-        self._outcomes = Counter("nodegate_probes", text, ("kind", "outcome"), registry=own)
-        text = "Delay between a probe's due time and its start."
-        self.lateness = Histogram(
-            "nodegate_probe_lateness_seconds", text, buckets=LATENESS_BUCKETS, registry=own
-        )
-        self.in_flight = Gauge("nodegate_probes_in_flight", "Probes in flight.", registry=own)
+        self._verdicts = self._register(Counter, "nodegate_verdict_changes_total")
+        self._probes = self._register(Histogram, "nodegate_probe_duration_seconds", buckets=PROBE_BUCKETS)
+        self._outcomes = self._register(Counter, "nodegate_probes_total")
+        self.lateness = self._register(Histogram, "nodegate_probe_lateness_seconds", buckets=LATENESS_BUCKETS)
+        self.in_flight = self._register(Gauge, "nodegate_probes_in_flight")
 
-        text = "Duration of reconciliations: evaluate, plan, apply."
-        self._reconciliations = Histogram(
-            "nodegate_pass_duration_seconds", text, buckets=RECONCILE_BUCKETS, registry=own
+        self._reconciliations = self._register(
+            Histogram, "nodegate_pass_duration_seconds", buckets=RECONCILE_BUCKETS
         )
-        text = "Changes sent to HAProxy, by type."
-        self._changes = Counter("nodegate_changes", text, ("change",), registry=own)
-        text = "Changes that HAProxy rejected."
-        self._refused = Counter("nodegate_changes_refused", text, registry=own)
-        text = "Restarts of HAProxy after it was found dead."
-        self.haproxy_starts = Counter("nodegate_haproxy_restarts", text, registry=own)
-        text = "Restarts of supervised tasks after a failure."
-        self.task_restarts = Counter("nodegate_task_restarts", text, ("task",), registry=own)
+        self._changes = self._register(Counter, "nodegate_changes_total")
+        self._refused = self._register(Counter, "nodegate_changes_refused_total")
+        self.haproxy_starts = self._register(Counter, "nodegate_haproxy_restarts_total")
+        self.task_restarts = self._register(Counter, "nodegate_task_restarts_total")
 
-        text = "Events, by kind and severity."
-        self._events = Counter("nodegate_events", text, ("kind", "severity"), registry=own)
-        text = "Nodes of an autoscaled pool: wanted, healthy, starting, broken, own."
-        self._sizes = Gauge("nodegate_scaling_nodes", text, ("pool", "what"), registry=own)
-        text = "Nodes started, drained and stopped by scaling, by outcome."
-        self._actions = Counter("nodegate_scaling_actions", text, ("pool", "action", "outcome"), registry=own)
-        text = "Registrations of nodes by state."
-        self._registrations = Gauge("nodegate_registrations", text, ("state",), registry=own)
-        text = "Attempts to send a mail of the registration page, by outcome."
-        self._mails = Counter("nodegate_portal_mails", text, ("outcome",), registry=own)
-        text = "Mails of the registration page that the mail server has not accepted yet."
-        self._waiting_mails = Gauge("nodegate_portal_mails_waiting", text, registry=own)
+        self._events = self._register(Counter, "nodegate_events_total")
+        self._sizes = self._register(Gauge, "nodegate_scaling_nodes")
+        self._actions = self._register(Counter, "nodegate_scaling_actions_total")
+        self._registrations = self._register(Gauge, "nodegate_registrations")
+        self._mails = self._register(Counter, "nodegate_portal_mails_total")
+        self._waiting_mails = self._register(Gauge, "nodegate_portal_mails_waiting")
+
+    def _register(self, metric_type: type[M], name: str, **options: Any) -> M:
+        definition = METRICS[name]
+        return metric_type(name, definition.help, definition.labels, registry=self.registry, **options)
 
     def record_reconciliation(self, before: Snapshot, after: Snapshot) -> None:
         """Record a reconciliation from one published snapshot to the next. Call once for each."""

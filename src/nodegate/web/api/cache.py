@@ -57,7 +57,8 @@ async def purge_cache(
         Query(min_length=1, max_length=200, description="only responses to calls with this string"),
     ] = None,
 ) -> CachePurged:
-    """From both caches. Without a filter, everything is purged."""
+    """Deletes entries from both caches: those of a `method`, those whose call contains the string `address`, or,
+    without a filter, all."""
     count = await context.answers.purge(method, address)
     if context.persistent_cache is not None:
         count += await context.persistent_cache.purge(method, address)

@@ -79,7 +79,7 @@ async def list_keys(keys: Keys) -> KeysDocument:
 
 @router.post("/keys", summary="Add an API key", status_code=201, responses=_responses(403, 409, 422, 503))
 async def add_key(keys: Keys, new: NewKey) -> IssuedKey:
-    """The response has the secret, which is not stored. It works at once."""
+    """The key works at once. The response contains its secret, which is not stored and cannot be shown again."""
     return await keys.add(new.name, new.settings())
 
 
@@ -91,7 +91,7 @@ async def show_key(keys: Keys, name: str) -> KeyRow:
 
 @router.patch("/keys/{name}", summary="Change an API key", responses=_responses(403, 404, 409, 422, 503))
 async def change_key(keys: Keys, name: str, changes: KeyChanges) -> KeyRow:
-    """The secret stays the same."""
+    """Changes the given settings; `null` or `[]` lifts a restriction. The secret stays the same."""
     return await keys.update(name, changes.model_dump(exclude_unset=True))
 
 

@@ -93,8 +93,8 @@ async def show_node(context: Context, id: str) -> Response:
     responses=_responses(409, 422, 503),
 )
 async def add_node(context: Context, document: NodeDocument, wait: Wait = DEFAULT_WAIT_SECONDS) -> Response:
-    """Declare a node. It serves as soon as it has proven to be healthy. Without `id` it gets one from
-    the URL's host and port."""
+    """The node serves as soon as it is healthy. Without `id`, it gets one from the URL's host and port. `address`
+    pins it to one IP address."""
     node = await intents.declare(context, document.model_dump(exclude_unset=True))
     detail = await _once_seen(context, node, wait)
     return _node_response(detail, 201, location=f"/api/v1/nodes/{quote(node.id, safe='')}")
@@ -113,8 +113,9 @@ async def change_node(
     wait: Wait = DEFAULT_WAIT_SECONDS,
     if_match: IfMatch = None,
 ) -> Response:
-    """Change the given fields. The next reconciliation applies them, without reloading HAProxy. For a node that
-    nodegate.toml declares, only the intent can be changed, to serve or drain."""
+    """Changes the given fields; `options` and `provider` are replaced as a whole. The next reconciliation applies
+    them, without reloading HAProxy. For a node that nodegate.toml declares, only the intent can be changed, to serve
+    or drain."""
     node = await intents.change(context, id, changes.given(), _parse_if_match(if_match))
     return _node_response(await _once_seen(context, node, wait))
 
@@ -166,7 +167,8 @@ def _parse_if_match(if_match: str | None) -> int | None:
 
 @router.get("/costs", summary="Calls, quotas and costs")
 async def costs(context: Context) -> CostsDocument:
-    """For each node that has a `provider`: calls by method, remaining quotas, and costs."""
+    """For each node that has a `provider`: the calls of all gateways by method, the remaining quotas, and the costs
+    as exact decimal strings. The method `other` covers probes and calls whose method is unknown."""
     return costs_document(context.snapshot())
 
 
@@ -186,7 +188,8 @@ class ImportBody(Body):
     responses=documented({422: "invalid nodes; nothing was changed"})(422),
 )
 async def import_nodes(context: Context, body: ImportBody) -> ImportDocument:
-    """Add a list of nodes atomically. A node that already exists, by id or else by URL, is not added again."""
+    """Adds all nodes of a list, or none. A node that already exists, by id or else by URL, is changed only with
+    `update`. A 422 response lists every error with its position, such as `nodes[3].kind`."""
     inventory = await context.registry.read()
     steps = await asyncio.to_thread(import_steps, body.nodes, inventory, context.settings, update=body.update)
     if not body.dry_run:
@@ -218,8 +221,8 @@ def _row(step: ImportStep) -> ImportRow:
     "/registry/restore", summary="Write back the nodes that the registry has lost", responses=_responses(503)
 )
 async def restore(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> LossSettled:
-    """Write the nodes in the status's `registry.lost` back, unchanged. nodegate does not write services that others
-    registered; they stay lost until they are registered again, or confirmed."""
+    """Writes the nodes in the status's `registry.lost` back unchanged. Services that other programs registered are
+    not written: they stay lost until they are registered again, or their removal is confirmed."""
     return await resolve_loss(context, restore=True, wait=wait)
 
 

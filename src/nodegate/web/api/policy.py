@@ -91,7 +91,8 @@ async def show_policy(context: Context, kind: str, pool: str | None = None) -> P
 
 @router.put("/{kind}", summary="Apply a policy", responses=_responses(403, 404, 409, 422, 503))
 async def apply_policy(context: Context, kind: str, new: NewPolicy) -> PolicyApplied:
-    """Validate a document and apply it atomically, on top of the shipped policy. Numbers change without a reload."""
+    """Validates a document and applies it atomically, on top of the shipped policy. Numbers change without a reload.
+    The status is 409 if nodegate.toml names a file for this policy: change that file instead."""
     return await put_policy(context, kind, parse(new.toml, file=new.file))
 
 
@@ -119,7 +120,8 @@ async def policy_history(context: Context, kind: str) -> PolicyHistory:
 
 @router.post("/{kind}/rollback", summary="Roll back a policy", responses=_responses(403, 404, 409, 422, 503))
 async def roll_back_policy(context: Context, kind: str, rollback: Rollback) -> PolicyApplied:
-    """Apply an earlier document again, over today's shipped policy. It becomes a new revision."""
+    """Applies an earlier document again, on top of the current shipped policy, as a new revision. Without
+    `revision`, it is the previous one."""
     found = (await policy_history(context, kind)).find(rollback.revision)
     document = None if found.toml is None else parse(found.toml, file=found.source)
     with acting(current_actor(), f"rollback to revision {found.revision}"):

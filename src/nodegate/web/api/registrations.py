@@ -61,7 +61,8 @@ Portal = Annotated[Registrations, Depends(portal_of)]
 async def list_registrations(
     portal: Portal, state: Annotated[str | None, Query(max_length=20, description="only this state")] = None
 ) -> RegistrationsDocument:
-    """Each registration with its owner, node and state, and the status of mail delivery."""
+    """Each registration with its owner, node and state, oldest first, and the status of email delivery. Like all
+    routes for registrations, it returns 403 if there is no registration page."""
     return await portal.listed(state)
 
 

@@ -23,5 +23,6 @@ router = APIRouter()
     responses=documented(_ERRORS)(*_ERRORS),
 )
 async def reload(context: Context) -> ReloadDocument:
-    """Read the file again, with the files that it names, and respond once HAProxy serves with the new configuration."""
+    """Reads the file again, with the files that it names, and returns the changes once HAProxy serves with the new
+    configuration. The status is 422 if the old one stays active."""
     return await context.reloader.reload()

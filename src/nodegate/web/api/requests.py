@@ -75,7 +75,8 @@ async def latest_requests(
 
 @router.get("/{id}", summary="Explain how a request was handled", responses=_responses(404, 503))
 async def show_request(context: Context, id: str) -> Explanation:
-    """The client, method, deciding rule, node and timings. The id is in the response's `X-Request-Id` header."""
+    """The client, method, deciding rule, node and timings. The id is in the response's `X-Request-Id` header. A 404
+    response says how far back the log goes."""
     if len(id) > MAX_ID_LENGTH:
         raise NotFound(f"no request id has more than {MAX_ID_LENGTH} characters")
     line, others = main_line(await asyncio.to_thread(find_lines, context.directory, id))

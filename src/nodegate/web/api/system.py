@@ -64,7 +64,8 @@ async def plan(context: Context) -> PlanDocument:
 
 @router.get("/api/v1/status", tags=["gateway"], summary="The state of the daemon")
 async def status(context: Context) -> StatusDocument:
-    """Registry, HAProxy and pools, each with a summary and figures. Ages are as of this request."""
+    """`state` is `starting`, `ok`, or `impaired` while there are `faults`. The registry, HAProxy, the pools and the
+    cluster each have a summary and figures."""
     return context.status()
 
 
@@ -96,7 +97,8 @@ _HEALTH: dict[str, Any] = {"response_model": Health, "responses": {503: {"model"
 @open_router.head("/healthz", include_in_schema=False)
 @open_router.get("/healthz", summary="Is the daemon alive?", **_HEALTH)
 async def healthz(context: Context) -> Response:
-    """200 while reconciliation runs, 503 if it has stalled for a minute. Needs no token."""
+    """Liveness check: 200 while reconciliation runs, and 503 if it has stalled for a minute. A service manager may
+    then restart the daemon while HAProxy keeps serving. Needs no token."""
     age = context.clock.now() - context.snapshot().at
     alive = age <= LIVENESS_TIMEOUT
     return _health(alive, "alive" if alive else f"no reconciliation for {age:.0f} s")
@@ -105,8 +107,8 @@ async def healthz(context: Context) -> Response:
 @open_router.head("/readyz", include_in_schema=False)
 @open_router.get("/readyz", summary="Does the gateway serve?", **_HEALTH)
 async def readyz(context: Context) -> Response:
-    """200 once the first reconciliation is applied and while HAProxy responds, else 503. The text lists other problems.
-    Needs no token, so it names no nodes and no files."""
+    """Readiness check: 200 once the first reconciliation is applied and while HAProxy responds, even if nodes are
+    down, and otherwise 503. The text lists other problems. Needs no token, so it names no nodes and no files."""
     snapshot = context.snapshot()
     ready = snapshot.ready and snapshot.haproxy_error is None
     unready = "not ready" if snapshot.ready else "waiting for the first reconciliation"
@@ -121,8 +123,8 @@ def _health(ok: bool, text: str) -> Response:
 
 @router.get("/api/v1/gateways", tags=["gateway"], summary="The gateways of the cluster")
 async def gateways(context: Context) -> GatewaysDocument:
-    """Each known gateway, with its liveness according to Consul, its policy versions, and what it failed to adopt.
-    Without a cluster the list is empty and `me` is null."""
+    """Each known gateway with its liveness, its policy versions, and what it failed to apply. Without a cluster, the
+    list is empty and `me` is null."""
     return context.gateways()
 
 
@@ -182,8 +184,9 @@ async def history(
     ] = None,
     points: Annotated[int, Query(ge=1, le=MAX_POINTS, description="maximum points per series")] = 60,
 ) -> HistoryDocument:
-    """Means of requests, errors, refusals, latency and nodes by status, downsampled to `points` by averaging.
-    Use Prometheus for a longer history."""
+    """Time series since nodegate started, averaged to `points` values. Without `series`, the response lists their
+    names. `requests`, `errors` and `refusals/RULE` are per second, and `latency/p50`, `p90` and `p99` are in
+    seconds. Use Prometheus for a longer history."""
     past = context.history
     begin = Instant(max(0.0, context.clock.now() - HOUR) if since is None else since)
     names = past.names()

@@ -1,18 +1,13 @@
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 from html.parser import HTMLParser
-from pathlib import Path
 
 import httpx
 
 from nodegate import __version__
 from nodegate.common.model import Change, ChangeKind, Instant, Plan, Snapshot, Status, Withheld
-from nodegate.web.api.app import create_app
 from support.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
-
-DOCS = Path(__file__).parents[4] / "docs" / "reference/admin-api.md"
 
 
 async def test_the_plan_names_each_change_its_reason_and_what_is_withheld(
@@ -181,15 +176,6 @@ async def test_the_schema_says_which_requests_need_the_token(anyone: httpx.Async
             assert (bool(operation.get("security")), "401" in operation["responses"]) == (guarded, guarded), (
                 path
             )
-
-
-def test_docs_admin_api_describes_every_request_and_no_other(daemon: DaemonDouble):
-    schema = create_app(daemon.context()).openapi()
-    served = {
-        f"{method.upper()} {path}" for path, operations in schema["paths"].items() for method in operations
-    }
-    rows = re.findall(r"^\| `([A-Z]+ /\S*)` \|", DOCS.read_text(encoding="utf-8"), re.MULTILINE)
-    assert sorted(rows) == sorted(served)
 
 
 async def test_ten_thousand_nodes_are_listed_whole(daemon: DaemonDouble, api: httpx.AsyncClient):

@@ -38,7 +38,7 @@ class Style(Enum):
 _STYLES = {"method": Style.JSON_RPC}
 """By the JSON field that holds the method. Anything else is plain."""
 
-_MESSAGES = {
+MESSAGES = {
     400: "the request is not valid HTTP",
     403: "not allowed here",
     404: "no pool serves this host and path",
@@ -69,7 +69,7 @@ node took the call, and wrong if one worked on it until the timeout (504)."""
 
 LARGE_BODY_ERRORS = {
     "body-room": (503, INTERNAL_ERROR, "too many large requests at once, try again soon"),
-    "body-late": (408, INVALID_REQUEST, _MESSAGES[408]),
+    "body-late": (408, INVALID_REQUEST, MESSAGES[408]),
 }
 """Errors for a large body that was not read (`relay.large_bodies`). By rule: HTTP status, JSON-RPC code and message."""
 
@@ -125,7 +125,7 @@ def default_errors(traffic: Iterable[Traffic] = ()) -> tuple[Words, ...]:
     """One directive for each status that HAProxy can return itself. The pool may still be unknown, so the errors use the
     beacon API's format if any of the gateway's `traffic` needs it."""
     style = Style.BEACON if any(each.beacon_errors for each in traffic) else Style.PLAIN
-    return tuple(_http_error(style, status, text) for status, text in _MESSAGES.items())
+    return tuple(_http_error(style, status, text) for status, text in MESSAGES.items())
 
 
 def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Words, ...]:
@@ -135,7 +135,7 @@ def http_errors(style: Style, pool: str = "", *, policy: str = "") -> tuple[Word
     call of a JSON-RPC request.
     """
     statuses = _NODE_STATUSES if style is Style.PLAIN else _BACKEND_STATUSES
-    return tuple(_http_error(style, status, _MESSAGES[status], pool, policy) for status in statuses)
+    return tuple(_http_error(style, status, MESSAGES[status], pool, policy) for status in statuses)
 
 
 def _http_error(style: Style, status: int, text: str, pool: str = "", policy: str = "") -> Words:

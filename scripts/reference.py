@@ -1,0 +1,449 @@
+"""Generates the manual's reference pages from the code; run by `make format`.
+
+Links in docstrings are relative to docs/, so that they do not depend on where a page is.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from decimal import Decimal
+from enum import Enum
+from importlib import resources
+from itertools import pairwise
+from pathlib import Path
+from types import NoneType, SimpleNamespace, UnionType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
+
+from pydantic.fields import FieldInfo
+from typer.main import get_command
+
+from nodegate import cli
+from nodegate.common.model.refusals import INTERNAL_ERROR
+from nodegate.common.settings import Section, Settings
+from nodegate.common.settings.changes import SettingChange
+from nodegate.common.settings.checks import section_in
+from nodegate.core.policy import patterns, reasons
+from nodegate.core.policy.values import ArgRule, Method, Policy, Price, Rate
+from nodegate.haproxy.config import firewall
+from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.backend.affinity import BLOCK_UNAVAILABLE
+from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
+from nodegate.monitoring.telemetry import catalog
+from nodegate.monitoring.telemetry.events import Kind
+from nodegate.web.api.app import create_app
+
+REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
+
+Blocks = Iterator[str]
+"""Headings, paragraphs and tables in Markdown."""
+
+
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    cells = ([" ".join(str(cell).split()).replace("|", r"\|") for cell in row] for row in (columns, *rows))
+    header, *lines = (f"| {' | '.join(row)} |" for row in cells)
+    return "\n".join([header, "|" + "---|" * len(columns), *lines])
+
+
+def code(words: Iterable[object]) -> str:
+    return ", ".join(f"`{word}`" for word in words)
+
+
+def linked(docstring: str) -> str:
+    """A docstring with its links made relative to docs/reference."""
+    return re.sub(r"\]\((?=[\w/-]+\.md)", "](../", docstring).replace("](../reference/", "](")
+
+
+def escaped(text: str) -> str:
+    """Plain text as Markdown; only its `code` spans keep their meaning."""
+    parts = text.split("`")
+    parts[::2] = (re.sub(r"[*\[]|(?<!\w)_", r"\\\g<0>", part).replace("<", "&lt;") for part in parts[::2])
+    return "`".join(parts)
+
+
+def attribute_docs(cls: type) -> dict[str, str]:
+    """The docstring below each attribute of a class and of its bases, which Python itself discards."""
+    found: dict[str, str] = defaultdict(str)
+    for base in reversed(cls.__mro__):
+        if base.__module__.startswith("nodegate."):
+            for statement, following in pairwise(ast.parse(inspect.getsource(base)).body[0].body):
+                match statement, following:
+                    case (
+                        ast.AnnAssign(target=ast.Name(name)) | ast.Assign(targets=[ast.Name(name)]),
+                        ast.Expr(ast.Constant(text)),
+                    ):
+                        found[name] = linked(text)
+    return found
+
+
+# Settings and policy keys
+
+
+def sections(model: type[Section] = Settings, above: str = "") -> dict[str, type[Section]]:
+    """The model of each TOML table below `model`, by its header: `[pools.NAME]`, `[[nodes]]`."""
+    found: dict[str, type[Section]] = {}
+    for name, field in model.model_fields.items():
+        # A table that is described as a key needs no section: rates are written as strings, `unlisted` is a method.
+        if (inner := section_in(field)) and inner is not Rate and name != "unlisted":
+            form = get_origin(field.annotation)
+            path = f"{above}{name}.NAME" if form is Mapping else f"{above}{name}"
+            found[f"[[{path}]]" if form is tuple else f"[{path}]"] = inner
+            found |= sections(inner, f"{path}.")
+    return found
+
+
+def keys(model: type[Section], note: Callable[[str], str] = lambda key: "") -> Blocks:
+    """The description of a TOML table, and its keys. `note` returns an addition to a key's description."""
+    docs = attribute_docs(model)
+    yield linked(inspect.getdoc(model) or "")
+    yield table(
+        ("Key", "Type", "Default", "Description"),
+        (
+            (
+                f"`{field.alias or name}`",
+                _type(field),
+                _default(field),
+                docs[name] and docs[name] + note(name),
+            )
+            for name, field in model.model_fields.items()
+            if docs[name] or section_in(field) is None
+        ),
+    )
+
+
+_TYPE_NAMES = {
+    bool: "boolean", int: "integer", float: "number", Decimal: "number", Path: "path",
+    dict: "table", Mapping: "table", Method: "table", Price: "integer or table", Rate: "string or list",
+}  # fmt: skip
+
+
+def _type_name(annotation: Any) -> str:
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin is Annotated:
+        return _type_name(arguments[0])
+    if origin is Literal:
+        return code(json.dumps(word).strip('"') for word in arguments)
+    if origin in {Union, UnionType}:
+        return " or ".join(_type_name(each) for each in arguments if each is not NoneType)
+    if origin is tuple:
+        item = _type_name(arguments[0])
+        return f"list of {item}" if "`" in item else f"list of {item}s"
+    return _TYPE_NAMES.get(origin or annotation, "string")
+
+
+def _type(field: FieldInfo) -> str:
+    bounds = {
+        name: getattr(each, name)
+        for each in field.metadata
+        for name in ("gt", "ge", "le")
+        if hasattr(each, name)
+    }
+    if bounds.keys() == {"ge", "le"}:
+        return f"{_type_name(field.annotation)}, {_number(bounds['ge'])} to {_number(bounds['le'])}"
+    signs = {"gt": ">", "ge": "≥", "le": "≤"}
+    return ", ".join(
+        [_type_name(field.annotation), *(f"{signs[name]} {_number(n)}" for name, n in bounds.items())]
+    )
+
+
+def _number(value: int | float) -> str:
+    return {2**53: "2^53", -(2**53): "-2^53"}.get(value, f"{value:,}")
+
+
+def _default(field: FieldInfo) -> str:
+    """The default value in TOML syntax."""
+    if field.is_required():
+        return "required"
+    value = field.get_default(call_default_factory=True)
+    value = value.base if isinstance(value, Price) else value
+    if value is None or isinstance(value, Section):
+        return "unset"
+    return f"`{json.dumps(int(value) if isinstance(value, float) and value.is_integer() else value)}`"
+
+
+def _restart_note(header: str) -> Callable[[str], str]:
+    path = header.strip("[]")
+    return lambda key: " Needs a restart." if SettingChange(f"{path}.{key}", "").needs_restart else ""
+
+
+def settings() -> Blocks:
+    yield (
+        "All keys of `nodegate.toml`, by table. [Configuration file](configuration.md) explains the format, environment "
+        "variables and reloading. A changed key takes effect with `nodegate reload`, unless it needs a restart."
+    )
+    for header, model in sections().items():
+        yield f"## `{header}`"
+        if SettingChange(header.strip("[]"), "").needs_restart:
+            yield from keys(model)
+            yield "A change to any key of this table needs a restart."
+        else:
+            yield from keys(model, _restart_note(header))
+
+
+def policy_keys() -> Blocks:
+    yield (
+        "All keys of a policy document, by table. [How the firewall works](../concepts/firewall.md) explains them, and "
+        "the [firewall guide](../guides/firewall.md) shows how to apply a document. The defaults here are those of the "
+        "keys. The shipped policies override many of them: `nodegate policy show --json` prints the active values."
+    )
+    yield "## Top-level keys"
+    yield from keys(Policy)
+    for header, model in sections(Policy).items():
+        yield f"## `{header}`"
+        yield from keys(model)
+    yield "## Patterns"
+    yield inspect.getdoc(patterns) or ""
+
+
+# Commands
+
+MIN_COMMANDS_OF_COMMON_OPTION = 15
+"""An option that at least this many commands have is described only once."""
+
+
+def _with_subcommands(path: str, command: Any) -> Iterator[tuple[str, Any]]:
+    yield path, command
+    for name, inner in getattr(command, "commands", {}).items():
+        if not inner.hidden:
+            yield from _with_subcommands(f"{path} {name}", inner)
+
+
+def _argument_name(parameter: Any) -> str:
+    name = parameter.metavar or parameter.name.upper()
+    return name if parameter.nargs == 1 or "..." in name else f"{name}..."
+
+
+def _parameter(parameter: Any) -> tuple[str, str, str]:
+    """The name, default and description of an argument or option."""
+    if parameter.param_type_name == "argument":
+        name = f"`{_argument_name(parameter)}`"
+    else:
+        value = "" if parameter.is_flag else f" {parameter.metavar or 'VALUE'}"
+        *others, last = sorted((*parameter.opts, *parameter.secondary_opts), key=lambda each: each[1] == "-")
+        name = code([*others, last + ("" if "|" in value else value)])
+    text = escaped(parameter.help or "")
+    if text and (choices := parameter.type_descriptor.choices):
+        text += f" Values: {code(getattr(choice, 'value', choice) for choice in choices)}."
+    if text and parameter.envvar:
+        text += f" Environment variable: `{parameter.envvar}`."
+    return name, _parameter_default(parameter), text
+
+
+def _parameter_default(parameter: Any) -> str:
+    value = parameter.default
+    if parameter.required:
+        return "required"
+    if isinstance(parameter.show_default, str):
+        return escaped(parameter.show_default)
+    if not parameter.show_default or value is None or value is False or value in ("", (), []):
+        return ""
+    if isinstance(value, Enum):
+        value = value.value
+    return "on" if value is True else f"`{value:g}`" if isinstance(value, float) else f"`{value}`"
+
+
+def _parameters(command: Any) -> list[tuple[str, str, str]]:
+    visible = (each for each in command.params if not each.hidden)
+    return [_parameter(each) for each in sorted(visible, key=lambda each: each.param_type_name != "argument")]
+
+
+def _command(path: str, command: Any, common: Sequence[tuple[str, str, str]]) -> Blocks:
+    yield f"{'#' * min(path.count(' ') + 2, 4)} `{path}`"
+    for paragraph in inspect.cleandoc(command.help or "").split("\n\n"):
+        yield escaped(" ".join(paragraph.split()))
+    rows = _parameters(command)
+    arguments = [each for each in command.params if each.param_type_name == "argument"]
+    usage = [path, *(["[OPTIONS]"] if len(rows) > len(arguments) else [])]
+    usage += [
+        _argument_name(each) if each.required else f"[{_argument_name(each).strip('[]')}]"
+        for each in arguments
+    ]
+    if hasattr(command, "commands"):
+        usage.append("[COMMAND]" if command.invoke_without_command else "COMMAND")
+    yield f"```text\n{' '.join(usage)}\n```"
+    if own := [row for row in rows if row not in common]:
+        yield table(("Parameter", "Default", "Description"), own)
+    if shared := [re.search(r"--[\w-]+", name)[0] for name, *rest in rows if (name, *rest) in common]:
+        yield f"[Common options](#common-options): {code(shared)}."
+    lines = (line.strip() for line in (command.epilog or "").splitlines())
+    if examples := [line for line in lines if line.startswith(("$ ", "# "))]:
+        yield "\n".join(["```console", *examples, "```"])
+
+
+def commands() -> Blocks:
+    root = get_command(cli.application())
+    groups = defaultdict(list)
+    for name in cli.COMMANDS:
+        group = root.commands[name].rich_help_panel
+        groups[group if isinstance(group, str) else "Commands"] += _with_subcommands(
+            f"nodegate {name}", cli.load(name)
+        )
+    uses = Counter(row for group in groups.values() for _, command in group for row in _parameters(command))
+    common = [row for row, count in uses.items() if count >= MIN_COMMANDS_OF_COMMON_OPTION]
+    yield (
+        "Every command with its options, as `nodegate COMMAND --help` shows them. [Using the command line](command-line.md) "
+        "covers exit codes, JSON output and remote gateways."
+    )
+    yield "## Common options"
+    yield "Many commands take these options:"
+    yield table(("Option", "Description"), (row[::2] for row in common))
+    yield "`nodegate` itself takes these, without a command:"
+    yield table(("Option", "Description"), (row[::2] for row in _parameters(root)))
+    for group, members in groups.items():
+        yield f"## {group}"
+        for path, command in members:
+            yield from _command(path, command, common)
+
+
+# Metrics, events, errors and the admin API
+
+
+def metrics() -> Blocks:
+    yield (
+        "The admin address serves these metrics at `/metrics`, with the usual `process_*` metrics of the daemon, and "
+        "HAProxy's own at `/metrics/haproxy`. See [Prometheus and Grafana](../guides/prometheus-grafana.md) for the setup."
+    )
+    yield (
+        "- Clients cannot create label values. Methods that the policy does not list are counted as `other`, or as "
+        "`unlisted` if it allows them. No metric has clients as a label: `/api/v1/clients` lists them.\n"
+        "- The counters of methods and rules are HAProxy's. They survive a reload, restart at zero with HAProxy, and are "
+        "absent while it does not respond.\n"
+        "- The metrics of a feature that is not in use are absent, as are those of WebSockets while the relay hangs."
+    )
+    for group, definitions in catalog.GROUPS.items():
+        yield f"## {group}"
+        yield table(
+            ("Metric", "Type", "Labels", "Description"),
+            ((f"`{name}`", each.type, code(each.labels), each.help) for name, each in definitions.items()),
+        )
+
+
+def event_kinds() -> Blocks:
+    docs = attribute_docs(Kind)
+    yield "Every kind of event in the [event log](events.md), with its usual severity."
+    yield table(
+        ("Kind", "Severity", "Description"), ((f"`{kind}`", kind.severity, docs[kind.name]) for kind in Kind)
+    )
+
+
+_EXAMPLE_MESSAGES = {
+    "arg-missing": reasons.describe_any_of("findTransactions", ("addresses", "bundles")),
+    "arg-forbidden": reasons.describe_arg("params[2]", ArgRule(forbidden=True)),
+    "arg-value": reasons.describe_arg("depth", ArgRule(type="integer", min=1, max=3)),
+    "range-size": reasons.describe_range("eth_getLogs", 10_000),
+}
+"""For the rules whose whole message depends on the policy."""
+
+
+def _rpc_code(status: int) -> int:
+    """The JSON-RPC code of an error that HAProxy generates."""
+    return json.loads(error_responses.body(error_responses.Style.JSON_RPC, status, ""))["error"]["code"]
+
+
+def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]:
+    """By heading: each rule with its HTTP status, its status and code for JSON-RPC, and its message."""
+    validation = []
+    for name, rule in reasons.RULES.items():
+        text = (
+            f"For example: {_EXAMPLE_MESSAGES[name]}" if rule.text == "{}" else rule.text.replace("{}", "…")
+        )
+        validation.append((name, rule.status, reasons.status_of(name, "jsonrpc"), rule.code, text))
+    yield "Invalid or forbidden requests", validation
+
+    limits = {name: each for name, each in reasons.GATEWAY_RESPONSES.items() if name not in reasons.RULES}
+    yield (
+        "Rate limits and quotas",
+        [
+            (name, each.status, each.status, _rpc_code(each.status), each.text)
+            for name, each in limits.items()
+        ],
+    )
+
+    failures = [
+        (name, status, status, _rpc_code(status), error_responses.MESSAGES[status])
+        for status, expression in error_responses.NODE_ERROR_RULES.items()
+        for name in expression.rpartition("(")[2].rstrip(")]").split(",")
+    ]
+    failures += [
+        (name, status, status, *rest) for name, (status, *rest) in error_responses.LARGE_BODY_ERRORS.items()
+    ]
+    failures.append(
+        (BLOCK_UNAVAILABLE, "", 200, INTERNAL_ERROR, "block … is not available yet, try again soon")
+    )
+    yield "Overload and node failures", failures
+
+    lua = resources.files(firewall).joinpath("provider_terms.lua").read_text("utf-8")
+    yield (
+        "Provider limits",
+        [
+            (name, "", 200 if name in PERMANENT_RULES else 429, int(number), re.sub(" $", " …", text))
+            for name, number, text in re.findall(r'\["(provider-[a-z]+)"\] = \{ (-\d+), "(.*)" \}', lua)
+        ],
+    )
+
+
+def error_codes() -> Blocks:
+    yield (
+        "Every rule by which the gateway refuses a request, as named in the response header `X-Nodegate-Rule`. "
+        "[Error responses](errors.md) describes the formats, and how client libraries react. *Ban* marks the refusals "
+        "that count towards an [automatic ban](policy-keys.md#budget)."
+    )
+    for heading, rules in _refusals():
+        yield f"## {heading}"
+        rows = []
+        for name, status, rpc_status, number, text in rules:
+            key = reasons.RULES[name].key if name in reasons.RULES else ""
+            message = escaped(text) + (f" (policy key `{key}`)" if key else "")
+            ban = "yes" if name in reasons.BANNABLE_RULES else ""
+            rows.append((f"`{name}`", status, f"{rpc_status}, {number}", ban, message))
+        yield table(("Rule", "HTTP status", "JSON-RPC status and code", "Ban", "Message"), rows)
+
+
+def api_routes() -> Blocks:
+    # Only the schema is needed, so no route ever uses the context.
+    schema = create_app(SimpleNamespace(settings=Settings(), role_of=None)).openapi()
+    groups = defaultdict(list)
+    for path, operations in schema["paths"].items():
+        for method, operation in operations.items():
+            text = f"**{operation['summary']}.** ".replace("?.", "?") + escaped(
+                operation.get("description", "")
+            )
+            if query := [each["name"] for each in operation.get("parameters", ()) if each["in"] == "query"]:
+                text += f" Query: {code(query)}."
+            if name := re.search(r"schemas/([\w-]+)", json.dumps(operation.get("requestBody"))):
+                text += f" Body: {code(schema['components']['schemas'][name[1]]['properties'])}."
+            groups[operation["tags"][0]].append((f"`{method.upper()} {path}`", text))
+    yield (
+        "Every route of the [admin API](admin-api.md). A running gateway describes each parameter, field and status "
+        "at `/api/docs`."
+    )
+    for tag, rows in groups.items():
+        yield f"## {tag[0].upper()}{tag[1:]}"
+        yield table(("Request", "Description"), rows)
+
+
+PAGES: Mapping[str, tuple[str, str, Callable[[], Blocks]]] = {
+    "settings.md": ("Settings", "common/settings", settings),
+    "policy-keys.md": ("Policy keys", "core/policy/values.py", policy_keys),
+    "commands.md": ("Commands", "cli", commands),
+    "metrics.md": ("Metrics", "monitoring/telemetry/catalog.py", metrics),
+    "event-kinds.md": ("Event kinds", "monitoring/telemetry/events.py", event_kinds),
+    "error-codes.md": ("Error codes", "core/policy/reasons.py", error_codes),
+    "api-routes.md": ("Admin API routes", "web/api", api_routes),
+}
+"""The title, the source in src/nodegate, and the content of each page."""
+
+
+def page(name: str) -> str:
+    title, source, content = PAGES[name]
+    notice = f"*This page is generated from `src/nodegate/{source}` by `make format`.*"
+    return "\n\n".join([f"# {title}", notice, *content()]) + "\n"
+
+
+if __name__ == "__main__":
+    for name in PAGES:
+        (REFERENCE / name).write_text(page(name), "utf-8")
