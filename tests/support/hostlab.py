@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import shlex
 import shutil
 import signal
 import socket
@@ -32,6 +33,7 @@ from support.hostimage import SUITE, USER, base, overlay, run
 
 TOOLS = ("mmdebstrap", "systemd-nspawn", "ssh", "ssh-keygen", "nsenter")
 ENVIRON = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
+CGROUPS = Path("/sys/fs/cgroup")
 BOOT = 90.0
 """Seconds for a boot: one when the machine is idle."""
 
@@ -140,7 +142,7 @@ def why_not() -> str:
     """Why no Debian host can be booted here, empty if one can."""
     if reason := netlab.why_not(TOOLS):
         return reason
-    if not Path("/sys/fs/cgroup").is_dir():
+    if not CGROUPS.is_dir():
         return "needs control groups for systemd"
     return ""
 
@@ -169,21 +171,45 @@ def _prepare(root: Path, net: netlab.Host, *, sudo: bool) -> Path:
 @contextmanager
 def _booted(root: Path, net: netlab.Host) -> Iterator[int]:
     """Boot `root` in the namespace; gives its PID 1, and powers it off."""
-    console = (root.parent / "console.log").open("wb")
-    process = subprocess.Popen(
-        ["systemd-nspawn", "-q", "-D", str(root), "-M", net.name, "--register=no", "--keep-unit",
-         f"--network-namespace-path=/run/netns/{net.name}", "--capability=CAP_NET_ADMIN", "--resolv-conf=off",
-         "--console=pipe", "--boot"],
-        stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True,
-        env={**os.environ, "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"},  # the kernel's settings of its own network
-    )  # fmt: skip
-    console.close()
-    leader = 0
+    with _own_cgroup(net.name) as prefix, (root.parent / "console.log").open("wb") as console:
+        process = subprocess.Popen(
+            [*prefix, "systemd-nspawn", "-q", "-D", str(root), "-M", net.name, "--register=no", "--keep-unit",
+             f"--network-namespace-path=/run/netns/{net.name}", "--capability=CAP_NET_ADMIN", "--resolv-conf=off",
+             "--console=pipe", "--boot"],
+            stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True,
+            env={**os.environ, "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"},  # the kernel's settings of its own network
+        )  # fmt: skip
+        leader = 0
+        try:
+            leader = until_sync(lambda: _child(process), within=BOOT, what=f"PID 1 of {net.name}")
+            yield leader
+        finally:
+            _power_off(process, leader)
+
+
+@contextmanager
+def _own_cgroup(name: str) -> Iterator[list[str]]:
+    """A new cgroup in systemd's hierarchies; yields the prefix that runs a command in it.
+
+    systemd-nspawn always boots into `payload` below its own cgroup. Hosts that shared it would delete each other's
+    `system.slice/*.service`, and a service would then fail to start "because of unavailable resources"."""
+    current = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+    mounts = {"": "", "unified": "", "systemd": "name=systemd"}  # cgroup v2 alone, or beside v1
+    groups = [
+        CGROUPS / mount / current[controller].lstrip("/") / name
+        for mount, controller in mounts.items()
+        if (CGROUPS / mount / "cgroup.procs").exists() and controller in current
+    ]
+    for group in groups:
+        group.mkdir(exist_ok=True)
+    enter = "".join(f"echo $$ > {shlex.quote(str(group / 'cgroup.procs'))} && " for group in groups)
     try:
-        leader = until_sync(lambda: _child(process), within=BOOT, what=f"PID 1 of {net.name}")
-        yield leader
+        yield ["sh", "-c", enter + 'exec "$@"', "sh"]
     finally:
-        _power_off(process, leader)
+        for group in groups:
+            for folder, _, _ in os.walk(group, topdown=False):
+                with suppress(OSError):  # a killed process may still be in it
+                    os.rmdir(folder)
 
 
 def _child(process: subprocess.Popen[bytes]) -> int:
