@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -274,6 +275,10 @@ async def test_no_acknowledged_change_is_lost_and_no_gateway_serves_without_the_
             await bed.inject(fault, gateway)
 
         await change_each_once()
+        # A gateway shows a peer's policy a moment before HAProxy enforces it, but acknowledges its own only afterwards.
+        policy = next(each for each in values if each.name == "policy")
+        for gateway in bed.gateways:
+            await until(partial(bed.change, policy, gateway), every=0.2)
         clients = [
             bed.call_without_access(each, path) for each in bed.gateways for path in ("/", f"/{revoked}")
         ]
@@ -287,10 +292,10 @@ async def test_no_acknowledged_change_is_lost_and_no_gateway_serves_without_the_
                     bed.counts["comparisons"] += 1
                 await change_each_once()
                 print(f"{store} after {fault}: {dict(bed.counts)}", flush=True)
+                assert not bed.counts["served without access"], f"during or after: {fault}"
         delays.sort()
         print(
             f"{len(delays)} changes reached all gateways in {delays[len(delays) // 2]:.2f} s (median), "
             f"{delays[-1]:.2f} s at most; {sum(delay > 1 for delay in delays)} took over 1 s"
         )
         assert bed.counts["refused clients"]
-        assert not bed.counts["served without access"]
