@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict, dataclass, field
@@ -159,7 +160,12 @@ def _gateway(workdir: Path, nodes: Nodes) -> Daemon:
 
 async def _join(session: Session, gateway: Daemon) -> None:
     await until(lambda: gateway.serves("main", len(ADDRESSES)), what="all nodes serve")
+    await until(partial(_caches_finalized_data, gateway), what="the nodes agree on a finalized block")
     session.proxies[NODEGATE] = Running(url=gateway.url, pid=gateway.pid)
+
+
+async def _caches_finalized_data(gateway: Daemon) -> bool:
+    return json.loads(await gateway.get("/api/v1/cache"))["persistent"]["finalized"].get("main") is not None
 
 
 def _outcome(session: Session) -> Outcome:

@@ -190,11 +190,10 @@ class ConsensusChecker:
         current = {(node.id, node.url) for node in pool.nodes}
         changed = [each.node.id for each in planned.members if (each.node.id, each.node.url) not in current]
         pool.state = before.after(planned, pool.nodes, reports, spot, responses).without(changed)
-        if (
-            pool.state.disputes.open
-            or before.disputes.open
-            or pool.state.history.identity != before.history.identity
-        ):
+        old, new = before.history, pool.state.history
+        # After a start, the persistent cache is bypassed until the nodes have confirmed the stored history.
+        history_changed = (new.identity, new.is_current) != (old.identity, old.is_current)
+        if history_changed or pool.state.disputes.open or before.disputes.open:
             self._wake()
 
     async def _ask_all(
