@@ -20,10 +20,11 @@ from typing import Annotated, Any
 
 import typer
 from typer import Option
-from typer.core import TyperGroup
+from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
 from nodegate import __version__
+from nodegate.cli.common.help import complete_help, write_help
 from nodegate.common.errors import BadDocument, NodegateError, Unavailable
 from nodegate.common.suggestions import did_you_mean
 
@@ -33,49 +34,65 @@ GC_THRESHOLD = 20_000
 """Allocations between garbage collections; at most a few megabytes of garbage accumulate."""
 
 
-COMMANDS = {
-    "init": "Ask three questions, and write a configuration to start with.",
-    "up": "Run the gateway in the foreground.",
-    "install": "Run the gateway as services of this host.",
-    "haproxy": "Run the gateway's HAProxy as a service of its own.",
-    "render": "Write files for keepalived, Consul, systemd and others.",
-    "reload": "Apply a changed nodegate.toml to a running gateway.",
-    "backup": "Write a gateway's state and configuration to one file.",
-    "restore": "Restore a backup into a state directory.",
-    "down": "Stop a gateway and its HAProxy.",
-    "status": "Show the state of the gateway and its pools.",
-    "top": "Watch nodes, methods, clients and events, live.",
-    "gateways": "Show the gateways of the cluster.",
-    "nodes": "List, add, drain and remove nodes.",
-    "routes": "List the routes of services, as Fabio does.",
-    "registry": "Move state to another registry; restore nodes that it has lost.",
-    "plan": "Show pending and withheld HAProxy changes.",
-    "policy": "Show, check, apply and try out policies for client requests.",
-    "clients": "Show the busiest clients; ban and unban.",
-    "keys": "Manage clients' API keys, and show their usage.",
-    "cache": "Show or purge the caches.",
-    "registrations": "Manage nodes that owners register: approve, reject, ban.",
-    "why": "Explain how one request was handled.",
-    "events": "Show events, past and live.",
-    "alerts": "List, test and silence alerts.",
-    "certificate": "Get the gateway's certificate, or install your own.",
-    "check": "Check one node, as a Nagios or Consul check does.",
-    "config": "Work with nodegate.toml.",
-    "password": "Set the passwords of the dashboard.",
-    "token": "Print the admin token of a local gateway.",
-    "neighbours": "A node's neighbours: list, add, remove, watch.",
-    "openstack": "Tools for OpenStack test clouds: hosts file, clean-up, MAC addresses, servers.",
-    "scale": "Show autoscaled pools.",
-    "provision": "Set up bare Debian hosts as hardened node hosts.",
-    "doctor": "Audit this host, or others over SSH.",
-    "capture": "Show which requests reach a node, and which get no response.",
-    "sockets": "Count a node's connections and file descriptors.",
-    "support": "Write a bundle for a bug report, without secrets.",
-    "lab": "Simulated nodes, with faults on demand.",
-    "demo": "Show a gateway with five simulated nodes, and what happens when they fail.",
-    "version": "Print the versions of nodegate and of its HAProxy.",
+COMMAND_GROUPS = {
+    "Get started": {
+        "demo": "See failover at work, with five simulated nodes.",
+        "init": "Write a first nodegate.toml.",
+        "up": "Run the gateway in the foreground.",
+        "down": "Stop the gateway and its HAProxy.",
+    },
+    "Run in production": {
+        "install": "Install the gateway as systemd services.",
+        "config": "Validate nodegate.toml.",
+        "reload": "Apply a changed nodegate.toml without downtime.",
+        "backup": "Back up the gateway's state and configuration.",
+        "restore": "Restore a backup.",
+        "registry": "Move state to another registry, or recover lost nodes.",
+        "render": "Generate files for Prometheus, keepalived, Consul and more.",
+        "haproxy": "Run HAProxy as a separate service.",
+    },
+    "Monitor and troubleshoot": {
+        "status": "Show the state of the gateway and its pools.",
+        "top": "Watch nodes, methods, clients and events live.",
+        "events": "Show events and the audit log.",
+        "alerts": "List, test and silence alerts.",
+        "why": "Explain how one request was handled.",
+        "plan": "Show pending HAProxy changes, and those that are blocked.",
+        "gateways": "Show the gateways of the cluster.",
+        "support": "Write a bundle for a bug report, without secrets.",
+        "version": "Print the versions of nodegate and HAProxy.",
+    },
+    "Nodes and traffic": {
+        "nodes": "List, add, drain, remove and restart nodes.",
+        "cache": "Show or purge the response caches.",
+        "scale": "Show the state of autoscaling.",
+        "routes": "List the routes of Consul services, as Fabio does.",
+        "registrations": "Approve or reject nodes that their owners register.",
+    },
+    "Firewall and access": {
+        "policy": "Show, test and apply the firewall policy.",
+        "keys": "Manage API keys, and show their usage.",
+        "clients": "Show the busiest clients; ban and unban them.",
+        "certificate": "Get or install a TLS certificate.",
+        "password": "Set the dashboard's passwords.",
+        "token": "Print or rotate the admin API token.",
+    },
+    "Tools for node hosts": {
+        "check": "Check one node's health, for Nagios or Consul.",
+        "provision": "Set up and harden Debian or Ubuntu hosts.",
+        "doctor": "Audit the security of hosts, locally or over SSH.",
+        "capture": "Analyse the API traffic that reaches a node.",
+        "sockets": "Count a node's connections and file descriptors.",
+        "neighbours": "Manage the peers of an IRI or HORNET node.",
+    },
+    "Test environments": {
+        "lab": "Run simulated nodes, inject faults and generate load.",
+        "openstack": "Maintain and clean up OpenStack test clouds.",
+    },
 }
-"""All commands and their summaries, in the order of the help."""
+"""All commands and their one-line summaries, by heading, in the order of the help."""
+
+COMMANDS = {name: summary for group in COMMAND_GROUPS.values() for name, summary in group.items()}
 
 COMMAND_MODULES = (
     dict.fromkeys(("down", "haproxy", "install"), "up")
@@ -100,8 +117,25 @@ COMMAND_SYNONYMS = {
 """Other tools' names for our commands."""
 
 
+class Command(TyperCommand):
+    """A command with our help layout."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        write_help(self, ctx, formatter)
+
+
 class Group(TyperGroup):
-    """A command group that suggests the closest match for an unknown command."""
+    """A command group with our help layout, which suggests the closest match for an unknown command."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        write_help(self, ctx, formatter)
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Print the help if the subcommand is missing; Typer would format it as an error message."""
+        if not args and self.no_args_is_help and not ctx.resilient_parsing:
+            print(ctx.get_help())
+            raise typer.Exit(EXIT_USAGE)
+        return super().parse_args(ctx, args)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Resolve the command; shell completion calls this too."""
@@ -145,12 +179,14 @@ def load(name: str) -> Any:
     found = getattr(import_module(module_of(name)), name)
     holder = typer.Typer(add_completion=False)
     if isinstance(found, typer.Typer):
-        holder.add_typer(found, name=name, help=COMMANDS[name], cls=Group)
+        holder.add_typer(found, name=name)
     else:
         holder.command(name)(found)
     holder.callback()(_placeholder)
-    _flatten_all_options(holder)
-    return get_group(holder).commands[name]
+    _prepare(holder)
+    command = get_group(holder).commands[name]
+    complete_help(command, name)
+    return command
 
 
 def flatten_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -178,14 +214,17 @@ def flatten_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return run
 
 
-def _flatten_all_options(app: typer.Typer) -> None:
-    """Flatten the dataclass parameters of all commands, recursively."""
+def _prepare(app: typer.Typer) -> None:
+    """Give all commands and groups our classes, and flatten their dataclass parameters, recursively."""
+    for command in app.registered_commands:
+        command.cls = Command
     for each in (*app.registered_commands, app.registered_callback):
         if each is not None and each.callback is not None:
             each.callback = flatten_options(each.callback)
     for group in app.registered_groups:
+        group.cls = Group
         if group.typer_instance is not None:
-            _flatten_all_options(group.typer_instance)
+            _prepare(group.typer_instance)
 
 
 def application() -> typer.Typer:
@@ -193,12 +232,14 @@ def application() -> typer.Typer:
     app = typer.Typer(
         cls=LazyGroup,
         no_args_is_help=True,
-        help="One address in front of a fleet of full nodes that keeps itself healthy and safe.",
+        help="A load balancer and API firewall for blockchain nodes.\n\n"
+        "Run `nodegate COMMAND --help` for the options and examples of a command.",
         context_settings={"help_option_names": ["-h", "--help"]},
     )
     app.callback()(_root)
-    for name, summary in COMMANDS.items():
-        app.command(name, help=summary)(_placeholder)
+    for heading, commands in COMMAND_GROUPS.items():
+        for name, summary in commands.items():
+            app.command(name, help=summary, rich_help_panel=heading)(_placeholder)
     return app
 
 
@@ -234,7 +275,7 @@ def main() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = 1
         if error.errno != errno.EPIPE:
-            _print_error(f"the output cannot be written whole: {error.strerror}")
+            _print_error(f"the output is incomplete: {error.strerror}")
             code = Unavailable.exit_code
     sys.exit(code)
 

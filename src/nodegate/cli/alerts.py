@@ -20,7 +20,7 @@ from nodegate.core.views.events import AlertsDocument, SilenceRow, TestsDocument
 if TYPE_CHECKING:
     from nodegate.cli.common.client import AdminClient
 
-alerts = typer.Typer(no_args_is_help=True)
+alerts = typer.Typer(no_args_is_help=True, help="List, test and silence alerts.")
 
 EXIT_NOT_DELIVERED = 1
 SINGLETON_SUBJECTS = ("gateway", "haproxy", "registry")
@@ -33,7 +33,10 @@ def show(
     rules: Annotated[bool, Option("--rules", help="Also show the active rules.")] = False,
     options: JsonOptions,
 ) -> None:
-    """Show alerts, silences and channels. Exit code 0 even when alerts fire."""
+    """Show alerts, silences and channels.
+
+    The exit code is 0 even if alerts are firing.
+    """
     document = options.call(AlertsDocument, "GET", "alerts")
     if options.printed(document):
         return
@@ -50,11 +53,14 @@ def show(
 def try_channels(
     *,
     channel: Annotated[
-        str | None, Argument(metavar="CHANNEL", help="Name of a channel; all if none is named.")
+        str | None, Argument(metavar="CHANNEL", help="Channel to test (default: all).")
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Send a test alert through the channels now. Exit code 1 if one of them failed."""
+    """Send a test alert.
+
+    The exit code is 1 if a channel fails.
+    """
     document = options.call(TestsDocument, "POST", "alerts", "test", document={"channel": channel})
     if not options.printed(document):
         for row in document.results:
@@ -68,14 +74,23 @@ def try_channels(
 @alerts.command("silence")
 def silence(
     *,
-    rule: Annotated[str, Argument(metavar="RULE", help="Rule, or a pattern such as 'node-*'; '*' for all.")],
-    subject: Annotated[str, Option(metavar="PATTERN", help="Such as node/eu-1 or 'node/eu-*'.")] = "*",
+    rule: Annotated[
+        str, Argument(metavar="RULE", help="Name of an alert rule, or a pattern such as 'node-*' or '*'.")
+    ],
+    subject: Annotated[
+        str, Option(metavar="PATTERN", help="Subjects to silence, such as node/eu-1 or 'node/eu-*'.")
+    ] = "*",
     node: Annotated[str | None, Option(metavar="ID", help="Short for --subject node/ID.")] = None,
-    span: Annotated[str, Option("--for", metavar="SPAN", help="How long, such as 30m, 2h or 1d.")] = "2h",
-    reason: Annotated[str, Option(help="Reason, shown by `nodegate alerts list`.")] = "",
+    span: Annotated[
+        str, Option("--for", metavar="DURATION", help="Length of the silence, such as 30m, 2h or 1d.")
+    ] = "2h",
+    reason: Annotated[str, Option(metavar="TEXT", help="Reason, shown by `nodegate alerts list`.")] = "",
     options: JsonOptions,
 ) -> None:
-    """Silence alerts temporarily. They stay listed, and are sent if they are still firing when the silence ends."""
+    """Silence alerts temporarily.
+
+    Silenced alerts are still listed, and are sent if they are still firing when the silence ends.
+    """
     if node is not None and subject != "*":
         raise typer.BadParameter("give --node or --subject, not both")
     with options.client() as daemon:
@@ -89,7 +104,9 @@ def silence(
 @alerts.command("unsilence")
 def unsilence(
     *,
-    silence_id: Annotated[int, Argument(metavar="ID", help="From `nodegate alerts list`.")],
+    silence_id: Annotated[
+        int, Argument(metavar="ID", help="ID of the silence, as shown by `nodegate alerts list`.")
+    ],
     options: DaemonOptions,
 ) -> None:
     """End a silence early."""

@@ -34,7 +34,9 @@ CONFIG_NAME = "nodegate.toml"
 
 Config = Annotated[
     Path | None,
-    Option("--config", "-c", envvar="NODEGATE_CONFIG", metavar="FILE", help="The gateway's nodegate.toml."),
+    Option(
+        "--config", "-c", envvar="NODEGATE_CONFIG", metavar="FILE", help="The gateway's configuration file."
+    ),
 ]
 
 
@@ -45,9 +47,10 @@ def backup(
     state: State = None,
     as_json: AsJson = False,
 ) -> None:
-    """Write all state and the configuration to one file, without caches and logs. The gateway may be running.
+    """Back up the gateway's state and configuration to one file.
 
-    The file contains secrets, and only its owner can read it.
+    The gateway may be running. Caches and logs are not included. The file contains secrets, so only its owner can
+    read it.
     """
     directory = StateDir(state or default_state_dir(os.environ))
     directory.owner()  # raises for another user's directory
@@ -83,7 +86,7 @@ def _config_files(config: Path) -> dict[str, bytes]:
 
 def restore(
     *,
-    file: Annotated[Path, Argument(metavar="FILE", help="File that `nodegate backup` wrote.")],
+    file: Annotated[Path, Argument(metavar="FILE", help="File written by `nodegate backup`.")],
     replace: Annotated[
         bool, Option("--replace", help="Move existing state aside, instead of refusing to restore.")
     ] = False,
@@ -92,14 +95,17 @@ def restore(
         Option(
             "--registry",
             "--consul",
-            help="Also write the cluster's keys that Consul or Kubernetes lacks; it keeps those it has.",
+            help="Also restore the cluster's entries that are missing from Consul or Kubernetes. Existing entries are kept.",
         ),
     ] = False,
     config: Config = None,
     state: State = None,
     as_json: AsJson = False,
 ) -> None:
-    """Restore a backup into the state directory of a stopped gateway. Nothing changes unless the backup is intact."""
+    """Restore a backup into the state directory of a stopped gateway.
+
+    Nothing is changed unless the backup is intact.
+    """
     directory = StateDir(state or default_state_dir(os.environ))
     aside = directory.path / time.strftime(".replaced-%Y%m%d-%H%M%S", time.gmtime())
     notes = []

@@ -16,7 +16,7 @@ cache = typer.Typer(invoke_without_command=True)
 
 @cache.callback()
 def show(*, context: typer.Context, options: JsonOptions) -> None:
-    """Show the hit rate, the size, and the calls and money saved: by pool, and by method."""
+    """Show the response caches: hit rate, size, and the calls and money saved, by pool and method."""
     if context.invoked_subcommand is not None:
         return
 
@@ -49,9 +49,12 @@ def purge(
     *,
     method: Annotated[str | None, Option(help="Only entries for this method.")] = None,
     address: Annotated[
-        str | None, Option(help="Only entries for calls with this address, hash or string.")
+        str | None,
+        Option(
+            metavar="TEXT", help="Only entries for calls that contain this address, hash or other string."
+        ),
     ] = None,
-    everything: Annotated[bool, Option("--all", help="All entries.")] = False,
+    everything: Annotated[bool, Option("--all", help="Delete all entries.")] = False,
     options: JsonOptions,
 ) -> None:
     """Delete entries from both caches, so that the next calls go to a node."""

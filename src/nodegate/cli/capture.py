@@ -31,28 +31,34 @@ REFRESH_INTERVAL = 0.5
 
 
 def capture(
-    file: Annotated[
-        str | None, Argument(metavar="[FILE | -]", help="A pcap or pcapng file; - is standard input.")
-    ] = None,
+    file: Annotated[str | None, Argument(help="A pcap or pcapng file, or - for standard input.")] = None,
     *,
     interface: Annotated[
-        str | None, Option("--interface", "-i", metavar="IFACE", help="Listen here; `any` is all of them.")
+        str | None,
+        Option(
+            "--interface",
+            "-i",
+            metavar="IFACE",
+            help="Capture live on this network interface, or on all with `any`.",
+        ),
     ] = None,
     port: Annotated[
         list[int] | None,
-        Option("--port", "-p", min=1, max=65535, help="Port of the API; may be repeated. [default: 14265]"),
+        Option("--port", "-p", min=1, max=65535, help="Port of the node's API (default: 14265). Repeatable."),
     ] = None,
     seconds: Annotated[
-        float | None, Option("--for", min=0.1, help="Seconds to listen. [default: until Ctrl-C]")
+        float | None, Option("--for", min=0.1, help="Length of a live capture (default: until Ctrl-C).")
     ] = None,
-    after: Annotated[float, Option(min=0, help="Seconds until a request counts as unanswered.")] = 1.0,
-    top: Annotated[int, Option(min=1, max=100, help="Entries of each list.")] = 10,
+    after: Annotated[
+        float, Option(min=0, help="Time after which a request without a response is reported.")
+    ] = 1.0,
+    top: Annotated[int, Option(min=1, max=100, help="Number of entries in each list.")] = 10,
     json_: AsJson = False,
 ) -> None:
     """Show which requests reach a node's API and which get no response, from a capture file or live.
 
-    Exit code 1 when requests were never answered, 0 when all were. Needs root only for --interface.
-    """  # fmt: skip
+    The exit code is 1 if any request never got a response. Only --interface needs root.
+    """
     if (file is None) == (interface is None):
         raise BadDocument.at(
             "command line", "name one of them: what to read, or where to listen", key="FILE, - or --interface"

@@ -16,27 +16,29 @@ from nodegate.gateway.daemon.state import default_state_dir
 from nodegate.tools.host.certificate import GatewayPaths, request
 from nodegate.tools.host.certificate import install as install_own
 
-certificate = typer.Typer(no_args_is_help=True)
+certificate = typer.Typer(
+    no_args_is_help=True, help="Get the gateway's TLS certificate from Let's Encrypt, or install your own."
+)
 
-Config = Annotated[Path, Option("--config", "-c", metavar="FILE", help="The gateway's configuration.")]
+Config = Annotated[Path, Option("--config", "-c", metavar="FILE", help="The gateway's configuration file.")]
 CONFIG = Path("/etc/nodegate/nodegate.toml")
 
 
 @certificate.command("get")
 def get(
     *,
-    names: Annotated[list[str], Argument(metavar="NAME...", help="Host names that resolve to this gateway.")],
-    email: Annotated[str | None, Option(metavar="ADDRESS", help="Contact address for the CA.")] = None,
+    names: Annotated[list[str], Argument(metavar="NAME", help="Host names that resolve to this gateway.")],
+    email: Annotated[str | None, Option(metavar="ADDRESS", help="Contact email address for the CA.")] = None,
     server: Annotated[
         str | None, Option(metavar="URL", help="ACME directory URL (default: Let's Encrypt).")
     ] = None,
     config: Config = CONFIG,
     state: State = None,
 ) -> None:  # fmt: skip
-    """Get a certificate for these names from Let's Encrypt, with certbot, which renews it from now on.
+    """Get a certificate from Let's Encrypt with certbot, which also renews it.
 
-    This accepts the CA's terms of service. The names must resolve to this host, and its port 80 must reach
-    `gateway.acme`.
+    By running this command you accept the CA's terms of service. The names must resolve to this host, and its port
+    80 must reach `gateway.acme`.
     """
     _print_result(request(names, _paths(config, state), email=email, server=server))
 
@@ -45,7 +47,7 @@ def get(
 def install(
     *,
     files: Annotated[
-        list[Path], Argument(metavar="FILE...", help="Certificate chain and private key, in PEM: one file or two.")
+        list[Path], Argument(metavar="FILE", help="Certificate chain and private key in PEM format, in one file or two.")
     ],
     config: Config = CONFIG,
     state: State = None,

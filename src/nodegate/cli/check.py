@@ -54,19 +54,31 @@ class CriteriaOptions:
     """Options that override health criteria; the fields are named as in `Criteria`."""
 
     min_peers: Annotated[
-        int | None, Option("-n", "--min-neighbours", min=0, help="minimum neighbours (peers)")
+        int | None, Option("-n", "--min-neighbours", min=0, help="Minimum number of peers (neighbours).")
     ] = None
-    min_version: Annotated[str | None, Option("-m", "--min-version", help="minimum version")] = None
-    max_lag: Annotated[int | None, Option(min=0, help="maximum lag in milestones or blocks")] = None
+    min_version: Annotated[
+        str | None, Option("-m", "--min-version", help="Minimum version of the node software.")
+    ] = None
+    max_lag: Annotated[int | None, Option(min=0, help="Maximum lag, in blocks or milestones.")] = None
     max_latency: Annotated[
-        float | None, Option("-w", "--max-latency", min=0.001, help="seconds; a slower response is a warning")
+        float | None,
+        Option("-w", "--max-latency", min=0.001, help="Response time above which the result is a warning."),
     ] = None
-    max_head_age: Annotated[float | None, Option(min=0.001, help="maximum head age in seconds")] = None
-    app: Annotated[str | None, Option("-r", "--app", help="name the software must report")] = None
+    max_head_age: Annotated[
+        float | None, Option(min=0.001, help="Maximum age of the node's latest block.")
+    ] = None
+    app: Annotated[
+        str | None, Option("-r", "--app", metavar="NAME", help="Name that the node software must report.")
+    ] = None
     chain: Annotated[
-        str | None, Option(help="chain it must be on: id (decimal), network name or coordinator address")
+        str | None,
+        Option(
+            help="Chain that the node must be on: a decimal chain ID, a network name or a coordinator address."
+        ),
     ] = None
-    require_pow: Annotated[bool, Option("-p", "--pow", help="the node must offer proof of work")] = False
+    require_pow: Annotated[bool, Option("-p", "--pow", help="Require the node to offer proof of work.")] = (
+        False
+    )
 
     def apply_to(self, defaults: Criteria) -> Criteria:
         given = (
@@ -76,23 +88,32 @@ class CriteriaOptions:
 
 
 def check(
-    url: Annotated[str, Argument(help="URL of the node's API, such as http://192.0.2.1:14265")],
+    url: Annotated[str, Argument(help="URL of the node's API, such as http://192.0.2.1:8545.")],
     *,
-    kind: Annotated[str | None, Option(help="kind of the node (default: detected)")] = None,
+    kind: Annotated[str | None, Option(help="Kind of node, such as evm (default: detected).")] = None,
     timeout: Annotated[
-        float, Option("-t", "--timeout", min=0.05, max=300, help="seconds for the whole probe")
+        float, Option("-t", "--timeout", min=0.05, max=300, help="Timeout for the whole probe.")
     ] = 5.0,
     wanted: CriteriaOptions,
     ignore_limits: Annotated[
-        bool, Option("-i", "--ignore-limits", help="do not try the commands that should be closed")
+        bool, Option("-i", "--ignore-limits", help="Do not test whether administrative methods are exposed.")
     ] = False,
-    insecure: Annotated[bool, Option("-k", "--insecure", help="do not verify the TLS certificate")] = False,
+    insecure: Annotated[bool, Option("-k", "--insecure", help="Do not verify the TLS certificate.")] = False,
     option: Annotated[
-        list[str] | None, Option("-o", "--option", help="KEY=VALUE of the kind, such as path=/health")
+        list[str] | None,
+        Option(
+            "-o",
+            "--option",
+            metavar="KEY=VALUE",
+            help="Option for this kind of node, such as path=/health. Repeatable.",
+        ),
     ] = None,
-    as_json: Annotated[bool, Option("--json", help="print one JSON object")] = False,
+    as_json: Annotated[bool, Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """Check one node. Exit 0 passing, 1 warning, 2 critical, 3 wrong usage."""
+    """Check one node's health, without a gateway.
+
+    The exit codes suit Nagios and Consul: 0 passing, 1 warning, 2 critical, 3 usage error.
+    """
     given = _parse_options(option or ())
     nodes = _candidate_nodes(
         url, kind, given, insecure=insecure, pow_=wanted.require_pow, limits=not ignore_limits

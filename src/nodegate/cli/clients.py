@@ -15,7 +15,7 @@ from nodegate.core.views.policy import BanRow, BansLifted, ClientsDocument
 clients = typer.Typer(invoke_without_command=True)
 
 Address = Annotated[
-    str, Argument(metavar="ADDR", help="IP address; IPv6 clients are counted by /64 network.")
+    str, Argument(help="IP address of the client. IPv6 clients are identified by their /64 network.")
 ]
 
 
@@ -23,7 +23,7 @@ Address = Annotated[
 def show(
     *,
     context: typer.Context,
-    top: Annotated[int, Option("--top", "-n", min=1, max=10_000, help="How many clients to show.")] = 20,
+    top: Annotated[int, Option("--top", "-n", min=1, max=10_000, help="Number of clients to show.")] = 20,
     by: Annotated[
         Literal["cost", "requests", "refusals", "open"],
         Option(
@@ -32,7 +32,7 @@ def show(
     ] = "cost",
     options: JsonOptions,
 ) -> None:
-    """Show the most expensive clients, their open connections, and bans."""
+    """Show the clients with the highest request cost, their open connections, and all bans."""
     if context.invoked_subcommand is not None:
         return
 
@@ -55,12 +55,12 @@ def ban(
     *,
     address: Address,
     span: Annotated[
-        str, Option("--for", metavar="SPAN", help="How long, such as 90s, 10m, 2h or 1d.")
+        str, Option("--for", metavar="DURATION", help="Length of the ban, such as 90s, 10m, 2h or 1d.")
     ] = "10m",
-    reason: Annotated[str | None, Option(help="For the log.")] = None,
+    reason: Annotated[str | None, Option(metavar="TEXT", help="Reason, for the audit log.")] = None,
     options: JsonOptions,
 ) -> None:
-    """Refuse all requests of a client for a while."""
+    """Ban a client temporarily: all its requests are refused."""
     payload = {"client": address, "seconds": parse_span(span), "reason": reason}
     row = options.call(BanRow, "POST", "bans", document=payload)
     options.report(row, f"{row.client} is banned until {row.until}")
@@ -69,11 +69,11 @@ def ban(
 @clients.command("unban")
 def unban(
     *,
-    address: Annotated[str | None, Argument(metavar="ADDR", help="IP address.")] = None,
+    address: Annotated[str | None, Argument(help="IP address of the client.")] = None,
     everybody: Annotated[bool, Option("--all", help="Lift all bans.")] = False,
     options: JsonOptions,
 ) -> None:
-    """Lift the ban of a client."""
+    """Lift a client's ban."""
     if (address is None) != everybody:
         raise typer.BadParameter("name one address, or --all")
     lifted = options.call(BansLifted, "DELETE", "bans", *([] if address is None else [address])).lifted

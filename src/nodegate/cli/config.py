@@ -16,15 +16,18 @@ from nodegate.cli.common.settings import checked_settings
 from nodegate.common.errors import BadDocument
 from nodegate.core.views.formats import plural
 
-config = typer.Typer(no_args_is_help=True)
+config = typer.Typer(no_args_is_help=True, help="Validate nodegate.toml.")
 
 
 @config.command("check")
 def check(
-    file: Annotated[Path, Argument(metavar="FILE", help="nodegate.toml to check.")],
+    file: Annotated[Path, Argument(metavar="FILE", help="Configuration file to validate.")],
     as_json: AsJson = False,
 ) -> None:
-    """Validate a configuration without starting anything; shows file, line and key of every error."""
+    """Validate a configuration file without starting anything.
+
+    Each error is reported with its file, line and key.
+    """
     try:
         settings, nodes = checked_settings(file, os.environ)
     except BadDocument as error:

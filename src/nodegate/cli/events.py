@@ -29,26 +29,29 @@ def events(
     follow: Annotated[bool, Option("--follow", "-f", help="Keep showing new events.")] = False,
     since: Annotated[
         str | None,
-        Option(metavar="WHEN", help="A span such as 15m, 2h, 1d, or a time such as 2024-05-01T12:00."),
+        Option(
+            metavar="WHEN",
+            help="Start of the period: a duration such as 15m, 2h or 1d, or a time such as 2030-01-31T12:00.",
+        ),
     ] = None,
-    kind: Annotated[list[str] | None, Option(help="Only this kind. Repeatable.")] = None,
-    node: Annotated[str | None, Option(metavar="ID", help="Only about this node.")] = None,
+    kind: Annotated[
+        list[str] | None, Option(help="Only events of this kind, such as node-down. Repeatable.")
+    ] = None,
+    node: Annotated[str | None, Option(metavar="ID", help="Only events about this node.")] = None,
     actor: Annotated[
         str | None,
         Option(
-            metavar="WHO",
-            help="Only changes by operator, owner, token, gateway, automatic, or a name; any: the whole audit log.",
+            metavar="ACTOR",
+            help="Only changes made by this actor: a name, or one of operator, owner, token, gateway and automatic. Use `any` for the whole audit log.",
         ),
     ] = None,
     limit: Annotated[
         int, Option("--limit", "-n", min=1, max=10_000, help="Show at most this many past events.")
     ] = 100,
-    as_json: Annotated[
-        bool, Option("--json", help="Print JSON; with --follow one event on each line.")
-    ] = False,
+    as_json: Annotated[bool, Option("--json", help="Print JSON; with --follow, one event per line.")] = False,
     options: DaemonOptions,
 ) -> None:
-    """Show events: nodes going up and down, bans, policies, alerts, withheld changes, and who changed what."""
+    """Show events: node health changes, bans, policy changes, alerts, blocked changes, and the audit log."""
     begin = None if since is None else parse_since(since, time.time())
     known = [each.value for each in Kind]
     if unknown := [name for name in kind or () if name not in known]:

@@ -27,27 +27,31 @@ LISTEN = "*:14267"
 
 def init(
     file: Annotated[
-        Path, Argument(metavar="FILE", help="The file to write.")
+        Path, Argument(metavar="FILE", help="Configuration file to write.")
     ] = Path("nodegate.toml"),
     node: Annotated[
         list[str] | None,
-        Option(metavar="[KIND=]URL", help="A node; without KIND it is detected. Repeatable.")
+        Option(metavar="[KIND=]URL", help="URL of a node. Its kind is detected unless you give it, as in evm=URL. Repeatable.")
     ] = None,
-    listen: Annotated[str, Option(metavar="ADDR", help="Address for clients, HOST:PORT.")] = LISTEN,
-    alerts: Annotated[str, Option(metavar="URL", help="Webhook for alerts, such as Slack's.")] = "",
+    listen: Annotated[str, Option(metavar="HOST:PORT", help="Listen address for clients.")] = LISTEN,
+    alerts: Annotated[str, Option(metavar="URL", help="Webhook URL for alerts, such as a Slack webhook.")] = "",
     force: Annotated[bool, Option("--force", help="Overwrite FILE if it exists.")] = False,
 ) -> None:  # fmt: skip
-    """Ask three questions, probe the nodes, and write a configuration to start with. --node skips the questions."""
+    """Write a first configuration file.
+
+    Prompts for the nodes, the listen address and an alert webhook, and probes the nodes to detect their kinds and
+    chains. With --node, there are no prompts.
+    """
     if file.exists() and not force:
-        raise Conflict(f"{file} already exists: --force replaces it, or name another FILE")
+        raise Conflict(f"{file} already exists; use --force to overwrite it, or give another file name")
     if node:
         nodes = with_kinds(node)
         if alerts and (fault := url_fault(alerts)):
             raise BadDocument.at("--alerts", fault)
     else:
         nodes = ask("Node URLs, separated by spaces", _Nodes)
-        listen = ask("Listen address for clients (HOST:PORT; * is every address)", ClientAddress, listen)
-        alerts = ask("Which webhook gets alerts, such as Slack's? Empty for none", _Webhook, alerts)
+        listen = ask("Listen address for clients (HOST:PORT; * means all interfaces)", ClientAddress, listen)
+        alerts = ask("Webhook URL for alerts, such as a Slack webhook (empty for none)", _Webhook, alerts)
     chains = mixed_chains(nodes)
     settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=[listen], chains=chains)
     if chains:
@@ -61,18 +65,18 @@ def init(
     # Both are secrets: a webhook URL allows posting, and a node's key allows spending its quota.
     secret = bool(alerts) or any(node.key for node in settings.nodes)
     (write_private if secret else write)(file, text)
-    note(f"{file} is written. Start the gateway with: nodegate up -c {file}")
+    note(f"Wrote {file}. Start the gateway with: nodegate up -c {file}")
 
 
 def document(settings: Settings, alerts: str) -> str:
     """Format nodegate.toml with the listener, pools and nodes of `settings`, and the webhook `alerts` if given."""
     text = json.dumps  # a JSON string is a valid TOML string
     gateway = f"""\
-# The configuration of a gateway. After a change: nodegate config check FILE, and start it again.
-# All settings, with defaults and reasons, are in docs/reference/configuration.md.
+# nodegate's configuration. To apply a change, run `nodegate config check FILE` and `nodegate reload`.
+# All settings and their defaults are listed in docs/reference/settings.md.
 
 [gateway]
-# Listen addresses for clients, and a file with certificate chain and key for https.
+# Listen addresses for clients, and a PEM file with the certificate chain and key for HTTPS.
 listen = {text(list(settings.gateway.listen))}
 # tls_certificate = "gateway.pem"
 # Dashboard and admin API; keep them off the internet.
@@ -81,7 +85,7 @@ admin = {text(settings.gateway.admin)}
     pools = (_pool(name, pool) for name, pool in settings.pools.items())
     slack = (urlsplit(alerts).hostname or "").endswith(".slack.com")
     channel = f"""\
-# Try it: nodegate alerts test
+# Test it with: nodegate alerts test
 [alerts.channels.chat]
 kind = {text("slack" if slack else "webhook")}
 url = {text(alerts)}
@@ -112,7 +116,7 @@ def _node(node: NodeSettings) -> str:
 def _detect_nodes(text: str) -> list[NamedNode]:
     """Detect the kinds of the nodes. Raises ValueError for those that do not respond."""
     if not text:
-        raise ValueError("name at least one, such as http://192.0.2.1:14265")
+        raise ValueError("enter at least one URL, such as http://192.0.2.1:8545")
     try:
         nodes = with_kinds(text.split())
         settings_for(None, {}, nodes=[each.text for each in nodes])

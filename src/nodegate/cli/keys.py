@@ -16,7 +16,10 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.core.views import api_keys as views
 
-keys = typer.Typer(no_args_is_help=True)
+keys = typer.Typer(
+    no_args_is_help=True,
+    help="Manage your clients' API keys, with their rate limits and quotas, and show their usage.",
+)
 
 NONE = "none"
 """The value that lifts a restriction."""
@@ -26,37 +29,55 @@ Name = Annotated[str, Argument(metavar="NAME", help="The key's name, as `nodegat
 
 
 def _option(name: str, metavar: str, text: str) -> Any:
-    return Option(name, metavar=metavar, help=text, rich_help_panel=f"Restrictions; `{NONE}` lifts one")
+    return Option(
+        name, metavar=metavar, help=text, rich_help_panel=f"Restrictions (the value `{NONE}` removes one)"
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettingOptions:
     """The options for the fields of `KeySettings`."""
 
-    note: Annotated[str | None, Option("--note", help="Free text, such as the customer.")] = None
+    note: Annotated[
+        str | None, Option("--note", metavar="TEXT", help="Free text, such as the customer's name.")
+    ] = None
     per_10s: Annotated[
-        str | None, _option("--per-10s", "UNITS", "Rate limit per 10 s (default: the policy's).")
+        str | None,
+        _option("--per-10s", "UNITS", "Rate limit in compute units per 10 seconds (default: the policy's)."),
     ] = None
     per_1m: Annotated[
-        str | None, _option("--per-1m", "UNITS", "Rate limit per minute (default: the policy's).")
+        str | None,
+        _option("--per-1m", "UNITS", "Rate limit in compute units per minute (default: the policy's)."),
     ] = None
-    calls_per_day: Annotated[str | None, _option("--per-day", "CALLS", "Quota per day, in UTC.")] = None
+    calls_per_day: Annotated[str | None, _option("--per-day", "CALLS", "Quota per day (UTC).")] = None
     calls_per_month: Annotated[str | None, _option("--per-month", "CALLS", "Quota per calendar month.")] = (
         None
     )
-    pools: Annotated[list[str] | None, _option("--pool", "POOL", "Only this pool; repeatable.")] = None
+    pools: Annotated[list[str] | None, _option("--pool", "POOL", "Allow only this pool. Repeatable.")] = None
     methods: Annotated[
-        list[str] | None, _option("--method", "METHOD", "Only this method, or eth_*; repeatable.")
+        list[str] | None,
+        _option("--method", "METHOD", "Allow only this method, or a pattern such as 'eth_*'. Repeatable."),
     ] = None
     origins: Annotated[
-        list[str] | None, _option("--origin", "ORIGIN", "Only pages of https://app.example.com; repeatable.")
+        list[str] | None,
+        _option(
+            "--origin",
+            "ORIGIN",
+            "Allow only this browser origin, such as https://app.example.com. Repeatable.",
+        ),
     ] = None
     expires_at: Annotated[
-        str | None, _option("--expires", "WHEN", "After 30d, or at 2030-01-31 or 2030-01-31T12:00.")
+        str | None,
+        _option(
+            "--expires",
+            "WHEN",
+            "Expiry: a duration such as 30d, or a time such as 2030-01-31 or 2030-01-31T12:00.",
+        ),
     ] = None
-    quorum: Annotated[int | None, Option("--quorum", help="Nodes that must agree on a read; 1 is off.")] = (
-        None
-    )
+    quorum: Annotated[
+        int | None,
+        Option("--quorum", help="Number of nodes that must agree on a read; 1 disables quorum reads."),
+    ] = None
 
     def document(self) -> dict[str, Any]:
         """The given settings, as the admin API takes them. Raises BadDocument."""
@@ -124,7 +145,11 @@ def _print_secret(issued: views.IssuedKey, options: JsonOptions) -> None:
 def add(
     *,
     name: Annotated[
-        str, Argument(metavar="NAME", help="Letters, digits, _ . and -; it appears in logs and usage.")
+        str,
+        Argument(
+            metavar="NAME",
+            help="Name for logs and usage reports: letters, digits, underscores, dots and hyphens.",
+        ),
     ],
     settings: SettingOptions,
     options: JsonOptions,
@@ -137,7 +162,7 @@ def add(
 
 @keys.command("list")
 def list_keys(*, options: JsonOptions) -> None:
-    """Show all keys, with their calls today and in this month."""
+    """List all keys, with their calls today and this month."""
     document = options.call(views.KeysDocument, "GET", "keys")
     if options.printed(document):
         return
@@ -200,36 +225,43 @@ def rotate(
     name: Name,
     grace: Annotated[
         str | None,
-        Option("--grace", metavar="DURATION", help="Let the old secret work for this long, such as 24h."),
+        Option(
+            "--grace", metavar="DURATION", help="Keep accepting the old secret for this long, such as 24h."
+        ),
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Give a key a new secret; its settings and usage stay."""
+    """Replace a key's secret, keeping its settings and usage."""
     rotation = {"grace_seconds": 0 if grace is None else parse_span(grace, "--grace")}
     _print_secret(options.call(views.IssuedKey, "POST", *_path(name), "rotate", document=rotation), options)
 
 
 @keys.command("revoke")
 def revoke(*, name: Name, options: JsonOptions) -> None:
-    """Refuse a key from now on, and close its WebSockets."""
+    """Revoke a key, and close its WebSockets."""
     options.report(options.call(views.KeyRow, "DELETE", *_path(name)), f"{name} is revoked")
 
 
 @keys.command("usage")
 def usage(
     *,
-    name: Annotated[str | None, Argument(metavar="[NAME]", help="Only this key.")] = None,
+    name: Annotated[str | None, Argument(metavar="NAME", help="Only this key.")] = None,
     since: Annotated[
         str | None,
-        Option(metavar="DAY", help="2030-01-31, or 7d for a week ago (default: the first of the month)."),
+        Option(
+            metavar="DAY",
+            help="First day: a date such as 2030-01-31, or 7d for a week ago (default: the first of the month).",
+        ),
     ] = None,
-    until: Annotated[str | None, Option(metavar="DAY", help="The last day (default: today, in UTC).")] = None,
-    by: Annotated[str, Option(metavar="FIELDS", help="What to group by.")] = "day,key,method",
-    chart: Annotated[bool, Option("--chart", help="Add a bar for the calls of each row.")] = False,
+    until: Annotated[str | None, Option(metavar="DAY", help="Last day (default: today, in UTC).")] = None,
+    by: Annotated[
+        str, Option(metavar="FIELDS", help="Comma-separated fields to group by.")
+    ] = "day,key,method",
+    chart: Annotated[bool, Option("--chart", help="Add a bar chart of the calls.")] = False,
     as_csv: Annotated[bool, Option("--csv", help="Print CSV.")] = False,
     options: JsonOptions,
 ) -> None:
-    """Show calls and units by day, key and method, summed over the cluster."""
+    """Show calls and compute units by day, key and method, for the whole cluster."""
     groups = [each.strip() for each in by.split(",")]
     if not set(groups) <= set(views.DIMENSIONS):
         raise BadDocument.at("--by", f"{by!r} is not a list of day, key and method")

@@ -18,19 +18,25 @@ from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.dashboard.passwords import Passwords
 
-password = typer.Typer(no_args_is_help=True)
+password = typer.Typer(no_args_is_help=True, help="Manage the dashboard's passwords.")
 
 RoleOption = Annotated[
     str,
-    Option("--role", "-r", metavar="operator|viewer", help="An operator may make changes, a viewer may not."),
+    Option(
+        "--role",
+        "-r",
+        metavar="operator|viewer",
+        help="Role: an operator may make changes, a viewer has read-only access.",
+    ),
 ]
 
 
 @password.command("set")
 def set_(*, role: RoleOption = "operator", state: State = None) -> None:
-    """Set the password of a role. It applies at once, even to a running gateway, and ends the role's old sessions.
+    """Set a role's password.
 
-    It is prompted for at a terminal, and otherwise read from standard input as one line.
+    It takes effect immediately, even on a running gateway, and ends the role's existing sessions. In a terminal you
+    are prompted for it; otherwise it is read from the first line of standard input.
     """
     parsed_role, known = _role(role), _passwords(state)
     if sys.stdin.isatty():
@@ -55,7 +61,7 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
 
 @password.command("remove")
 def remove(*, role: RoleOption = "operator", state: State = None) -> None:
-    """Remove a role's password; the admin token still opens the dashboard."""
+    """Remove a role's password. The admin token still works for signing in."""
     parsed_role, known = _role(role), _passwords(state)
     if not known.remove(parsed_role):
         raise NotFound(f"the {parsed_role.value} has no password")

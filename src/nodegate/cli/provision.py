@@ -33,24 +33,26 @@ STYLES = {"same": "green", "changed": "yellow"}
 def provision(
     *,
     document: Annotated[
-        Path, Argument(metavar="FILE", help="The document that names hosts.")
+        Path, Argument(metavar="FILE", help="File that describes the hosts.")
     ] = Path("fleet.toml"),
-    init: Annotated[bool, Option("--init", help="Ask a few questions, and write a document for one host.")] = False,
+    init: Annotated[bool, Option("--init", help="Prompt for the details of one host, and write FILE.")] = False,
     check: Annotated[bool, Option("--check", help="Change nothing; show what would change.")] = False,
-    diff: Annotated[bool, Option("--diff", help="Show how files differ.")] = False,
+    diff: Annotated[bool, Option("--diff", help="Show the changes to files as diffs.")] = False,
     limit: Annotated[
-        list[str] | None, Option(metavar="HOST", help="Only this host of the document; may be repeated.")
+        list[str] | None, Option(metavar="HOST", help="Only this host. Repeatable.")
     ] = None,
     ask_sudo_password: Annotated[
         bool, Option("--ask-sudo-password", help="Prompt for the hosts' sudo password.")
     ] = False,
     json_: AsJson = False,
 ) -> None:  # fmt: skip
-    """Set up bare Debian and Ubuntu hosts as hardened node hosts. A second run changes nothing.
+    """Set up and harden fresh Debian and Ubuntu hosts for running nodes.
 
-    SSH and firewall changes are rolled back by a timer on the host, unless a new login works.
-    Exit code 0: all hosts are set up; 9: one was refused before any change; 4: one is unreachable;
-    1: something failed on one.
+    A second run changes nothing. A timer on the host rolls back SSH and firewall changes unless a new login
+    succeeds.
+
+    Exit codes: 0 all hosts are set up, 1 a step failed on a host, 4 a host is unreachable, 9 a safety check refused
+    a host before any change.
     """
     if init:
         return _write_draft(document)

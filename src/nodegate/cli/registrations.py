@@ -11,11 +11,15 @@ from nodegate.cli.common import output
 from nodegate.cli.common.options import JsonOptions
 from nodegate.core.views import registrations as views
 
-registrations = typer.Typer(no_args_is_help=True)
+registrations = typer.Typer(
+    no_args_is_help=True, help="Manage the nodes that their owners submit on the registration page."
+)
 
-Id = Annotated[str, Argument(metavar="ID", help="Registration, as `nodegate registrations list` shows it.")]
-Subject = Annotated[str, Argument(metavar="WHO", help="E-mail address, @domain, IP address or network.")]
-Reason = Annotated[str, Option("--reason", help="Reason, which is mailed to the owner.")]
+Id = Annotated[
+    str, Argument(metavar="ID", help="ID of the registration, as shown by `nodegate registrations list`.")
+]
+Subject = Annotated[str, Argument(metavar="ADDRESS", help="Email address, @domain, IP address or network.")]
+Reason = Annotated[str, Option("--reason", metavar="TEXT", help="Reason, which is emailed to the owner.")]
 
 
 @registrations.command("list")
@@ -24,12 +28,13 @@ def show(
     only: Annotated[
         str | None,
         Option(
-            metavar="STATE", help="unconfirmed, waiting, approved, active, left, removed, rejected or banned."
+            metavar="STATE",
+            help="Only registrations in this state: unconfirmed, waiting, approved, active, left, removed, rejected or banned.",
         ),
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Show all registrations, and mail that could not be sent."""
+    """List all registrations, and emails that could not be sent."""
     document = options.call(views.RegistrationsDocument, "GET", "registrations", state=only or None)
     if options.printed(document):
         return
@@ -56,7 +61,7 @@ def show(
 
 @registrations.command("approve")
 def approve(*, registration: Id, options: JsonOptions) -> None:
-    """Let a waiting node join."""
+    """Approve a waiting node, so that it joins its pool."""
     row = options.call(views.RegistrationRow, "POST", "registrations", registration, "approve")
     later = "is approved, and joins as soon as the registry can be written"
     options.report(row, f"{row.url} {later if row.node is None else f'joins as {row.node}'}")
@@ -64,7 +69,7 @@ def approve(*, registration: Id, options: JsonOptions) -> None:
 
 @registrations.command("reject")
 def reject(*, registration: Id, reason: Reason = "", options: JsonOptions) -> None:
-    """Reject a waiting node or remove an active one; its owner gets a mail."""
+    """Reject a waiting node or remove an active one, and notify its owner."""
     given = {"reason": reason}
     row = options.call(views.RegistrationRow, "POST", "registrations", registration, "reject", document=given)
     options.report(row, f"{row.url} is rejected")
@@ -85,7 +90,10 @@ def bans(*, options: JsonOptions) -> None:
 
 @registrations.command("ban")
 def ban(*, subject: Subject, reason: Reason = "", options: JsonOptions) -> None:
-    """Ban an owner or an address: their registrations end, and new ones are ignored."""
+    """Ban an owner or an address from registering.
+
+    Their existing registrations end, and new ones are ignored.
+    """
     given = {"subject": subject, "reason": reason}
     done = options.call(views.RegistrationsEnded, "POST", "registrations", "bans", document=given)
     options.report(done, f"{done.ban.subject} is banned; {len(done.ended)} registrations ended")

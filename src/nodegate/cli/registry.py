@@ -24,12 +24,14 @@ from nodegate.gateway import registry_move
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 
-registry = typer.Typer(no_args_is_help=True)
+registry = typer.Typer(
+    no_args_is_help=True, help="Manage the registry, which stores the nodes, policies, bans and API keys."
+)
 
 
 @registry.command("restore")
 def restore(*, options: JsonOptions) -> None:
-    """Write back the nodes that the registry has lost, as they were."""
+    """Write back the nodes that the registry has lost."""
     _settle(options, "restore", "written back")
 
 
@@ -47,17 +49,25 @@ def move(
     *,
     target: Annotated[
         str,
-        Argument(metavar="TARGET", help="The new registry.url, or a nodegate.toml with the new registry."),
+        Argument(
+            metavar="TARGET",
+            help="URL of the new registry (`registry.url`), or a configuration file that has it.",
+        ),
     ],
     replace: Annotated[
         bool, Option("--replace", help="Overwrite and delete nodes, policies and API keys in the target.")
     ] = False,
-    dry_run: Annotated[bool, Option("--dry-run", help="Check and count, but write nothing.")] = False,
+    dry_run: Annotated[
+        bool, Option("--dry-run", help="Show what would be copied, without writing anything.")
+    ] = False,
     config: Config = None,
     state: State = None,
     as_json: AsJson = False,
 ) -> None:
-    """Copy nodes, policies, bans and API keys to another registry. The current one is not changed."""
+    """Copy nodes, policies, bans and API keys to another registry.
+
+    The current registry is not changed.
+    """
     directory = StateDir(state or default_state_dir(os.environ))
     directory.owner()  # raises for another user's directory
     if config is None and (recorded := read_token(directory.config)):

@@ -13,9 +13,10 @@ TIMEOUT = 180.0
 
 
 def reload(*, options: JsonOptions) -> None:
-    """Apply a changed nodegate.toml without losing a request. If it cannot be applied, the old configuration stays active.
+    """Apply a changed nodegate.toml without losing a request.
 
-    SIGHUP and `systemctl reload nodegate` do the same.
+    If the file cannot be applied, the old configuration stays active. SIGHUP and `systemctl reload nodegate` do the
+    same as this command.
     """
     try:
         document = options.call(ReloadDocument, "POST", "reload", timeout=TIMEOUT)

@@ -53,7 +53,9 @@ def deliver(files: Iterable[Rendered], output: Path | None) -> None:
         typer.echo(f"{path} -> {file.install}", err=True)
 
 
-render = typer.Typer(no_args_is_help=True)
+render = typer.Typer(
+    no_args_is_help=True, help="Generate configuration files for the software around a gateway."
+)
 
 
 @render.command()
@@ -61,38 +63,39 @@ def keepalived(
     *,
     address: Annotated[
         list[str],
-        Option(help="Virtual IP with its prefix length, such as 192.0.2.100/24; may be repeated.")
+        Option(metavar="IP/PREFIX", help="Virtual IP with its prefix length, such as 192.0.2.100/24. Repeatable.")
     ],
-    interface: Annotated[str, Option(help="Network interface that carries it, such as eth0.")],
-    own: Annotated[str, Option(help="This gateway's own address on that interface.")],
-    peer: Annotated[list[str], Option(help="Another gateway's own address; may be repeated.")],
+    interface: Annotated[str, Option(help="Network interface for the virtual IP, such as eth0.")],
+    own: Annotated[str, Option(metavar="IP", help="This gateway's own address on that interface.")],
+    peer: Annotated[list[str], Option(metavar="IP", help="Another gateway's own address. Repeatable.")],
     priority: Annotated[
-        int, Option(help="1 to 254, different on each gateway; the highest holds the address.")
+        int, Option(help="VRRP priority, 1 to 254 and different on each gateway. The highest holds the virtual IP.")
     ] = 100,
     router_id: Annotated[
-        int, Option(help="1 to 255; the same on all gateways, unique on the network.")
+        int, Option(help="VRRP router ID, 1 to 255: the same on all gateways, and unique on the network.")
     ] = 51,
     advert: Annotated[
-        float, Option(help="Seconds between VRRP advertisements; the address moves when three are missed.")
+        float, Option(help="Time between VRRP advertisements. The virtual IP moves when three are missed.")
     ] = 0.2,
     preempt: Annotated[
-        bool, Option("--preempt/--no-preempt", help="Let a gateway that recovers take the address back.")
+        bool, Option("--preempt/--no-preempt", help="Let a recovered gateway take the virtual IP back.")
     ] = False,
-    ready: Annotated[int, Option(help="Healthy nodes that a gateway needs to keep the address.")] = 1,
+    ready: Annotated[int, Option(help="Minimum healthy nodes for a gateway to keep the virtual IP.")] = 1,
     pool: Annotated[str | None, Option(help="Count only the nodes of this pool (default: all pools).")] = None,
-    name: Annotated[str, Option(help="Name of the instance, and of this host in keepalived's log.")] = "nodegate",
+    name: Annotated[str, Option(help="Name of the VRRP instance, and of this host in keepalived's log.")] = "nodegate",
     script_user: Annotated[
         str, Option(help="User that runs the health script.")
     ] = "root",
     health: Annotated[
-        str | None, Option(metavar="ADDR", help="HOST:PORT of gateway.health (default: from the configuration file).")
+        str | None, Option(metavar="HOST:PORT", help="Address of `gateway.health` (default: from the configuration file).")
     ] = None,
     config: ConfigFile = None,
     output: Output = None,
 ) -> None:  # fmt: skip
-    """Write keepalived's configuration for a virtual IP (VRRP), its health script and a drop-in for its unit.
+    """Generate a keepalived configuration for a virtual IP (VRRP).
 
-    The gateway must have `gateway.health` set. Firewalls between the gateways must let IP protocol 112 pass.
+    The files include a health script and a systemd drop-in. The gateway must have `gateway.health` set. Firewalls
+    between the gateways must allow IP protocol 112.
     """
     vrrp = Vrrp(
         addresses=address, interface=interface, own=own, peers=peer, priority=priority, router_id=router_id,
@@ -105,44 +108,47 @@ def keepalived(
 @render.command()
 def dns(
     *,
-    host: Annotated[str, Option(help="The name that clients use, such as api.example.org.")],
+    host: Annotated[str, Option(help="Host name that clients use, such as api.example.org.")],
     gateway: Annotated[
         list[str],
         Option(
             metavar="NAME=ADDRESS@LATITUDE,LONGITUDE",
-            help="A gateway and its location, such as frankfurt=192.0.2.11@50.1,8.7; may be repeated.",
+            help="A gateway and its location, such as frankfurt=192.0.2.11@50.1,8.7. Repeatable.",
         ),
     ],
-    nameserver: Annotated[list[str], Option(help="A host on which gdnsd runs; may be repeated.")],
+    nameserver: Annotated[list[str], Option(metavar="HOST", help="A host on which gdnsd runs. Repeatable.")],
     database: Annotated[
         str | None, Option(metavar="FILE", help="GeoIP2 city database for locating clients.")
     ] = None,
     network: Annotated[
         list[str] | None,
         Option(
-            metavar="NETWORK=GATEWAY", help="Clients of this network get that gateway first; may be repeated."
+            metavar="NETWORK=GATEWAY", help="Prefer this gateway for clients in this network. Repeatable."
         ),
     ] = None,
     health_port: Annotated[
         int, Option(min=1, max=65535, help="Port of gateway.health on all gateways.")
     ] = 9781,
-    ready: Annotated[int, Option(min=0, help="Healthy nodes that a gateway needs to appear in DNS.")] = 1,
+    ready: Annotated[
+        int, Option(min=0, help="Minimum healthy nodes for a gateway to appear in DNS responses.")
+    ] = 1,
     pool: Annotated[
         str | None, Option(help="Count only the nodes of this pool (default: all pools).")
     ] = None,
-    ttl: Annotated[int, Option(min=5, max=3600, help="TTL of the DNS records, in seconds.")] = 30,
+    ttl: Annotated[int, Option(min=5, max=3600, metavar="SECONDS", help="TTL of the DNS records.")] = 30,
     listen: Annotated[
         list[str] | None,
         Option(
             metavar="ADDRESS",
-            help="Listen address of the name servers (default: all addresses); may be repeated.",
+            help="Listen address of the name servers (default: all addresses). Repeatable.",
         ),
     ] = None,
     output: Output = None,
 ) -> None:
-    """Write gdnsd's configuration for GeoDNS: one name that resolves to each client's nearest healthy gateway.
+    """Generate a gdnsd configuration for GeoDNS.
 
-    Each gateway must have `gateway.health` set, on an address that the name servers reach.
+    One host name then resolves to each client's nearest healthy gateway. Each gateway must have `gateway.health`
+    set to an address that the name servers can reach.
     """
     try:
         sites = [parse_site(text) for text in gateway]
@@ -160,16 +166,16 @@ def dns(
 @render.command()
 def consul(
     *,
-    node: Annotated[str, Option(help="This host's name in Consul.")],
-    bind: Annotated[str, Option(help="Address at which the other hosts reach this one.")],
-    join: Annotated[list[str], Option(help="Address of a Consul server; repeat the option for each one.")],
+    node: Annotated[str, Option(metavar="NAME", help="This host's name in Consul.")],
+    bind: Annotated[str, Option(metavar="IP", help="Address at which the other hosts reach this one.")],
+    join: Annotated[list[str], Option(metavar="HOST", help="Address of a Consul server. Repeat it for each server.")],
     servers: Annotated[
-        int, Option(help="Servers in the cluster, 3 or 5, if this host is one of them; 0 for an agent.")
+        int, Option(help="Number of Consul servers (3 or 5) if this host is one of them, or 0 for a client agent.")
     ] = 0,
     datacenter: Annotated[str, Option(help="Name of the datacenter.")] = "dc1",
     gossip_key_file: Annotated[
         Path | None,
-        Option(metavar="FILE", help="File with the gossip key (default: make a new key).")
+        Option(metavar="FILE", help="File with the gossip key (default: generate a new key).")
     ] = None,
     tls: Annotated[
         str, Option(metavar="DIR", help="Directory with ca.pem, and on servers cert.pem and key.pem.")
@@ -179,10 +185,11 @@ def consul(
     modern: Annotated[bool, Option("--modern", help="Use the syntax of Consul 1.12 and newer.")] = False,
     output: Output = None,
 ) -> None:  # fmt: skip
-    """Write the configuration of a hardened Consul server or agent: gossip encryption, TLS, no access without a
-    token, script checks from local files only.
+    """Generate a hardened configuration for a Consul server or agent.
 
-    Make the first host's files with a new gossip key, and give its file to the others.
+    It enables gossip encryption, TLS and ACLs that deny access without a token, and allows script checks only from
+    local files. Generate the first host's files with a new gossip key, and pass that key's file for the other
+    hosts.
     """
     host = ConsulHost(
         node=node, bind=bind, join=join, servers=servers, datacenter=datacenter, data=data, modern=modern,
@@ -198,13 +205,14 @@ def systemd(
     state: Annotated[str, Option(metavar="DIR", help="State directory, below /var/lib.")] = "/var/lib/nodegate",
     user: Annotated[str, Option(help="User that both services run as.")] = "nodegate",
     program: Annotated[
-        str | None, Option(metavar="FILE", help="Path of the nodegate program (default: the one that runs now).")
+        str | None, Option(metavar="FILE", help="Path of the nodegate executable (default: this one).")
     ] = None,
     output: Output = None,
 ) -> None:  # fmt: skip
-    """Write systemd units for nodegate and for its HAProxy, both unprivileged and sandboxed.
+    """Generate sandboxed systemd units for nodegate and its HAProxy.
 
-    Whether HAProxy needs ports below 1024, and its connection limit, are read from the file of --config.
+    Both run unprivileged. HAProxy's connection limit, and whether it needs ports below 1024, are read from the
+    --config file.
     """
     gateway = load_settings(config, os.environ).gateway
     executable, file = Path(program) if program else own_program(), config.absolute() if config else CONFIG
@@ -225,7 +233,7 @@ def prometheus(
         list[str] | None,
         Option(
             metavar="HOST:PORT",
-            help="Admin address of a gateway, https://HOST:PORT behind a TLS proxy; repeat it for each gateway.",
+            help="Admin address of a gateway, or https://HOST:PORT if it is behind a TLS proxy. Repeatable.",
         ),
     ] = None,
     config: Annotated[
@@ -235,11 +243,11 @@ def prometheus(
         ),
     ] = None,
     token_file: Annotated[
-        str, Option(metavar="FILE", help="File with the token for metrics, on the machine of Prometheus.")
+        str, Option(metavar="FILE", help="Path of the metrics token on the Prometheus server.")
     ] = "/etc/prometheus/nodegate.token",  # noqa: S107 -- a path, not a token
-    interval: Annotated[int, Option(min=1, max=3600, help="Seconds between scrapes.")] = 15,
+    interval: Annotated[int, Option(min=1, max=3600, metavar="SECONDS", help="Scrape interval.")] = 15,
     alertmanager: Annotated[
-        list[str] | None, Option(metavar="HOST:PORT", help="An Alertmanager that gets the alerts.")
+        list[str] | None, Option(metavar="HOST:PORT", help="Alertmanager to send alerts to. Repeatable.")
     ] = None,
     host: Annotated[
         bool, Option("--host", help="Add rules for the machine (node_exporter on port 9100).")
@@ -249,7 +257,7 @@ def prometheus(
     ] = None,
     output: Output = None,
 ) -> None:
-    """Write Prometheus's scrape configuration and alerting rules."""
+    """Generate a Prometheus scrape configuration and alerting rules."""
     targets = target or [load_settings(config, os.environ).gateway.admin]
     scrape = Scrape(
         targets=targets,
@@ -264,7 +272,7 @@ def prometheus(
 
 @render.command()
 def grafana(*, output: Output = None) -> None:
-    """Write dashboards for Grafana, and the provisioning file that loads them."""
+    """Generate Grafana dashboards and their provisioning file."""
     deliver(render_grafana(), output)
 
 

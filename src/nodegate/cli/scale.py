@@ -14,7 +14,7 @@ from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.output import ago
 from nodegate.core.views.scaling import ScalingDocument, ScalingRow
 
-scale = typer.Typer(no_args_is_help=True)
+scale = typer.Typer(no_args_is_help=True, help="Show the state of autoscaling.")
 
 EXIT_PROVIDER_FAILED = 1
 """Exit code when the last command of a provider failed."""
@@ -24,14 +24,13 @@ EXIT_PROVIDER_FAILED = 1
 def status(
     *,
     dry_run: Annotated[
-        bool, Option("--dry-run", help="Show the command that would be called now; call nothing.")
+        bool, Option("--dry-run", help="Show the scaling command that would run now, without running it.")
     ] = False,
     options: JsonOptions,
 ) -> None:
-    """Show each pool's current and desired size, the last action, and the next one.
+    """Show each pool's current and desired size, and its last and next action.
 
-    Exit code 1 when the last command of a provider failed. Without a `[pools.NAME.scaling]` table there is
-    nothing to show.
+    Only pools with a `[pools.NAME.scaling]` table are shown. The exit code is 1 if the last scaling command failed.
     """
     document = options.call(ScalingDocument, "GET", "scaling")
     if options.as_json:

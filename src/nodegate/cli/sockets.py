@@ -34,41 +34,53 @@ def sockets(
     *,
     port: Annotated[
         list[int] | None,
-        Option("--port", "-p", min=1, max=65535, help="Port of the API; may be repeated. [default: 14265]"),
+        Option("--port", "-p", min=1, max=65535, help="Port of the node's API (default: 14265). Repeatable."),
     ] = None,
     pid: Annotated[
-        int | None, Option(min=1, help="The node's process. [default: the port's listener]")
+        int | None,
+        Option(
+            min=1,
+            metavar="PID",
+            help="Process ID of the node (default: the process that listens on the port).",
+        ),
     ] = None,
     watch: Annotated[bool, Option("--watch", "-w", help="Refresh until Ctrl-C.")] = False,
-    interval: Annotated[float, Option(min=0.1, help="Seconds between updates.")] = 2.0,
+    interval: Annotated[float, Option(min=0.1, help="Time between updates.")] = 2.0,
     owed_after: Annotated[
-        float, Option(min=0.01, help="Seconds until a request counts as unanswered.")
+        float, Option(min=0.01, help="Time after which a connection counts as awaiting a response.")
     ] = 10.0,
     close_wait: Annotated[
-        str | None, Option(metavar="WARN,CRIT", help="Connections in CLOSE_WAIT. [default: 50,200]")
+        str | None,
+        Option(metavar="WARN,CRIT", help="Thresholds for connections in CLOSE_WAIT (default: 50,200)."),
     ] = None,
     owed: Annotated[
-        str | None, Option(metavar="WARN,CRIT", help="Connections awaiting a response. [default: 50,200]")
+        str | None,
+        Option(metavar="WARN,CRIT", help="Thresholds for connections awaiting a response (default: 50,200)."),
     ] = None,
     files: Annotated[
-        str | None, Option(metavar="WARN,CRIT", help="Share of descriptors in use. [default: 0.8,0.95]")
+        str | None,
+        Option(
+            metavar="WARN,CRIT",
+            help="Thresholds for the share of file descriptors in use (default: 0.8,0.95).",
+        ),
     ] = None,
     prometheus: Annotated[bool, Option("--prometheus", help="Print metrics for Prometheus.")] = False,
     textfile: Annotated[
         Path | None, Option(metavar="FILE", help="Write metrics for node_exporter's textfile collector.")
     ] = None,
     serve: Annotated[
-        str | None, Option(metavar="HOST:PORT", help="Serve metrics until Ctrl-C, such as 127.0.0.1:9313.")
+        str | None,
+        Option(
+            metavar="HOST:PORT", help="Serve metrics at this address until Ctrl-C, such as 127.0.0.1:9313."
+        ),
     ] = None,
-    json_: Annotated[
-        bool, Option("--json", help="Print JSON, with --watch one line for each update.")
-    ] = False,
+    json_: Annotated[bool, Option("--json", help="Print JSON; with --watch, one line per update.")] = False,
 ) -> None:
-    """Count a node's connections, those it did not close or answer, and its file descriptors.
+    """Count a node's connections and file descriptors, to find leaks and stuck requests.
 
-    Exit codes as for Nagios: 0 fine, 1 warning, 2 critical, 3 unknown. Needs no root; the process of another user
-    is found with --pid.
-    """  # fmt: skip
+    The exit codes suit Nagios: 0 OK, 1 warning, 2 critical, 3 unknown. Root is not needed, but give --pid if the
+    node runs as another user.
+    """
 
     given = {"close_wait": close_wait, "owed": owed, "files": files}
     bounds = {name: _bounds(name, text) for name, text in given.items() if text is not None}

@@ -28,7 +28,10 @@ EXIT_UNHEALTHY = 1
 
 
 def status(*, options: JsonOptions) -> None:
-    """Show the state of the gateway, its registry, HAProxy and pools. Exit code 1 when something is wrong."""
+    """Show the state of the gateway, its registry, HAProxy and pools.
+
+    The exit code is 1 if the gateway is starting or has a problem.
+    """
     document = options.call(StatusDocument, "GET", "status")
     if not options.printed(document):
         _show(document)
@@ -65,7 +68,10 @@ EXIT_GATEWAY_DOWN = 2
 
 
 def gateways(*, options: JsonOptions) -> None:
-    """Show the gateways of the cluster. Exit code 2 when one is down or something is wrong."""
+    """Show the gateways of the cluster.
+
+    The exit code is 2 if a gateway is down or the cluster has a problem.
+    """
     document = options.call(GatewaysDocument, "GET", "gateways")
     if options.as_json:
         output.print_json(document)
@@ -113,7 +119,7 @@ def _policies(row: GatewayRow) -> str:
 
 
 def plan(*, options: JsonOptions) -> None:
-    """Show pending HAProxy changes with their reasons, and those withheld by safety checks."""
+    """Show pending HAProxy changes with their reasons, and those that safety checks block (withhold)."""
     document = options.call(PlanDocument, "GET", "plan")
     if options.printed(document):
         return
@@ -129,9 +135,9 @@ def plan(*, options: JsonOptions) -> None:
 
 
 def routes(*, options: JsonOptions) -> None:
-    """List the routes of services as route commands, one per line, like Fabio's `/api/routes?raw`.
+    """List the routes of Consul services, one per line, like Fabio's `/api/routes?raw`.
 
-    With --json as its `/api/routes`: one object for each target, null where there are none.
+    With --json, the format is that of Fabio's `/api/routes`: one object per target, or null if there are none.
     """
     with options.client() as daemon:
         text = daemon.text("/api/routes", **({} if options.as_json else {"raw": ""}))
@@ -144,11 +150,14 @@ def token(
         bool, Option("--metrics", help="Print the metrics-only token, for Prometheus.")
     ] = False,
     new: Annotated[
-        bool, Option("--new", help="Rotate the token first. The old one and its sessions end at once.")
+        bool,
+        Option(
+            "--new", help="Rotate the token first. The old token and its sessions become invalid immediately."
+        ),
     ] = False,
     state: State = None,
 ) -> None:
-    """Print the admin token of the gateway on this machine, for curl or another machine."""
+    """Print the admin API token of the gateway on this machine, for use with curl or from another machine."""
     directory = StateDir(state or default_state_dir(os.environ))
     path = directory.metrics_token if metrics else directory.token
     if new:

@@ -35,22 +35,29 @@ DEFAULT_CONFIG = Path("/etc/nodegate/nodegate.toml")
 def support(
     *,
     output: Annotated[
-        Path | None, Option("--output", "-f", help="file to write; else nodegate-support-TIME.tar.gz here")
+        Path | None, Option("--output", "-f", help="File to write (default: nodegate-support-TIME.tar.gz).")
     ] = None,
     config: Annotated[
         Path | None,
         Option(
-            "--config", "-c", envvar="NODEGATE_CONFIG", help="nodegate.toml; else /etc/nodegate/nodegate.toml"
+            "--config",
+            "-c",
+            envvar="NODEGATE_CONFIG",
+            help="The gateway's configuration file, if it is not /etc/nodegate/nodegate.toml.",
         ),
     ] = None,
     unit: Annotated[
-        str | None, Option(help="unit of the node, such as iri.service; else it is searched for")
+        str | None, Option(help="The node's systemd unit, such as iri.service (default: detected).")
     ] = None,
-    with_doctor: Annotated[bool, Option("--doctor/--no-doctor", help="audit this host as well")] = True,
+    with_doctor: Annotated[
+        bool, Option("--doctor/--no-doctor", help="Include an audit of this host.")
+    ] = True,
     options: JsonOptions,
 ) -> None:
-    """Write a bundle with versions, settings, status, logs and an audit, with secrets removed. Review it before you
-    send it: it still contains the addresses of clients and nodes."""
+    """Write a bundle for a bug report: versions, settings, status, logs and a host audit.
+
+    Secrets are removed, but the addresses of clients and nodes are not. Review the bundle before you send it.
+    """
     now = Instant(time.time())
     name = time.strftime("nodegate-support-%Y%m%d-%H%M%S", time.gmtime(now))
     path = output or Path(f"{name}.tar.gz")

@@ -33,14 +33,14 @@ ConfigFile = Annotated[
         "--config",
         "-c",
         metavar="FILE",
-        help="Configuration file, such as nodegate.toml (default: built-in settings).",
+        help="Configuration file, such as nodegate.toml (default: the built-in settings).",
     ),
 ]
 NodeOption = Annotated[
     list[str] | None,
     Option(
         "--node", metavar="[KIND=]URL",
-        help="A node to start with, such as iri=http://192.0.2.1:14265; without KIND it is detected. Repeatable."
+        help="URL of a node, such as http://192.0.2.1:8545. Its kind is detected unless you give it, as in evm=URL. Repeatable."
     )
 ]  # fmt: skip
 SourceOption = Annotated[
@@ -52,10 +52,11 @@ SourceOption = Annotated[
     ),
 ]
 Listen = Annotated[
-    list[str] | None, Option("--listen", metavar="ADDR", help="Address for clients, HOST:PORT. Repeatable.")
+    list[str] | None, Option("--listen", metavar="HOST:PORT", help="Listen address for clients. Repeatable.")
 ]
 AdminAddress = Annotated[
-    str | None, Option("--admin", metavar="ADDR", help="Address of the admin API, HOST:PORT.")
+    str | None,
+    Option("--admin", metavar="HOST:PORT", help="Listen address of the admin API and the dashboard."),
 ]
 JsonLog = Annotated[bool, Option("--log-json", help="Write the log as JSON lines.")]
 
@@ -71,8 +72,8 @@ def up(
 ) -> None:
     """Run the gateway in the foreground.
 
-    Ctrl-C stops it and its HAProxy. A termination signal, as a service manager sends it for an upgrade,
-    stops only nodegate: HAProxy keeps serving, and the next `nodegate up` takes it over. SIGHUP reloads the file.
+    Ctrl-C stops nodegate and its HAProxy. SIGTERM stops only nodegate, as for an upgrade: HAProxy keeps serving,
+    and the next `nodegate up` takes it over. SIGHUP reloads the configuration file.
     """
     signal.signal(
         signal.SIGHUP, lambda *_: None
@@ -113,9 +114,9 @@ def up(
 def haproxy(config: ConfigFile = None, state: State = None) -> None:
     """Run the gateway's HAProxy in the foreground, for a service manager.
 
-    HAProxy starts with the last configuration in the state directory, nodes included, or else with an empty one that
-    the next `nodegate up` fills. With `gateway.start_haproxy = false`, only this command starts and stops HAProxy.
-    `nodegate install` sets up both as services of systemd.
+    HAProxy starts with the last configuration in the state directory, including its nodes. If there is none, it
+    starts without nodes, and the next `nodegate up` adds them. With `gateway.start_haproxy = false`, only this
+    command starts HAProxy. `nodegate install` sets up both as systemd services.
     """
     from nodegate.cli.common.settings import settings_for
     from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -125,7 +126,7 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
 
 
 def down(state: State = None) -> None:
-    """Stop nodegate and its HAProxy. It is no error if nothing runs."""
+    """Stop nodegate and its HAProxy. Succeeds if neither is running."""
     from nodegate.gateway.wiring import shut_down
 
     print(asyncio.run(shut_down(state or default_state_dir(os.environ))))
@@ -138,14 +139,15 @@ READY_TIMEOUT = 30.0
 def install(
     file: Annotated[
         Path | None,
-        Argument(metavar="[FILE]", help="nodegate.toml to copy to /etc/nodegate (default: the one that is there).")
+        Argument(help="Configuration file to copy to /etc/nodegate (default: keep the installed one).")
     ] = None,
     force: Annotated[bool, Option("--force", help="Replace an existing configuration.")] = False,
 ) -> None:  # fmt: skip
-    """Run nodegate and its HAProxy as services of this host. Needs root and systemd.
+    """Install and start nodegate and its HAProxy as systemd services. Needs root.
 
-    nodegate is copied to /opt/nodegate if it is in a home directory, which services cannot read. Run it again after an
-    upgrade: HAProxy keeps serving. Ends by showing the gateway's status, with exit code 1 if something is wrong.
+    If nodegate is in a home directory, which services cannot read, it is copied to /opt/nodegate. Run this command
+    again after an upgrade; HAProxy keeps serving meanwhile. It ends by showing the gateway's status, with exit code
+    1 if there is a problem.
     """
     from nodegate.tools.host.services import install as install_services
 

@@ -18,15 +18,19 @@ from nodegate.monitoring.telemetry.access_log import find_lines
 def why(
     *,
     request_id: Annotated[
-        str, Argument(metavar="REQUEST-ID", help="From the response's X-Request-Id, or from the log.")
+        str,
+        Argument(
+            metavar="REQUEST-ID",
+            help="Request ID, from the response's X-Request-Id header or from the access log.",
+        ),
     ],
     log: Annotated[
         Path | None,
-        Option(metavar="DIR", help="Read the access log in this directory; needs no running gateway."),
+        Option(metavar="DIR", help="Read the access log in this directory, without a running gateway."),
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Explain how one request was handled: client, method, rule, node, and where the time went."""
+    """Explain how one request was handled: its client, method, rule, node and timing."""
     if log is None and options.no_daemon():  # no gateway runs: read its log in the state directory
         log = options.state or default_state_dir(os.environ)
     if log is not None:

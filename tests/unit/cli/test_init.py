@@ -58,7 +58,7 @@ def test_answers_that_do_not_fit_are_asked_for_again(file: Path) -> None:
         input=answers, capture_output=True, text=True, timeout=PATIENCE, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
-    for words in ("did you mean '0.0.0.0:14267'?", "must be an http or https URL", "is written"):
+    for words in ("did you mean '0.0.0.0:14267'?", "must be an http or https URL", "Wrote "):
         assert words in done.stderr
     assert load_settings(file, {}).gateway.listen == ("0.0.0.0:80",)
 

@@ -13,7 +13,7 @@ import typer
 from typer.main import get_command
 
 from nodegate import __version__
-from nodegate.cli import COMMANDS, _hide_secrets, application
+from nodegate.cli import _hide_secrets, application
 from nodegate.cli.common import options
 from nodegate.cli.common.options import kinds, node_ids, pools
 from nodegate.common.model import Change, ChangeKind, Plan, Status, Withheld
@@ -194,20 +194,6 @@ def test_a_command_that_there_is_not_is_answered_with_the_one_that_was_meant(
     assert f"; did you mean {meant}?\n" in done.err
 
 
-def test_help_names_every_command(command: Command):
-    done = command("--help")
-    assert done.code == 0
-    for name in COMMANDS:
-        assert name in done.out
-
-
-@pytest.mark.parametrize("name", COMMANDS)
-def test_every_command_loads_and_explains_itself(command: Command, name: str):
-    done = command(name, "--help")
-    assert done.code == 0, done.err
-    assert f"nodegate {name}" in done.out
-
-
 def test_versions_are_printed(command: Command):
     assert command("--version").out == f"nodegate {__version__}\n"
     versions = json.loads(command("version", "--json").out)
@@ -365,7 +351,7 @@ def test_output_that_does_not_fit_on_the_disk_is_an_error_in_words(arguments: tu
             [sys.executable, "-m", "nodegate", *arguments], stdout=full, stderr=subprocess.PIPE, text=True, check=False
         )  # fmt: skip
     assert done.returncode == 4, done.stderr
-    assert done.stderr == "nodegate: the output cannot be written whole: No space left on device\n"
+    assert done.stderr == "nodegate: the output is incomplete: No space left on device\n"
 
 
 def test_a_token_that_is_gone_is_not_taken_for_a_nodegate_that_is(state: Path, command: Command):

@@ -23,23 +23,23 @@ if TYPE_CHECKING:
 
 M = TypeVar("M", bound=BaseModel)
 
-_DAEMON_PANEL = "Which daemon"
+_DAEMON_PANEL = "Gateway connection"
 State = Annotated[
     Path | None,
-    Option("--state", envvar="NODEGATE_STATE", metavar="DIR", help="State directory of the daemon.", rich_help_panel=_DAEMON_PANEL),
+    Option("--state", envvar="NODEGATE_STATE", metavar="DIR", help="State directory of the gateway.", rich_help_panel=_DAEMON_PANEL),
 ]  # fmt: skip
 Admin = Annotated[
     str | None,
     Option(
         "--admin", envvar="NODEGATE_ADMIN", metavar="URL", rich_help_panel=_DAEMON_PANEL,
-        help="URL of the daemon's admin API, instead of --state.",
+        help="URL of the gateway's admin API, instead of --state.",
     ),
 ]  # fmt: skip
 Token = Annotated[
     str | None,
     Option(
-        "--token", envvar="NODEGATE_TOKEN", rich_help_panel=_DAEMON_PANEL, show_envvar=True,
-        help="Token for --admin. The variable is safer: all users of the machine can see options.",
+        "--token", envvar="NODEGATE_TOKEN", rich_help_panel=_DAEMON_PANEL,
+        help="Token for --admin. Prefer the environment variable, because other users can see options in the process list.",
     ),
 ]  # fmt: skip
 AsJson = Annotated[bool, Option("--json", help="Print JSON.")]

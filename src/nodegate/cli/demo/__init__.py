@@ -32,24 +32,27 @@ REFRESH_INTERVAL = 0.25
 
 
 def demo(
-    once: Annotated[bool, Option("--once", help="Stop at the end instead of running on.")] = False,
+    once: Annotated[
+        bool, Option("--once", help="Exit at the end, instead of leaving the gateway running.")
+    ] = False,
     kind: Annotated[
         str | None,
-        Option("--kind", "-k", help="Kind of the nodes, one that the lab simulates (default: iri)."),
+        Option("--kind", "-k", help="Kind of node to simulate, such as evm (default: iri)."),
     ] = None,
     story: Annotated[
-        Story, Option(help="nodes: five nodes that fail. providers: own nodes and a paid provider.")
+        Story, Option(help="Scenario to show: failing nodes, or failover to a paid provider.")
     ] = "nodes",
     as_json: AsJson = False,
 ) -> None:
     """Run five simulated nodes behind a gateway under client load, and show how failures are handled.
 
-    One node dies, one lags, one lies, one is added, one is drained, nodegate itself is killed, and a node that dies
-    for good is replaced. Of EVM nodes (--kind evm), one also forks and one loses its logs, while three clients
-    subscribe to new blocks. Exit code 0 only if no client request failed, and no block was missed. Afterwards everything keeps running, unless
-    --once is given or the output is not a terminal.
+    One node crashes, one falls behind, one reports a false height, one is added and one is drained. Then nodegate
+    itself is killed, and autoscaling replaces a lost node. With --kind evm, one node also forks and one loses its
+    logs, while three clients subscribe to new blocks. With --story providers, self-hosted EVM nodes fail one by
+    one, a provider takes over, and a table shows the cost.
 
-    With --story providers, self-hosted EVM nodes die one by one, a provider takes over, and a table shows the cost.
+    The exit code is 0 only if no client request failed and no block was missed. In a terminal, the gateway then
+    keeps running for your own experiments, unless you give --once.
     """
     if story == "providers" and kind not in {None, "evm"}:
         raise BadDocument.at("command line", "the story about providers has nodes of kind evm", key="--kind")

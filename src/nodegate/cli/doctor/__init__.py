@@ -27,34 +27,46 @@ DEFAULT_CONFIG = Path("/etc/nodegate/doctor.toml")
 
 def doctor(
     hosts: Annotated[
-        list[str] | None, Argument(metavar="[HOST]…", help="hosts, as ssh knows them; default: this machine")
+        list[str] | None,
+        Argument(metavar="HOST", help="SSH destinations, such as ops@node1 (default: this machine)."),
     ] = None,
     config: Annotated[
         Path | None,
         Option(
             "--config",
             "-c",
-            help="file with expectations and silences; default: /etc/nodegate/doctor.toml if it exists",
+            help="File with expected values and silenced rules (default: /etc/nodegate/doctor.toml if it exists).",
         ),
     ] = None,
     stranger: Annotated[
-        str | None, Option("--from", metavar="HOST", help="host that tests the others from outside")
+        str | None,
+        Option("--from", metavar="HOST", help="Host from which to test the other hosts' open ports."),
     ] = None,
     sudo: Annotated[
-        bool, Option("--sudo", help="use `sudo -n` on the hosts; without root many checks are unknown")
+        bool, Option("--sudo", help="Use `sudo -n` on the hosts. Many checks need root.")
     ] = False,
-    unit: Annotated[str | None, Option(help="unit of the node, such as iri.service")] = None,
-    ssh_port: Annotated[int | None, Option("--ssh-port", "-p", help="SSH port")] = None,
+    unit: Annotated[str | None, Option(help="The node's systemd unit, such as iri.service.")] = None,
+    ssh_port: Annotated[int | None, Option("--ssh-port", "-p", help="SSH port of the hosts.")] = None,
     ssh_option: Annotated[
-        list[str] | None, Option("--ssh-option", "-o", help="NAME=VALUE for ssh, such as IdentityFile=key")
+        list[str] | None,
+        Option(
+            "--ssh-option",
+            "-o",
+            metavar="NAME=VALUE",
+            help="Option for ssh, such as IdentityFile=key. Repeatable.",
+        ),
     ] = None,
-    fix_hints: Annotated[bool, Option("--fix-hints", help="explain each finding and how to fix it")] = False,
-    all_results: Annotated[bool, Option("--all", "-a", help="also show passed checks")] = False,
-    sarif: Annotated[bool, Option("--sarif", help="print SARIF 2.1.0")] = False,
-    rules: Annotated[bool, Option("--rules", help="list the rules, audit nothing")] = False,
+    fix_hints: Annotated[bool, Option("--fix-hints", help="Explain each finding and how to fix it.")] = False,
+    all_results: Annotated[bool, Option("--all", "-a", help="Also show the checks that passed.")] = False,
+    sarif: Annotated[bool, Option("--sarif", help="Print SARIF 2.1.0.")] = False,
+    rules: Annotated[bool, Option("--rules", help="List the rules and exit.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Audit hosts, read-only. Exit 0 fine, 1 warnings, 2 critical, 3 something unknown, 4 a host not reached."""
+    """Audit the security and configuration of hosts, without changing them.
+
+    Exit codes: 0 no findings, 1 warnings, 2 critical findings, 3 a check was inconclusive, 4 a host was
+    unreachable.
+    """
     if rules:
         tables.print_rules(as_json=as_json)
         return

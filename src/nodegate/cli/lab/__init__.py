@@ -29,7 +29,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-lab = typer.Typer(no_args_is_help=True)
+lab = typer.Typer(
+    no_args_is_help=True,
+    help="Run simulated nodes on the loopback interface, inject faults, and generate load.",
+)
 provider = typer.Typer(no_args_is_help=True, help="Scaling provider: start and stop lab nodes for a pool.")
 lab.add_typer(provider, name="provider")
 
@@ -38,9 +41,9 @@ DEFAULT_CONTROL = "http://127.0.0.1:14279"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunningLab:
-    control: Annotated[str, Option(envvar="NODEGATE_LAB", help="URL of the lab's control port.")] = (
-        DEFAULT_CONTROL
-    )
+    control: Annotated[
+        str, Option(envvar="NODEGATE_LAB", metavar="URL", help="URL of the lab's control port.")
+    ] = DEFAULT_CONTROL
 
     def call(self, operation: Callable[[RemoteLab], Coroutine[Any, Any, T]]) -> T:
         """Run one call against the lab. Raises the same errors as RemoteLab."""
@@ -56,9 +59,9 @@ def hornet(
     *,
     peers: Annotated[int, Option(min=0, max=200, help="Number of peers.")] = 3,
     silent: Annotated[int, Option(min=0, max=200, help="Number of peers that send nothing.")] = 0,
-    generation: Annotated[int, Option(min=1, max=2, help="HORNET 1 or HORNET 2.")] = 1,
-    jwt: Annotated[str | None, Option(help="Token to require (default: none).")] = None,
-    port: Annotated[int, Option(min=0, max=65535, help="Loopback port; 0: any free port.")] = 0,
+    generation: Annotated[int, Option(min=1, max=2, help="Major version of HORNET to simulate: 1 or 2.")] = 1,
+    jwt: Annotated[str | None, Option(metavar="TOKEN", help="Token to require (default: none).")] = None,
+    port: Annotated[int, Option(min=0, max=65535, help="Port to listen on; 0 picks a free one.")] = 0,
     json_: AsJson = False,
 ) -> None:
     """Run a simulated HORNET peers API on the loopback until Ctrl-C or SIGTERM."""
@@ -85,37 +88,49 @@ lab.command()(load)
 @lab.command()
 def nodes(
     *,
-    kind: Annotated[str, Option(help="Kind of the nodes, such as iri or evm.")] = "iri",
+    kind: Annotated[str, Option(help="Kind of node, such as iri or evm.")] = "iri",
     count: Annotated[int, Option(min=1, max=100_000, help="Number of nodes.")] = 5,
     base_port: Annotated[
-        int, Option(min=0, max=65535, help="First of consecutive node ports; 0: any free ports.")
+        int,
+        Option(min=0, max=65535, help="Port of the first node; the others follow it. 0 picks free ports."),
     ] = 0,
     control: Annotated[
         int | None,
-        Option(min=0, max=65535, help="Control port; 0: any free port. [default: 14279, or a free port]"),
+        Option(
+            min=0,
+            max=65535,
+            metavar="PORT",
+            help="Port of the control API; 0 picks a free one (default: 14279 if it is free).",
+        ),
     ] = None,
     addresses: Annotated[
-        bool, Option("--addresses", help="Each node on its own address 127.x.y.z, all on one port.")
+        bool, Option("--addresses", help="Give each node its own address 127.x.y.z, with the same port.")
     ] = False,
     seed: Annotated[str, Option(help="Random seed for hashes and delays.")] = "nodegate",
-    interval: Annotated[float, Option(help="Seconds between milestones (block time).")] = 2.0,
+    interval: Annotated[float, Option(help="Block time, or time between milestones.")] = 2.0,
     release: Annotated[str, Option(help="The IRI release to imitate: 1.8.6 or 1.4.1.7.")] = "1.8.6",
     pow_: Annotated[bool, Option("--pow", help="Allow attachToTangle for all clients.")] = False,
     trust_loopback: Annotated[
-        bool, Option("--trust-loopback", help="Apply no remote limits to the loopback, as real nodes do.")
+        bool, Option("--trust-loopback", help="Allow local clients all commands, as real nodes do.")
     ] = False,
-    neighbors: Annotated[int, Option(min=0, max=5, help="Neighbours of each node.")] = 3,
+    neighbors: Annotated[int, Option(min=0, max=5, help="Number of peers of each node.")] = 3,
     stall: Annotated[
-        float, Option(min=0, max=3600, help="Seconds that an old reference holds the lock; 0: refused.")
+        float,
+        Option(
+            min=0,
+            max=3600,
+            help="How long a tip selection with an old reference blocks an IRI node; 0 refuses such calls.",
+        ),
     ] = 20.0,
     habit: Annotated[
         list[str] | None,
-        Option(help="A quirk of EVM nodes, such as batch-403; if repeated, assigned round robin."),
+        Option(help="Quirk of EVM nodes, such as batch-403. Several are assigned to the nodes round robin."),
     ] = None,
     plugin: Annotated[
         list[str] | None,
         Option(
-            help="ROUTE=URL: HORNET nodes forward /api/ROUTE to URL, such as mqtt/v1=http://127.0.0.1:1888."
+            metavar="ROUTE=URL",
+            help="Make HORNET nodes forward /api/ROUTE to URL, such as mqtt/v1=http://127.0.0.1:1888. Repeatable.",
         ),
     ] = None,
     json_: AsJson = False,
@@ -156,9 +171,14 @@ def nodes(
 @lab.command()
 def fault(
     *,
-    node: Annotated[str, Argument(help="Id of the node.")],
+    node: Annotated[str, Argument(help="ID of the node.")],
     name: Annotated[str, Argument(help="Name of the fault; `nodegate lab faults` lists them.")],
-    with_: Annotated[list[str] | None, Option("--with", help="A parameter, such as milestones=20.")] = None,
+    with_: Annotated[
+        list[str] | None,
+        Option(
+            "--with", metavar="NAME=VALUE", help="Parameter of the fault, such as milestones=20. Repeatable."
+        ),
+    ] = None,
     where: RunningLab,
     json_: AsJson = False,
 ) -> None:
@@ -169,7 +189,7 @@ def fault(
 
 @lab.command()
 def heal(
-    *, node: Annotated[str, Argument(help="Id of the node.")], where: RunningLab, json_: AsJson = False
+    *, node: Annotated[str, Argument(help="ID of the node.")], where: RunningLab, json_: AsJson = False
 ) -> None:
     """Remove a node's fault."""
     _show(where.call(lambda lab: lab.heal(node)), json_=json_)
@@ -206,7 +226,7 @@ def faults() -> None:
 
 @lab.command()
 def habits() -> None:
-    """List the habits of EVM nodes: response quirks that are unrelated to health."""
+    """List the quirks (habits) that simulated EVM nodes can have without being unhealthy."""
     _table(("habit", "what such a node does"), [[name, habit.description] for name, habit in HABITS.items()])
 
 

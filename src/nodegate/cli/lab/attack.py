@@ -24,22 +24,22 @@ from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
 def attack(
     *,
     url: Annotated[
-        str | None, Argument(help="What to attack: a lab node or a gateway, on the loopback only.")
+        str | None, Argument(help="URL of a lab node or a gateway; only loopback addresses are allowed.")
     ] = None,
     only: Annotated[
-        list[str] | None, Option(help="Name of an attack; may be repeated. [default: all]")
+        list[str] | None, Option(metavar="ATTACK", help="Run only this attack (default: all). Repeatable.")
     ] = None,
-    seconds: Annotated[float, Option("--for", min=0.5, max=60, help="Seconds per attack.")] = 4.0,
+    seconds: Annotated[float, Option("--for", min=0.5, max=60, help="Length of each attack.")] = 4.0,
     connections: Annotated[
         int, Option("--connections", "-c", min=1, max=500, help="Concurrent attack connections.")
     ] = 100,
     list_: Annotated[bool, Option("--list", help="List the attacks and exit.")] = False,
     json_: AsJson = False,
 ) -> None:
-    """Attack a lab and measure the effect on other clients. Exit code 1 if an attack got through or did harm.
+    """Attack a lab, and measure the effect on other clients.
 
-    Calls that wallets also send cannot be blocked outright: `stall-unlisted` counts as limited if 90% of its calls
-    were refused and only lookups were delayed.
+    The exit code is 1 if an attack got through or did harm. Calls that wallets also send cannot be blocked
+    outright: `stall-unlisted` counts as limited if 90% of its calls were refused and only lookups were delayed.
     """
     if list_:
         _print_catalogue(json_=json_)
@@ -128,16 +128,25 @@ def format_outcome(report: AttackReport) -> str:
 
 def load(
     *,
-    url: Annotated[str, Argument(help="Target URL; on the loopback only.")],
-    connections: Annotated[int, Option("--connections", "-c", help="Connections kept open.")] = 10,
-    seconds: Annotated[float, Option("--seconds", "-s", min=0.1, max=3600, help="Duration.")] = 10.0,
-    rate: Annotated[float | None, Option(help="Requests per second; default: as fast as possible.")] = None,
-    kind: Annotated[str, Option("--kind", "-k", help="Send a typical request for this kind.")] = "iri",
+    url: Annotated[str, Argument(help="Target URL; only loopback addresses are allowed.")],
+    connections: Annotated[int, Option("--connections", "-c", help="Number of keep-alive connections.")] = 10,
+    seconds: Annotated[
+        float, Option("--seconds", "-s", min=0.1, max=3600, help="Length of the test.")
+    ] = 10.0,
+    rate: Annotated[
+        float | None, Option(metavar="N", help="Requests per second (default: as many as possible).")
+    ] = None,
+    kind: Annotated[
+        str, Option("--kind", "-k", help="Send a typical request for this kind of node.")
+    ] = "iri",
     body: Annotated[str | None, Option(help="Send this request body instead.")] = None,
-    timeout: Annotated[float, Option(min=0.01, help="Response timeout in seconds.")] = 10.0,
+    timeout: Annotated[float, Option(min=0.01, help="Response timeout.")] = 10.0,
     json_: AsJson = False,
 ) -> None:
-    """Send a stream of requests and measure throughput and latency. Exit code 1 if any failed."""
+    """Send a stream of requests, and measure throughput and latency.
+
+    The exit code is 1 if any request failed.
+    """
     request = typical_request(kind)
     options = LoadOptions(
         url=url + request.path,

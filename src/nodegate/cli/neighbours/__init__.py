@@ -30,7 +30,7 @@ from nodegate.tools.host.neighbours.watch import WatchOptions
 
 T = TypeVar("T")
 
-neighbours = typer.Typer(no_args_is_help=True)
+neighbours = typer.Typer(no_args_is_help=True, help="Manage the peers (neighbours) of an IRI or HORNET node.")
 
 JWT_VARIABLE = "NODEGATE_JWT"
 
@@ -48,7 +48,7 @@ File = Annotated[
     Option(
         "--file",
         metavar="FILE",
-        help="Also change this file of the node: environment, configuration, or peering.json.",
+        help="Also update the node's environment file, configuration file or peering.json.",
     ),
 ]
 
@@ -57,7 +57,7 @@ File = Annotated[
 class NodeOptions:
     node: Annotated[
         str,
-        Option(envvar="NODEGATE_NODE", metavar="URL", help="The node's own API, not the gateway's address."),
+        Option(envvar="NODEGATE_NODE", metavar="URL", help="URL of the node's own API, not of the gateway."),
     ] = "http://127.0.0.1:14265"
     kind: Annotated[
         NodeKind,
@@ -66,13 +66,14 @@ class NodeOptions:
             "-k",
             parser=_kind,
             metavar="iri|hornet",
-            help="The node's software; iri for HORNET 0.x.",
+            help="Node software; use iri for HORNET 0.x.",
         ),
     ] = NodeKind.IRI
     jwt_file: Annotated[
-        Path | None, Option(metavar="FILE", help=f"Token for HORNET's API; else the variable {JWT_VARIABLE}.")
+        Path | None,
+        Option(metavar="FILE", help=f"File with the token for HORNET's API (default: ${JWT_VARIABLE})."),
     ] = None
-    timeout: Annotated[float, Option(min=0.1, help="Seconds to wait for a response.")] = 10.0
+    timeout: Annotated[float, Option(min=0.1, help="Response timeout.")] = 10.0
 
     def open(self) -> Node:
         """Create a client for the node. Raises BadDocument for an invalid URL, and as `_token`."""
@@ -99,16 +100,19 @@ class FileOptions:
 
     file: File = None
     only_file: Annotated[
-        bool, Option("--only-file", help="Change the file alone; the node may be stopped.")
+        bool, Option("--only-file", help="Change only the file; the node need not be running.")
     ] = False
     key: Annotated[
         str | None,
-        Option(metavar="NAME", help="Name of the setting in FILE. [default: IRI_NEIGHBORS or NEIGHBORS]"),
+        Option(metavar="NAME", help="Name of the setting in the file (default: IRI_NEIGHBORS or NEIGHBORS)."),
     ] = None
 
 
 Uris = Annotated[
-    list[str], Argument(metavar="ADDRESS...", help="tcp://HOST:PORT for IRI; a multi-address for HORNET.")
+    list[str],
+    Argument(
+        metavar="ADDRESS", help="Peer addresses: tcp://HOST:PORT for IRI, or a multiaddress for HORNET."
+    ),
 ]
 
 
@@ -128,7 +132,7 @@ def list_neighbours(*, node: NodeOptions, as_json: AsJson = False) -> None:
 def add_neighbours(
     *,
     uris: Uris,
-    alias: Annotated[str, Option(help="A name for the peer (HORNET).")] = "",
+    alias: Annotated[str, Option(metavar="NAME", help="Name for the peer (HORNET only).")] = "",
     file: FileOptions,
     node: NodeOptions,
     as_json: AsJson = False,
@@ -144,7 +148,9 @@ def remove_neighbours(
     *,
     uris: Annotated[
         list[str],
-        Argument(metavar="ADDRESS...", help="As `list` shows them; for HORNET the identity is enough."),
+        Argument(
+            metavar="ADDRESS", help="Peer addresses, as `list` shows them. For HORNET, the peer ID is enough."
+        ),
     ],
     file: FileOptions,
     node: NodeOptions,
@@ -160,11 +166,11 @@ def remove_neighbours(
 @neighbours.command("watch")
 def watch_neighbours(
     *,
-    interval: Annotated[float, Option("--interval", "-i", min=0.1, help="Seconds between updates.")] = 10.0,
+    interval: Annotated[float, Option("--interval", "-i", min=0.1, help="Time between updates.")] = 10.0,
     grace: Annotated[
         str,
         Option(
-            metavar="SPAN",
+            metavar="DURATION",
             help="A neighbour that is silent for this long counts as dead, such as 90s, 30m or 2h.",
         ),
     ] = "30m",
@@ -174,20 +180,26 @@ def watch_neighbours(
     keep: Annotated[int, Option(min=0, help="Never leave fewer neighbours than this.")] = 2,
     file: File = None,
     serve: Annotated[
-        str | None, Option(metavar="HOST:PORT", help="Serve metrics for Prometheus there.")
+        str | None, Option(metavar="HOST:PORT", help="Serve Prometheus metrics at this address.")
     ] = None,
     tell: Annotated[
         str | None,
-        Option(metavar="ID", help="Report dead neighbours to the gateway, as events of its node ID."),
+        Option(
+            metavar="ID", help="Report dead neighbours to the gateway, as events of the node with this ID."
+        ),
     ] = None,
     span: Annotated[
-        str | None, Option("--for", metavar="SPAN", help="Stop after this time (default: at Ctrl-C).")
+        str | None,
+        Option("--for", metavar="DURATION", help="Stop after this time (default: run until Ctrl-C)."),
     ] = None,
     node: NodeOptions,
-    as_json: Annotated[bool, Option("--json", help="Print JSON, one line for each update.")] = False,
+    as_json: Annotated[bool, Option("--json", help="Print JSON, one line per update.")] = False,
     options: DaemonOptions,
 ) -> None:
-    """Watch the counters of each neighbour, live. With --for, exit code 1 when one is dead at the end."""
+    """Watch each neighbour's counters live.
+
+    With --for, the exit code is 1 if a neighbour is dead at the end.
+    """
     from nodegate.cli.neighbours import watch
 
     if file is not None and not remove_dead:

@@ -42,13 +42,15 @@ from nodegate.common.model import Status
 if TYPE_CHECKING:
     from nodegate.core.views.models import NodeDetail
 
-nodes = typer.Typer(no_args_is_help=True)
+nodes = typer.Typer(
+    no_args_is_help=True, help="Manage the gateway's nodes. Changes take effect without a restart."
+)
 
 PoolFilter = Annotated[
-    str | None, Option("--pool", "-p", help="Only this pool.", autocompletion=options.pools)
+    str | None, Option("--pool", "-p", help="Only nodes of this pool.", autocompletion=options.pools)
 ]
 KindFilter = Annotated[
-    str | None, Option("--kind", "-k", help="Only this kind.", autocompletion=options.kinds)
+    str | None, Option("--kind", "-k", help="Only nodes of this kind.", autocompletion=options.kinds)
 ]
 
 MIN_SUSPECTED_KEY_CHARS = 6
@@ -60,17 +62,17 @@ def list_nodes(
     *,
     pool: PoolFilter = None,
     kind: KindFilter = None,
-    status: Annotated[Status | None, Option("--status", "-s", help="Only this status.")] = None,
+    status: Annotated[Status | None, Option("--status", "-s", help="Only nodes with this status.")] = None,
     label: Annotated[
         list[str] | None,
-        Option("--label", "-l", metavar="NAME=VALUE", help="Only with this label; repeatable."),
+        Option("--label", "-l", metavar="NAME=VALUE", help="Only nodes with this label. Repeatable."),
     ] = None,
     watch: Annotated[bool, Option("--watch", "-w", help="Refresh the list until Ctrl-C.")] = False,
-    interval: Annotated[float, Option(min=0.1, help="Seconds between updates of --watch.")] = 1.0,
-    wide: Annotated[bool, Option("--wide", help="Show URLs too.")] = False,
+    interval: Annotated[float, Option(min=0.1, help="Time between updates with --watch.")] = 1.0,
+    wide: Annotated[bool, Option("--wide", help="Also show the URLs.")] = False,
     options: JsonOptions,
 ) -> None:
-    """List nodes with their status and reasons, height, lag, latency and requests."""
+    """List nodes with their health, height, lag, latency and requests."""
     empty_message = "no nodes; add one with `nodegate nodes add URL`"
     label_pairs(label)
     if pool or kind or status or label:
@@ -99,9 +101,11 @@ def list_nodes(
 
 @nodes.command("show")
 def show_node(
-    *, node_id: Annotated[str, Argument(metavar="ID", autocompletion=options.node_ids)], options: JsonOptions
+    *,
+    node_id: Annotated[str, Argument(metavar="ID", help="ID of the node.", autocompletion=options.node_ids)],
+    options: JsonOptions,
 ) -> None:
-    """Show one node: its record, status and reasons, last probe, and servers in HAProxy."""
+    """Show one node's settings, health, last probe, and state in HAProxy."""
     with options.client() as daemon:
         try:
             detail = daemon.node(node_id)
@@ -120,33 +124,45 @@ def add_node(
     url: Annotated[str, Argument(metavar="URL", help="URL of the node's API.")],
     kind: Annotated[
         str | None,
-        Option("--kind", "-k", autocompletion=options.kinds, help="Kind of node (default: detected)."),
+        Option(
+            "--kind",
+            "-k",
+            autocompletion=options.kinds,
+            help="Kind of node, such as evm (default: detected).",
+        ),
     ] = None,
     pool: Annotated[
         str | None, Option("--pool", "-p", help="Pool to join (default: main).", autocompletion=options.pools)
     ] = None,
-    node_id: Annotated[str | None, Option("--id", help="Name (default: from host and port).")] = None,
-    weight: Annotated[int | None, Option(min=0, max=256, help="Share of requests (default: 100).")] = None,
-    maxconn: Annotated[int | None, Option(min=1, help="Concurrent requests (default: the pool's).")] = None,
+    node_id: Annotated[
+        str | None, Option("--id", help="ID of the node (default: derived from its host and port).")
+    ] = None,
+    weight: Annotated[
+        int | None, Option(min=0, max=256, help="Load balancing weight, 0 to 256 (default: 100).")
+    ] = None,
+    maxconn: Annotated[
+        int | None, Option(min=1, help="Maximum concurrent requests (default: the pool's limit).")
+    ] = None,
     tier: Annotated[
-        int | None, Option(min=1, max=9, help="Failover tier; tiers 2 and up are backups (default: 1).")
+        int | None,
+        Option(min=1, max=9, help="Failover tier, 1 to 9; tiers 2 and up are backups (default: 1)."),
     ] = None,
     tls_verify: Annotated[
-        bool, Option("--tls-verify/--no-tls-verify", help="Check the node's certificate.")
+        bool, Option("--tls-verify/--no-tls-verify", help="Verify the node's TLS certificate.")
     ] = True,
     option: Annotated[
         list[str] | None,
-        Option("--option", "-o", metavar="KEY=VALUE", help="Option of the kind; repeatable."),
+        Option("--option", "-o", metavar="KEY=VALUE", help="Option for this kind of node. Repeatable."),
     ] = None,
     provider: ProviderOptions,
     key: KeyReference = None,
     header: Header = None,
     label: Label = None,
-    wait: Annotated[bool, Option("--wait", help="Wait until the node is up and serves.")] = False,
+    wait: Annotated[bool, Option("--wait", help="Wait until the node is healthy and in service.")] = False,
     timeout: WaitTimeout = 60.0,
     options: JsonOptions,
 ) -> None:
-    """Add a node. It serves as soon as it is healthy."""
+    """Add a node. It gets requests as soon as it is healthy."""
     from nodegate.core.views.models import NodeDetail
 
     given, headers = parse_options(option or []), parse_headers(header or [])
@@ -200,14 +216,17 @@ def node_costs(
     node_ids: Annotated[
         list[str] | None,
         Argument(
-            metavar="[ID]...",
+            metavar="ID",
             help="Show the calls of these nodes by method.",
             autocompletion=options.node_ids,
         ),
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Show calls, remaining quotas and costs of provider nodes. Days and months are in UTC."""
+    """Show the calls, remaining quotas and costs of provider nodes.
+
+    Days and months are in UTC.
+    """
     from nodegate.core.views.costs import CostsDocument
 
     document = options.call(CostsDocument, "GET", "costs")

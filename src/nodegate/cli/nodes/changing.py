@@ -29,22 +29,27 @@ if TYPE_CHECKING:
     from nodegate.core.views.models import NodeRow
 
 NodeIds = Annotated[
-    list[str], Argument(metavar="ID...", help="Ids of nodes.", autocompletion=options.node_ids)
+    list[str], Argument(metavar="ID", help="IDs of the nodes.", autocompletion=options.node_ids)
 ]
-WaitTimeout = Annotated[float, Option("--timeout", min=0.1, help="Timeout of --wait, in seconds.")]
-Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask, even if a pool is left without nodes.")]
+WaitTimeout = Annotated[float, Option("--timeout", min=0.1, help="Timeout for --wait.")]
+Yes = Annotated[
+    bool, Option("--yes", "-y", help="Skip the confirmation, even if a pool is left without nodes.")
+]
 
 
 def remove_nodes(
     *,
     node_ids: NodeIds,
-    now: Annotated[bool, Option("--now", help="Remove at once, without draining.")] = False,
+    now: Annotated[bool, Option("--now", help="Remove immediately, without draining.")] = False,
     wait: Annotated[bool, Option("--wait", help="Wait until the nodes are removed.")] = False,
     timeout: WaitTimeout = 60.0,
     yes: Yes = False,
     options: JsonOptions,
 ) -> None:
-    """Drain nodes, and remove them when their last requests finish. WebSockets are closed after a while."""
+    """Drain nodes, then remove them.
+
+    Requests in flight finish first. WebSockets are closed after a grace period.
+    """
     with options.client() as daemon:
         rows = daemon.nodes().nodes
         ids = _existing(daemon, rows, node_ids, remove=True)
@@ -71,7 +76,10 @@ def drain_nodes(
     yes: Yes = False,
     options: JsonOptions,
 ) -> None:
-    """Send no new requests to nodes; running requests finish, and WebSockets are closed after a while."""
+    """Stop sending new requests to nodes.
+
+    Requests in flight finish. WebSockets are closed after a grace period.
+    """
     with options.client() as daemon:
         rows = daemon.nodes().nodes
         ids = _existing(daemon, rows, node_ids)
@@ -88,7 +96,7 @@ def drain_nodes(
 
 
 def serve_nodes(*, node_ids: NodeIds, options: JsonOptions) -> None:
-    """Let nodes serve again after a drain, as soon as they are healthy."""
+    """Return drained nodes to service, as soon as they are healthy."""
     with options.client() as daemon:
 
         def serve(node_id: str) -> None:
@@ -101,13 +109,18 @@ def serve_nodes(*, node_ids: NodeIds, options: JsonOptions) -> None:
 def set_nodes(
     *,
     node_ids: NodeIds,
-    weight: Annotated[int | None, Option(min=0, max=256, help="Share of requests; 0: none.")] = None,
-    maxconn: Annotated[int | None, Option(min=0, help="Concurrent requests; 0: the pool's limit.")] = None,
+    weight: Annotated[
+        int | None,
+        Option(min=0, max=256, help="Load balancing weight, 0 to 256; with 0 the node gets no requests."),
+    ] = None,
+    maxconn: Annotated[
+        int | None, Option(min=0, help="Maximum concurrent requests; 0 means the pool's limit.")
+    ] = None,
     pool: Annotated[
-        str | None, Option("--pool", "-p", help="Pool to move to.", autocompletion=options.pools)
+        str | None, Option("--pool", "-p", help="Move the nodes to this pool.", autocompletion=options.pools)
     ] = None,
     tier: Annotated[
-        int | None, Option(min=1, max=9, help="Failover tier; tiers 2 and up are backups.")
+        int | None, Option(min=1, max=9, help="Failover tier, 1 to 9; tiers 2 and up are backups.")
     ] = None,
     key: KeyReference = None,
     header: Header = None,
@@ -116,7 +129,7 @@ def set_nodes(
     yes: Yes = False,
     options: JsonOptions,
 ) -> None:
-    """Change the weight, request limit, pool, tier, labels, key, headers or provider's limits of nodes while they serve."""
+    """Change the settings of nodes, such as weight, pool, tier or quota."""
     wanted = {
         "weight": weight, "maxconn": maxconn, "pool": pool, "tier": tier, "key": key,
         "headers": parse_headers(header) if header else None, "labels": label_pairs(label) or None,

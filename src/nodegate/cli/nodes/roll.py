@@ -30,24 +30,41 @@ def roll_nodes(
     *,
     node_ids: Annotated[
         list[str] | None,
-        Argument(metavar="[ID...]", help="Ids of nodes, in this order.", autocompletion=options.node_ids),
+        Argument(
+            metavar="ID",
+            help="IDs of the nodes, in the order in which to restart them.",
+            autocompletion=options.node_ids,
+        ),
     ] = None,
     pool: Annotated[
         str | None,
-        Option("--pool", "-p", help="All nodes of this pool, the worst first.", autocompletion=options.pools),
+        Option(
+            "--pool",
+            "-p",
+            help="Restart all nodes of this pool, the least healthy first.",
+            autocompletion=options.pools,
+        ),
     ] = None,
     command: Annotated[
-        str, Option("--run", metavar="COMMAND", help="Shell command; NODEGATE_NODE and others name the node.")
+        str,
+        Option(
+            "--run",
+            metavar="COMMAND",
+            help="Shell command to run for each node. It gets the variables NODEGATE_NODE, NODEGATE_URL, NODEGATE_HOST, NODEGATE_POOL and NODEGATE_KIND.",
+        ),
     ],
-    timeout: Annotated[float, Option(min=0.1, help="Seconds for a node to drain, and to come back.")] = 600.0,
+    timeout: Annotated[
+        float, Option(min=0.1, help="Timeout for a node to drain, and again for it to recover.")
+    ] = 600.0,
     dry_run: Annotated[
         bool, Option("--dry-run", help="Only show the order, and whether the first node can be drained.")
     ] = False,
     options: JsonOptions,
 ) -> None:
-    """Rolling restart: drain each node in turn, run a command for it, and wait until it is healthy and serves again.
+    """Restart or upgrade nodes one at a time (rolling upgrade).
 
-    Stops if the pool cannot spare a node, the command fails, a node does not recover, or another one goes down.
+    Drains each node in turn, runs a command for it, and waits until it is healthy and back in service. Stops if the
+    pool cannot spare a node, the command fails, a node does not recover, or another node goes down.
     """
     if bool(node_ids) == (pool is not None):
         raise BadDocument.at("command line", "name either nodes or a --pool")

@@ -39,7 +39,7 @@ F = TypeVar("F", bound=str)
 CONSUL = "consul-json"
 TIMEOUT = 900.0
 """Seconds for a whole import; the registry writes each node to disk."""
-TagPrefix = Annotated[str, Option("--tag-prefix", help="Prefix of routing tags.")]
+TagPrefix = Annotated[str, Option("--tag-prefix", help="Prefix of the routing tags on Consul services.")]
 
 
 def export_nodes(
@@ -47,21 +47,27 @@ def export_nodes(
     format_name: Annotated[
         str | None,
         Option(
-            "--format", "-f", metavar="FORMAT", help="json, toml or plain (default: from the file's name)."
+            "--format",
+            "-f",
+            metavar="FORMAT",
+            help="Output format: json, toml or plain (default: by the file's extension).",
         ),
     ] = None,
     form: Annotated[
         str | None,
         Option(
-            "--to", metavar="FORM", help="consul-json: service definitions for `consul services register`."
+            "--to", metavar="consul-json", help="Write service definitions for `consul services register`."
         ),
     ] = None,
     tag_prefix: TagPrefix = "urlprefix-",
     to: Annotated[Path | None, Option("--output", "-o", metavar="FILE", help="File to write.")] = None,
-    pool: Annotated[str | None, Option("--pool", "-p", help="Only this pool.")] = None,
+    pool: Annotated[str | None, Option("--pool", "-p", help="Only nodes of this pool.")] = None,
     options: DaemonOptions,
 ) -> None:
-    """Write all nodes in a form that `import` reads back. The default is JSON on standard output."""
+    """Export all nodes in a format that `import` reads.
+
+    The default is JSON on standard output.
+    """
     from nodegate.core.views.nodes import record_of
     from nodegate.nodes.registry.records.importing import FORMATS, format_nodes, format_of
 
@@ -110,35 +116,38 @@ OUTCOMES = ("added", "updated", "unchanged", "differs")
 def import_nodes(
     *,
     file: Annotated[
-        str | None, Argument(metavar="FILE", help="File to read; - for standard input.")
+        str | None, Argument(metavar="FILE", help="File to read, or - for standard input.")
     ] = None,
     source: Annotated[
         str | None,
         Option(
-            "--from", metavar="CONSUL", help="Read services from Consul instead: consul://HOST:PORT."
+            "--from", metavar="URL", help="Import the services of Consul at consul://HOST:PORT, instead of a file."
         )
     ] = None,
-    token_file: Annotated[Path | None, Option(metavar="FILE", help="Consul's token (default: $CONSUL_HTTP_TOKEN).")] = None,
-    tls_ca: Annotated[Path | None, Option(metavar="FILE", help="CA certificate that signed Consul's.")] = None,
+    token_file: Annotated[Path | None, Option(metavar="FILE", help="File with the Consul token (default: $CONSUL_HTTP_TOKEN).")] = None,
+    tls_ca: Annotated[Path | None, Option(metavar="FILE", help="CA certificate for verifying Consul.")] = None,
     tag_prefix: TagPrefix = "urlprefix-",
     form: Annotated[
         str | None,
         Option(
             "--format", "-f", metavar="FORMAT",
-            help="json, toml, yaml, csv, servers (lines of HAProxy or nginx) or plain (default: detected)."
+            help="Input format: json, toml, yaml, csv, plain, or servers for HAProxy and nginx server lines (default: detected)."
         )
     ] = None,
     kind: Annotated[str | None, Option("--kind", "-k", help="Default kind for the listed nodes.")] = None,
     pool: Annotated[str | None, Option("--pool", "-p", help="Default pool for the listed nodes.")] = None,
     update: Annotated[
-        bool, Option("--update", help="Change nodes that exist already (default: leave them as they are).")
+        bool, Option("--update", help="Update existing nodes, instead of leaving them unchanged.")
     ] = False,
     dry_run: Annotated[
-        bool, Option("--dry-run", help="Show what would be done, and do nothing.")
+        bool, Option("--dry-run", help="Show the result without changing anything.")
     ] = False,
     options: JsonOptions
 ) -> None:  # fmt: skip
-    """Add nodes from a list or from Consul: all of them, or none if one is invalid. Unknown fields are reported."""
+    """Import nodes from a file or from Consul.
+
+    If one node is invalid, none is added. Unknown fields are reported.
+    """
     from nodegate.core.views.nodes import ImportDocument
 
     if source is not None and file is None:

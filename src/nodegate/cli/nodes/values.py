@@ -12,14 +12,16 @@ from nodegate.common.errors import BadDocument
 
 KeyReference = Annotated[
     str | None,
-    Option("--key", metavar="PLACE", help="Where the gateway finds the node's key: file:PATH or env:NAME."),
+    Option(
+        "--key", metavar="SOURCE", help="Where the gateway reads the node's API key: file:PATH or env:NAME."
+    ),
 ]
 Header = Annotated[
     list[str] | None,
     Option(
         "--header",
         metavar="'NAME: VALUE'",
-        help="Header for each request, with {key} for the key; repeatable.",
+        help="Header to send with each request; {key} is replaced by the API key. Repeatable.",
     ),
 ]
 
@@ -88,26 +90,27 @@ _PANEL = "Provider limits and price"
 
 
 def _number(text: str) -> Any:
-    return Option(min=0, help=f"{text}; 0: no limit.", rich_help_panel=_PANEL)
+    return Option(min=0, help=f"{text}; 0 means unlimited.", rich_help_panel=_PANEL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProviderOptions:
     """Provider limits and price; the fields are named as in the node's record."""
 
-    requests_per_second: Annotated[int | None, _number("Calls per second")] = None
-    requests_per_day: Annotated[int | None, _number("Calls per day (UTC)")] = None
-    requests_per_month: Annotated[int | None, _number("Calls per month (UTC)")] = None
+    requests_per_second: Annotated[int | None, _number("Rate limit in calls per second")] = None
+    requests_per_day: Annotated[int | None, _number("Quota in calls per UTC day")] = None
+    requests_per_month: Annotated[int | None, _number("Quota in calls per UTC month")] = None
     methods: Annotated[
         str | None,
         Option(
-            help="Methods that it serves, such as 'eth_*,net_version'; empty: all.", rich_help_panel=_PANEL
+            help="Methods that the provider supports, such as 'eth_*,net_version'; empty means all.",
+            rich_help_panel=_PANEL,
         ),
     ] = None
-    max_block_range: Annotated[int | None, _number("Blocks per eth_getLogs")] = None
-    max_batch: Annotated[int | None, _number("Calls in one batch")] = None
+    max_block_range: Annotated[int | None, _number("Maximum block range of eth_getLogs")] = None
+    max_batch: Annotated[int | None, _number("Maximum calls per batch")] = None
     price: Annotated[
-        str | None, Option(help="Price of 1,000,000 calls; 0: free.", rich_help_panel=_PANEL)
+        str | None, Option(help="Price of 1,000,000 calls; 0 means free.", rich_help_panel=_PANEL)
     ] = None
     currency: Annotated[
         str | None, Option(help="Currency of the price, such as EUR.", rich_help_panel=_PANEL)

@@ -9,7 +9,7 @@ from nodegate.cli.openstack.macs import macs
 from nodegate.cli.openstack.provider import provider
 from nodegate.cli.openstack.purge import purge
 
-openstack = typer.Typer(no_args_is_help=True)
+openstack = typer.Typer(no_args_is_help=True, help="Maintain and clean up OpenStack test clouds.")
 
 
 openstack.command("hosts")(hosts)

@@ -34,28 +34,33 @@ def hosts(
         list[str] | None,
         Option(
             metavar="s/PATTERN/NAME/",
-            help="Rule that maps server names to host names; the first match wins. Flags: d drops dashes, i ignores case, g replaces all. [default: s/^overcloud-(?:nova)?(.+)$/\\\\1/d]",
+            help="Rule that maps server names to host names; the first match wins. Flags: d drops dashes, i ignores case, g replaces all matches (default: s/^overcloud-(?:nova)?(.+)$/\\1/d).",
         ),
     ] = None,
-    file: Annotated[str, Option(help="Hosts file; - prints the block.")] = "/etc/hosts",
+    file: Annotated[str, Option(help="Hosts file, or - to print the block.")] = "/etc/hosts",
     check: Annotated[
-        bool, Option("--check", help="Change nothing; exit 1 if the file is out of date.")
+        bool, Option("--check", help="Change nothing; exit with 1 if the file is out of date.")
     ] = False,
     diff: Annotated[
-        bool, Option("--diff", help="Change nothing; show the diff, and exit 1 if there is one.")
+        bool, Option("--diff", help="Change nothing; show the diff, and exit with 1 if there is one.")
     ] = False,
-    remove: Annotated[bool, Option("--remove", help="Remove the block; needs no cloud.")] = False,
+    remove: Annotated[
+        bool, Option("--remove", help="Remove the block, without contacting the cloud.")
+    ] = False,
     watch: Annotated[
         float | None,
         Option(metavar="SECONDS", min=1, help="Keep the file up to date, checking at this interval."),
     ] = None,
     name: Annotated[
-        str | None, Option("--block", metavar="NAME", help="Name of the block. [default: the cloud's]")
+        str | None, Option("--block", metavar="NAME", help="Name of the block (default: the cloud's name).")
     ] = None,
     sudo: Annotated[bool, Option("--sudo/--no-sudo", help="Use sudo if the file is not writable.")] = True,
 ) -> None:
-    """Maintain the cloud's servers in a marked block of the hosts file, leaving other lines untouched. Exit code 7 if
-    servers were left out (name taken, no address)."""
+    """Keep the cloud's servers in a marked block of the hosts file.
+
+    Other lines are not changed. The exit code is 7 if a server was skipped because its name is taken or it has no
+    address.
+    """
     rules = tuple(map(hostsfile.parse_rule, rename)) if rename else hostsfile.DEFAULT_RULES
     tag = name or cloud or "undercloud"
 

@@ -19,7 +19,7 @@ POWER_PANEL = "Power settings (ironic, instackenv)"
 def macs(
     *,
     connect: Annotated[
-        str, Option(envvar="LIBVIRT_DEFAULT_URI", metavar="URI", help="The hypervisor.")
+        str, Option(envvar="LIBVIRT_DEFAULT_URI", metavar="URI", help="Connection URI of libvirt.")
     ] = "qemu:///system",
     network: Annotated[str, Option(help="Name of a network or bridge.")] = "brbm",
     match: Annotated[
@@ -27,28 +27,33 @@ def macs(
     ] = "baremetalbrbm*",
     form: Annotated[
         Literal["plain", "json", "ironic", "instackenv"],
-        Option("--format", help="plain: one address per line."),
+        Option("--format", help="Output format; plain is one address per line."),
     ] = "plain",
-    pm_type: Annotated[str, Option(help="Driver.", rich_help_panel=POWER_PANEL)] = "ipmi",
+    pm_type: Annotated[str, Option(help="Power management driver.", rich_help_panel=POWER_PANEL)] = "ipmi",
     pm_addr: Annotated[
-        str, Option(help="Address of the controllers.", rich_help_panel=POWER_PANEL)
+        str,
+        Option(metavar="ADDRESS", help="Address of the management controllers.", rich_help_panel=POWER_PANEL),
     ] = "127.0.0.1",
     pm_port: Annotated[
         int,
         Option(
             min=1,
             max=65_535,
-            help="First of consecutive ports, one per machine.",
+            help="Port of the first machine's controller; the others follow it.",
             rich_help_panel=POWER_PANEL,
         ),
     ] = 6230,
-    pm_user: Annotated[str, Option(rich_help_panel=POWER_PANEL)] = "admin",
+    pm_user: Annotated[
+        str, Option(help="User name for the controllers.", rich_help_panel=POWER_PANEL)
+    ] = "admin",
     pm_password_file: Annotated[
         Path | None, Option(help="File with the password.", rich_help_panel=POWER_PANEL)
     ] = None,
 ) -> None:
-    """Print the MAC addresses of virtual bare-metal machines, running or not, in natural order. Exit 1 when there
-    are none."""
+    """Print the MAC addresses of virtual bare-metal machines.
+
+    Stopped machines are included, and the order is natural (vm2 before vm10). The exit code is 1 if there are none.
+    """
     power = Power(type=pm_type, address=pm_addr, port=pm_port, user=pm_user)
     if pm_password_file is not None:
         try:

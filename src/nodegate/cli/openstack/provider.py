@@ -26,7 +26,12 @@ provider = typer.Typer(
 )
 
 Cloud = Annotated[
-    str | None, Option("--cloud", envvar="OS_CLOUD", help="Cloud in clouds.yaml; else OS_* variables.")
+    str | None,
+    Option(
+        "--cloud",
+        envvar="OS_CLOUD",
+        help="Name of a cloud in clouds.yaml. Without it, the OS_* variables are used.",
+    ),
 ]
 Timeout = Annotated[float, Option("--wait", metavar="SECONDS", min=1, help="Timeout for the operation.")]
 
@@ -34,19 +39,24 @@ Timeout = Annotated[float, Option("--wait", metavar="SECONDS", min=1, help="Time
 @provider.command()
 def start(
     *,
-    flavor: Annotated[str, Option(help="Name or id.")],
+    flavor: Annotated[str, Option(help="Name or ID of the flavor.")],
     network: Annotated[str, Option(help="Network whose address the gateway uses.")],
     image: Annotated[
-        str | None, Option(help="Name or id. [default: an empty disk, for machines that install themselves]")
+        str | None,
+        Option(
+            help="Name or ID of the image (default: an empty disk, for machines that install themselves)."
+        ),
     ] = None,
-    disk: Annotated[int, Option(metavar="GIB", min=1, help="Size of that empty disk.")] = 1,
+    disk: Annotated[int, Option(metavar="GIB", min=1, help="Size of the empty disk.")] = 1,
     port: Annotated[int, Option(min=1, max=65_535, help="Port of the node's API.")] = 14265,
-    scheme: Annotated[str, Option(help="http or https.")] = "http",
+    scheme: Annotated[str, Option(help="Scheme of the node's API: http or https.")] = "http",
     path: Annotated[str, Option(help="Path of the node's API.")] = "",
-    weight: Annotated[int, Option(min=0, max=256)] = 100,
+    weight: Annotated[int, Option(min=0, max=256, help="Load balancing weight of the node, 0 to 256.")] = 100,
     key_name: Annotated[str | None, Option(help="Name of the SSH key pair for the server.")] = None,
-    security_group: Annotated[list[str] | None, Option(help="Repeatable.")] = None,
-    user_data: Annotated[Path | None, Option(help="File for cloud-init.")] = None,
+    security_group: Annotated[
+        list[str] | None, Option(help="Security group of the server. Repeatable.")
+    ] = None,
+    user_data: Annotated[Path | None, Option(help="User data for cloud-init.")] = None,
     cloud: Cloud = None,
     timeout: Timeout = 240.0,
 ) -> None:

@@ -51,31 +51,44 @@ def purge(
     *,
     cloud: Cloud = None,
     project: Annotated[
-        str | None, Option(metavar="NAME|ID", help="Project. [default: that of the credentials]")
+        str | None,
+        Option(metavar="NAME|ID", help="Project to clean up (default: the project of the credentials)."),
     ] = None,
     dry_run: Annotated[
-        bool, Option("--dry-run", help="Show the plan and its digest, delete nothing.")
+        bool, Option("--dry-run", help="Show the plan and its digest, without deleting anything.")
     ] = False,
-    yes: Annotated[bool, Option("--yes", help="Do not ask for the project's name.")] = False,
+    yes: Annotated[bool, Option("--yes", help="Skip the confirmation.")] = False,
     keep: Annotated[
         list[str] | None,
-        Option(metavar="PATTERN", help="Keep resources by name (shell pattern) or id, with dependencies."),
+        Option(
+            metavar="PATTERN",
+            help="Keep the resources with this name (a shell pattern) or ID, and their dependencies. Repeatable.",
+        ),
     ] = None,
     include: Annotated[
         list[str] | None,
-        Option(metavar="NAME|ID", help="Delete this shared, external or protected resource, too."),
+        Option(
+            metavar="NAME|ID", help="Also delete this shared, external or protected resource. Repeatable."
+        ),
     ] = None,
-    only: Annotated[list[Kind] | None, Option(help="Only this kind; repeatable.")] = None,
+    only: Annotated[
+        list[Kind] | None,
+        Option(metavar="KIND", help=f"Only resources of this kind: {', '.join(Kind)}. Repeatable."),
+    ] = None,
     older_than: Annotated[
-        str | None, Option(metavar="SPAN", help="Only resources at least this old: 90m, 12h, 7d.")
+        str | None,
+        Option(metavar="DURATION", help="Only resources at least this old, such as 90m, 12h or 7d."),
     ] = None,
-    parallel: Annotated[int, Option(min=1, max=64, help="Concurrent deletions.")] = 8,
+    parallel: Annotated[int, Option(min=1, max=64, help="Number of concurrent deletions.")] = 8,
     apply: Annotated[
         str | None, Option(metavar="DIGEST", help="Run exactly the plan that --dry-run showed.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Delete a project's Neutron resources in dependency order. Exit code 1 if any could not be deleted."""
+    """Delete a project's Neutron resources in dependency order.
+
+    The exit code is 1 if any could not be deleted.
+    """
     selection = Selection(
         keep=tuple(keep or ()),
         include=frozenset(include or ()),

@@ -29,15 +29,20 @@ from nodegate.core.views.formats import plural
 from nodegate.core.views.policy import PoliciesDocument, PolicyDetail, PolicyHistory
 from nodegate.nodes.kinds import adapters
 
-policy = typer.Typer(no_args_is_help=True)
+policy = typer.Typer(
+    no_args_is_help=True,
+    help="Manage the firewall policy: the allowed methods, their costs, and the rate limits.",
+)
 
-PolicyFile = Annotated[Path, Argument(metavar="FILE", help="Policy document (TOML).")]
+PolicyFile = Annotated[Path, Argument(metavar="FILE", help="Policy file (TOML).")]
 Kind = Annotated[str | None, Option("--kind", "-k", help="Kind of node, if the file does not name it.")]
-OptionalKind = Annotated[str | None, Argument(metavar="[KIND]", help="Kind of node, if there are several.")]
+OptionalKind = Annotated[str | None, Argument(metavar="KIND", help="Kind of node, if there are several.")]
 Yes = Annotated[
     bool,
     Option(
-        "--yes", "-y", help="Do not ask, even if rules are removed or clients get control over the nodes."
+        "--yes",
+        "-y",
+        help="Skip the confirmation, even if rules are removed or administrative methods become allowed.",
     ),
 ]
 KEY_BYTES = 32
@@ -47,14 +52,14 @@ KEY_BYTES = 32
 @policy.command("show")
 def show(
     *,
-    kind: Annotated[str | None, Option("--kind", "-k", help="Only this kind.")] = None,
+    kind: Annotated[str | None, Option("--kind", "-k", help="Only the policy for this kind of node.")] = None,
     pool: Annotated[str | None, Option(help="Only the policy of this pool.")] = None,
     file: Annotated[
-        Path | None, Option("--file", "-f", help="Show the policy that results from this document.")
+        Path | None, Option("--file", "-f", help="Show the policy that would result from this file.")
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Show the effective policy: every method with its class, price, rates, timeout and lane."""
+    """Show the effective policy: the class, cost, rate limits, timeout and lane of each method."""
     if file is not None:
         loaded = load_file(file, kind)
         found = [ResolvedPolicy(policy=loaded.policy, where=f"{file} over the shipped policy")]
@@ -77,7 +82,10 @@ def show(
 
 @policy.command("check")
 def check(*, file: PolicyFile, kind: Kind = None, as_json: AsJson = False) -> None:
-    """Check a document without applying it: file, line and key of every finding. Exit 3 on errors."""
+    """Validate a policy file without applying it.
+
+    Each finding is reported with its file, line and key. The exit code is 3 if there are errors.
+    """
     try:
         findings = find(load_file(file, kind))
     except BadDocument as error:
@@ -109,7 +117,7 @@ def diff(
     ] = None,
     options: JsonOptions,
 ) -> None:
-    """Show what a document would change, method by method."""
+    """Show what a policy file would change, method by method."""
     loaded = load_file(file, kind)
     former = resolve_policy(loaded.policy.kind, against, options)
     found = [asdict(each) for each in differences(former.policy, loaded.policy)]
@@ -120,9 +128,10 @@ def diff(
 
 @policy.command("apply")
 def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: JsonOptions) -> None:
-    """Check a document and apply it, as a whole or not at all. Changed numbers need no reload.
+    """Validate a policy file and apply it atomically.
 
-    At a terminal it shows the difference and asks before it removes something or opens a method that controls a node.
+    Changes of numbers, such as limits and costs, need no HAProxy reload. In a terminal, you are shown the
+    differences and must confirm if the file removes a rule or allows a method that controls a node.
     """
     loaded = load_file(file, kind)
     require_valid(loaded)
@@ -143,7 +152,10 @@ def reset(
     yes: Yes = False,
     options: JsonOptions,
 ) -> None:
-    """Go back to the shipped policy of a kind. At a terminal it asks before it removes your document."""
+    """Return to the shipped policy for a kind of node.
+
+    In a terminal, you must confirm the removal of your own policy.
+    """
     if output.is_interactive():
         confirm_replacement(kind, None, options, yes=yes)
     _print_applied(options, options.call(PolicyApplied, "DELETE", "policies", kind))
@@ -153,11 +165,11 @@ def reset(
 def export(
     *,
     kind: OptionalKind = None,
-    revision: Annotated[int | None, Option(min=1, metavar="N", help="An earlier revision.")] = None,
-    pool: Annotated[str | None, Option(help="The active document of this pool.")] = None,
+    revision: Annotated[int | None, Option(min=1, metavar="N", help="Print this earlier revision.")] = None,
+    pool: Annotated[str | None, Option(help="Print this pool's active policy file.")] = None,
     options: DaemonOptions,
 ) -> None:
-    """Print your own document as it was applied, to edit and apply again."""
+    """Print your policy file as it was applied, so that you can edit it."""
     if revision is not None and pool is not None:
         raise BadDocument.at(
             "--pool", "revisions belong to a kind, not to a pool; leave out one of the options"
@@ -177,7 +189,7 @@ def export(
 
 @policy.command("history")
 def history(*, kind: OptionalKind = None, options: JsonOptions) -> None:
-    """List the revisions of your document: when each was applied, and by whom."""
+    """List the revisions of your policy, with their times and authors."""
     found = options.call(PolicyHistory, "GET", "policies", kind or _only_kind(options), "history")
     if not options.printed(found):
         output.show(tables.history_listing(found))
@@ -188,12 +200,15 @@ def rollback(
     *,
     kind: OptionalKind = None,
     to: Annotated[
-        int | None, Option(min=1, metavar="N", help="Revision (default: the previous one).")
+        int | None, Option(min=1, metavar="N", help="Revision to return to (default: the previous one).")
     ] = None,
     yes: Yes = False,
     options: JsonOptions,
 ) -> None:
-    """Apply an earlier revision again, in a cluster on all gateways. It asks like `apply`."""
+    """Return to an earlier revision of your policy.
+
+    In a cluster, this applies to all gateways. It needs the same confirmation as `apply`.
+    """
     kind = kind or _only_kind(options)
     found = options.call(PolicyHistory, "GET", "policies", kind, "history").find(to)
     document = None if found.toml is None else parse(found.toml, file=found.source)
@@ -210,7 +225,11 @@ def keygen(
     name: Annotated[str, Argument(metavar="NAME", help="Name of the key in the policy and in logs.")],
     as_json: AsJson = False,
 ) -> None:
-    """Create an API key. It is shown once; the policy only needs its hash."""
+    """Generate an API key to declare in a policy file.
+
+    The key is shown once, and the policy contains only its hash. To manage keys without editing a policy, use
+    `nodegate keys`.
+    """
     try:
         TypeAdapter(MethodName).validate_python(name)
     except ValidationError as error:

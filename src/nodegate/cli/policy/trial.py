@@ -36,35 +36,41 @@ def try_(
     kind: Annotated[str | None, Option("--kind", "-k", help="Kind of node, such as iri or evm.")] = None,
     body: Annotated[
         str,
-        Option(
-            "--body", "-b", help="The request's body; @FILE reads it from a file, @- from standard input."
-        ),
+        Option("--body", "-b", help="Request body; @FILE reads it from a file, and @- from standard input."),
     ] = "",
     header: Annotated[
-        list[str] | None, Option("--header", "-H", metavar="NAME: VALUE", help="Repeatable.")
+        list[str] | None,
+        Option("--header", "-H", metavar="'NAME: VALUE'", help="Request header. Repeatable."),
     ] = None,
     from_: Annotated[
-        str | None, Option("--from", metavar="IP", help="Address of the client's connection.")
+        str | None, Option("--from", metavar="IP", help="Source address of the client's connection.")
     ] = None,
     method: Annotated[str, Option("--method", "-X", help="HTTP method.")] = "POST",
-    path: Annotated[str, Option(help="Path and query.")] = "/",
+    path: Annotated[str, Option(help="Request path, with its query string.")] = "/",
     height: Annotated[
         int | None,
-        Option(min=0, help="Chain head, for open block ranges (default: the gateway's)."),
+        Option(min=0, help="Height of the chain head, for open-ended block ranges (default: the gateway's)."),
     ] = None,
     file: Annotated[
         str | None,
         Option(
             "--policy",
             metavar="FILE|shipped",
-            help="Use this document, or the shipped policy (default: the active policy).",
+            help="Use this policy file, or the shipped policy (default: the active policy).",
         ),
     ] = None,
-    bare: Annotated[bool, Option("--bare", help="Use only the given headers, no default ones.")] = False,
-    expect: Annotated[Literal["allow", "refuse"] | None, Option(help="Exit 1 for any other verdict.")] = None,
+    bare: Annotated[
+        bool, Option("--bare", help="Send only the given headers, without the default ones.")
+    ] = False,
+    expect: Annotated[
+        Literal["allow", "refuse"] | None, Option(help="Exit with 1 if the result differs from this.")
+    ] = None,
     options: JsonOptions,
 ) -> None:
-    """Try one request against a policy: verdict, rule, price, lane, share of the budget. No traffic."""
+    """Test one request against a policy, without sending it.
+
+    Shows whether it is allowed, and its rule, cost, lane and share of the client's rate limit.
+    """
     if kind is None and file in {None, SHIPPED}:
         message = "name the kind of node, such as --kind iri, or give --policy FILE"
         raise BadDocument.at("--kind", message)
@@ -107,8 +113,8 @@ def try_(
 
 def replay(
     *,
-    log: Annotated[Path, Argument(metavar="ACCESS-LOG", help="Log of a gateway, as JSON lines.")],
-    new: Annotated[Path, Argument(metavar="NEW-POLICY", help="Policy document (TOML).")],
+    log: Annotated[Path, Argument(metavar="ACCESS-LOG", help="A gateway's access log (JSON lines).")],
+    new: Annotated[Path, Argument(metavar="NEW-POLICY", help="Policy file (TOML).")],
     kind: Annotated[
         str | None, Option("--kind", "-k", help="Kind of node, if the file does not name it.")
     ] = None,
@@ -116,13 +122,16 @@ def replay(
         str | None,
         Option(
             metavar="FILE|shipped",
-            help="The policy the log was written under (default: the active policy).",
+            help="Policy that was active when the log was written (default: the active policy).",
         ),
     ] = None,
-    top: Annotated[int, Option(min=1, help="How many clients, keys and methods to show.")] = 10,
+    top: Annotated[int, Option(min=1, help="Number of clients, keys and methods to show.")] = 10,
     options: JsonOptions,
 ) -> None:
-    """Show which clients, keys and methods another policy would have treated differently."""
+    """Replay an access log against a new policy.
+
+    Shows which clients, keys and methods it would have treated differently.
+    """
     loaded = load_file(new, kind)
     former = resolve_policy(loaded.policy.kind, against, options)
     run = Replay(former.policy, loaded.policy)

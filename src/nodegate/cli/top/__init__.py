@@ -20,12 +20,13 @@ INSTALL = f"this command needs textual: {install_command('textual>=3')}"
 
 def top(
     *,
-    interval: Annotated[
-        float, Option("--interval", "-i", min=0.2, help="Seconds between two updates.")
-    ] = 2.0,
+    interval: Annotated[float, Option("--interval", "-i", min=0.2, help="Time between updates.")] = 2.0,
     options: DaemonOptions,
 ) -> None:
-    """Watch nodes, methods, clients and events, live; drain nodes and let them serve. `?` shows the keys."""
+    """Watch nodes, methods, clients and events live.
+
+    You can also drain nodes and ban clients. Press `?` for the keys.
+    """
     try:
         from nodegate.cli.top.app import Top
     except ModuleNotFoundError as error:
@@ -34,7 +35,7 @@ def top(
         raise NodegateError(INSTALL) from None
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise NodegateError(
-            "top needs a terminal; for scripts there are `nodegate nodes list --json` and others"
+            "top needs a terminal; in scripts, use a command such as `nodegate nodes list --json`"
         )
     from nodegate.cli.top.feed import Feed
 

@@ -1,0 +1,110 @@
+"""The layout of `--help`: plain text within 80 columns, with commands and options under headings, and examples."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import Enum
+from pathlib import Path
+from typing import Any, get_args
+
+from nodegate.cli.common.examples import examples_of
+
+MAX_NAME_COLUMNS = 26
+"""An option with a longer name gets its description on the next line."""
+
+METAVARS_BY_TYPE = {int: "N", float: "SECONDS", Path: "FILE"}
+"""Placeholders for the values of options that name none. A string's is the option's name, as in `--pool POOL`."""
+
+
+def complete_help(command: Any, path: str) -> None:
+    """Give the command at `path` (such as `nodes`) and its subcommands their examples and metavars."""
+    command.epilog = examples_of(path) or None
+    for parameter in command.params:
+        if parameter.param_type_name == "argument":
+            parameter.metavar = _argument_metavar(parameter)
+        elif not parameter.is_flag and parameter.metavar is None:
+            parameter.metavar = _option_metavar(parameter)
+    for name, subcommand in getattr(command, "commands", {}).items():
+        complete_help(subcommand, f"{path} {name}")
+
+
+def _argument_metavar(argument: Any) -> str:
+    name = argument.metavar or argument.name.upper()
+    return (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
+
+
+def _option_metavar(option: Any) -> str:
+    described = option.type_descriptor
+    if described.choices:
+        return "|".join(str(_plain(choice)) for choice in described.choices)
+    word = str(max(option.opts, key=len)).rpartition("-")[2].upper()
+    value_type = get_args(described.annotation)[0] if described.is_list else described.annotation
+    return word if word == "PORT" else METAVARS_BY_TYPE.get(value_type, word)
+
+
+def write_help(command: Any, context: Any, formatter: Any) -> None:
+    """Write the help of a command or group to Click's `formatter`."""
+    parameters = [each for each in command.get_params(context) if not each.hidden]
+    arguments = [each for each in parameters if each.param_type_name == "argument"]
+    subcommands = getattr(command, "commands", {})
+    usage = ["[OPTIONS]", *(each.metavar for each in arguments)]
+    if subcommands:
+        usage.append("[COMMAND]" if command.invoke_without_command else "COMMAND")
+    formatter.write_usage(context.command_path, " ".join(usage))
+    formatter.write_paragraph()
+    formatter.write_text(command.help)
+    _write_sections(formatter, (("Arguments", each.metavar, _description(each)) for each in arguments))
+    width = max(map(len, subcommands), default=0)
+    _write_sections(
+        formatter,
+        (
+            (each.rich_help_panel or "Commands", name.ljust(width), each.help.partition("\n\n")[0])
+            for name, each in subcommands.items()
+        ),
+    )
+    options = [each for each in parameters if each not in arguments]
+    options.sort(key=lambda each: bool(each.rich_help_panel))
+    _write_sections(
+        formatter, ((each.rich_help_panel or "Options", _names(each), _description(each)) for each in options)
+    )
+    if command.epilog:
+        with formatter.section("Examples"):  # not wrapped, so that they can be copied
+            formatter.write("".join(f"  {line}".rstrip() + "\n" for line in command.epilog.splitlines()))
+
+
+def _write_sections(formatter: Any, rows: Iterable[tuple[str, str, str]]) -> None:
+    """Write rows of heading, name and description, grouped by heading."""
+    sections: dict[str, list[tuple[str, str]]] = {}
+    for heading, name, description in rows:
+        sections.setdefault(heading, []).append((name, description))
+    for heading, entries in sections.items():
+        with formatter.section(heading):
+            formatter.write_dl(entries, col_max=MAX_NAME_COLUMNS)
+
+
+def _names(option: Any) -> str:
+    names = ", ".join((*sorted(option.opts, key=lambda name: name.startswith("--")), *option.secondary_opts))
+    return names if option.is_flag else f"{names} {option.metavar}"
+
+
+def _description(parameter: Any) -> str:
+    """The help text, followed by the default and the environment variable."""
+    default, notes = parameter.default, []
+    is_option = parameter.param_type_name == "option"
+    if is_option and parameter.required:
+        notes.append("required")
+    elif is_option and parameter.secondary_opts:
+        notes.append(f"default: {(parameter.opts if default else parameter.secondary_opts)[0]}")
+    elif default not in (None, "") and default is not False:
+        notes.append(f"default: {_plain(default)}")
+    if parameter.envvar:
+        notes.append(f"env: {parameter.envvar}")
+    text: str = parameter.help
+    return f"{text.removesuffix('.')} ({'; '.join(notes)})." if notes else text
+
+
+def _plain(value: object) -> object:
+    """A value as it is typed on the command line."""
+    if isinstance(value, Enum):
+        return value.value
+    return f"{value:g}" if isinstance(value, float) else value
