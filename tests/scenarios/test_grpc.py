@@ -117,7 +117,7 @@ async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel)
     codes = [await call.code() for call in rest]
     assert EXHAUSTED in codes
     _, text, headers = await refusal(rest[codes.index(EXHAUSTED)])
-    assert "too often (rule rate)" in text or "(rule budget" in text
+    assert "rate limit exceeded for this method (rule rate)" in text or "(rule budget" in text
     assert int(headers["grpc-retry-pushback-ms"]) >= 1000
 
 

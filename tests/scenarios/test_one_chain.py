@@ -38,7 +38,7 @@ async def test_a_majority_of_another_chain_serves_only_when_the_operator_says_so
             assert await chain_at(gateway.url) is None
 
             gateway.config.write_text(f"{QUICK}chain = '{second}'\n{declared(wrong)}")
-            await gateway.restart()
+            assert (await gateway.cli("reload")).code == 0
             await gateway.until_serving(*ids(wrong))
             assert await chain_at(gateway.url) == second
 

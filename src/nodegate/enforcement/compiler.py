@@ -21,8 +21,8 @@ from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.firewall.policies import (
     GUARD,
     LIMITS,
+    MESSAGES,
     PROXY,
-    TEXTS,
     UNLIMITED,
     EnforcedPolicy,
     policy_map,
@@ -130,7 +130,7 @@ def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, di
             "connections": str(client.max_connections or UNLIMITED),
             limit_key(name): str(client.max_subscriptions),
         },
-        TEXTS: {
+        MESSAGES: {
             **{rule: response.line for rule, response in GATEWAY_RESPONSES.items()},
             **_cors_headers(policy, name),
         },

@@ -156,7 +156,7 @@ def _unpack(source: IO[bytes], root: Path, label: str) -> Manifest:
                 if content is None or not parts or member.name.startswith("/") or ".." in parts:
                     raise tarfile.TarError(f"unexpected member {member.name!r}")
                 if member.size > shutil.disk_usage(root).free:
-                    raise Unavailable(f"{label} was not restored: the disk has no room for {member.name!r}")
+                    raise Unavailable(f"{label} was not restored: not enough disk space for {member.name!r}")
                 with _created(root / member.name).open("wb") as output:
                     shutil.copyfileobj(content, output)
         with (root / MANIFEST).open("rb") as text:

@@ -28,7 +28,7 @@ def error_object(code: int, message: str) -> dict[str, Any]:
     return {"code": code, "message": message}
 
 
-NO_RESPONSE = error_object(INTERNAL_ERROR, "the gateway did not answer, try again")
+NO_RESPONSE = error_object(INTERNAL_ERROR, "the gateway did not respond, try again")
 
 
 OVER_BUDGET = error_object(

@@ -200,7 +200,7 @@ async def test_answers_that_do_not_fit_into_memory_are_refused() -> None:
         return list(blocks(call))
 
     async with service(respond, memory=130_000) as ask:
-        assert "ask for fewer blocks" in (await ask(logs(0)))["error"]["message"]
+        assert "request fewer blocks" in (await ask(logs(0)))["error"]["message"]
         assert len((await ask(logs(8000)))["result"]) == 1001, "the memory was released"
 
 
@@ -315,7 +315,7 @@ async def test_calls_whose_node_fails_have_an_error_and_the_others_their_answers
     async with service(respond, ALONE) as ask:
         first, failed, last = await ask(batch("eth_chainId", "eth_gasPrice", "eth_chainId"))
     assert (first["result"], last["result"]) == ("0x", "0x")
-    assert (failed["id"], failed["error"]["message"]) == (1, "the call was not answered")
+    assert (failed["id"], failed["error"]["message"]) == (1, "no response to this call")
 
 
 async def test_a_long_part_of_a_batch_goes_to_another_node_when_one_fails() -> None:

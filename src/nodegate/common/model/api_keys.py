@@ -8,7 +8,7 @@ from datetime import date
 from typing import NamedTuple
 
 KEY_PREFIX = "ngk_"
-"""The start of every stored key. It tells keys from paths and from nodes' tokens, even if the rest is mistyped."""
+"""The start of every stored key. It distinguishes keys from paths and from nodes' tokens, even if the rest is mistyped."""
 
 ALL_METHODS = ""
 """The method under which all calls of a key are counted."""

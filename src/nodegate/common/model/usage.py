@@ -189,5 +189,5 @@ class ProviderState:
 
     usage: Mapping[str, Usage] = field(default_factory=dict)
     limits: Mapping[str, int] = field(default_factory=dict)
-    rests: Mapping[str, Cooldown] = field(default_factory=dict)
+    cooldowns: Mapping[str, Cooldown] = field(default_factory=dict)
     refusing: frozenset[str] = frozenset()

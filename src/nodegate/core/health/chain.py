@@ -36,7 +36,7 @@ class PoolChain:
             conflict = f"the pool's nodes are evenly split between {listed(map(format_chain, self.tied))}"
         else:
             conflict = f"the pool is on {format_chain(self.name)}"
-        remedy = f"give the node another pool, or set chain = {format_chain(chain)} in [pools.{self.pool}] and restart"
+        remedy = f"move the node to another pool, or set chain = {format_chain(chain)} in [pools.{self.pool}] and reload"
         return down(CHAIN, f"on chain {format_chain(chain)}, but {conflict}: {remedy}")
 
 

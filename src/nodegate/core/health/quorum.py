@@ -2,7 +2,7 @@
 
 The quorum height is the largest height that a majority of the voters has reached. It is sticky: it moves up or down
 only as far as a majority forces it. With three or more voters one lying node never decides, and the height stays
-between the lowest and highest honest one. docs/concepts/health-checks.md has the theory, and the limits for pools of one to three.
+between the lowest and highest honest one. docs/concepts/health-checks.md explains the limits in small pools.
 
 Using the maximum would let one faulty node take out the whole pool, and using the mean would let it shift the height.
 Heights are not extrapolated to the present, because an extrapolated chain would continue when the real one halts.

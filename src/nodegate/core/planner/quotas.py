@@ -69,7 +69,7 @@ def granted(
                 why=f"paused until {datetime.fromtimestamp(until, UTC):%H:%M:%S} UTC: throttled by its provider",
             )
     by_method = usage_by_method(usage, (own, *shared.others), now)
-    return ProviderState(usage={**usage, **by_method}, limits=limits, rests=cooldowns)
+    return ProviderState(usage={**usage, **by_method}, limits=limits, cooldowns=cooldowns)
 
 
 def round_limit(limit: int, counted: int) -> int:
@@ -103,7 +103,7 @@ def with_cooldowns(facts: ReconcileFacts) -> ReconcileFacts:
     return facts.with_health(
         {
             name: replace(health, rests_until=cooldown.until, reasons=(cooldown.why, *health.reasons))
-            for name, cooldown in facts.granted.rests.items()
+            for name, cooldown in facts.granted.cooldowns.items()
             if (health := facts.judgement.verdicts.get(name)) is not None
         }
     )

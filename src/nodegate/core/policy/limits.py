@@ -102,7 +102,7 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
             return Limit(text=text, key=f"{policy_key}.concurrency")
         case "timeout":
             return Limit(
-                text=f"a node has {method.timeout:g} s to answer {name}", key=f"methods.{name}.timeout"
+                text=f"a node has {method.timeout:g} s to respond to {name}", key=f"methods.{name}.timeout"
             )
     return Limit(text=_RULES_WITHOUT_SETTING[rule])
 

@@ -159,12 +159,12 @@ def bannable_rules(policy: Policy) -> tuple[str, ...]:
 
 
 LIMITS: Mapping[str, GatewayResponse] = {
-    "banned": GatewayResponse(429, "this client is banned for a while", 60),
-    "concurrent": GatewayResponse(429, "too many requests of this client at once", 1),
-    "budget-10s": GatewayResponse(429, "the budget of this client for 10 seconds is spent", 10),
-    "budget-1m": GatewayResponse(429, "the budget of this client for a minute is spent", 30),
-    "rate": GatewayResponse(429, "this client calls this method too often", 10),
-    "rate-overall": GatewayResponse(429, "all clients together call this method too often", 10),
+    "banned": GatewayResponse(429, "this client is temporarily banned", 60),
+    "concurrent": GatewayResponse(429, "too many concurrent requests from this client", 1),
+    "budget-10s": GatewayResponse(429, "rate limit exceeded: too many units in 10 seconds", 10),
+    "budget-1m": GatewayResponse(429, "rate limit exceeded: too many units in one minute", 30),
+    "rate": GatewayResponse(429, "rate limit exceeded for this method", 10),
+    "rate-overall": GatewayResponse(429, "global rate limit exceeded for this method", 10),
 }
 """Rules that only HAProxy can enforce, because it has the counters."""
 

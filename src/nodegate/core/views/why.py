@@ -22,7 +22,7 @@ ENDED_BY: Mapping[str, str] = {
     "C": "the client aborted it",
     "S": "the node aborted or refused it",
     "P": "the gateway ended it by one of its rules",
-    "L": "the gateway answered it by itself",
+    "L": "the gateway responded without contacting a node",
     "R": "the gateway ran out of a resource (memory, sockets, ports)",
     "I": "an internal HAProxy error ended it",
     "D": "the gateway ended it because the node went down",
@@ -47,7 +47,7 @@ STAGE: Mapping[str, str] = {
 
 COMBINED: Mapping[str, str] = {
     "--": "ended normally",
-    "LR": "the gateway answered it by itself",
+    "LR": "the gateway responded without contacting a node",
     "PR": "the gateway refused it",
     "cR": "the client took too long to send its request",
     "CR": "the client disconnected before it had sent its request",

@@ -32,7 +32,7 @@ RETRY_INTERVAL = 1.0
 START_TIMEOUT = 60.0
 """Seconds that a gateway without any state waits for an old gateway's."""
 SETTLE_TIME = 60.0
-"""Seconds without an old gateway after which the migration is done: longer than DNS caches an answer."""
+"""Seconds without an old gateway after which the migration is done: longer than DNS caches a record."""
 
 SHARDS = tuple(shard for group in GROUPS if group is not KEY_USAGE for shard in group.shards)
 """The migrated shards; gateways share the usage of API keys again by themselves. The last one marks the whole state."""

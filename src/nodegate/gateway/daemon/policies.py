@@ -191,7 +191,7 @@ class Policies(active.Policies):
             enforcement = compile_policy(loaded.policy, name)
             return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
-            self._faults[name] = f"the policy in {path} is not in force: {error}"
+            self._faults[name] = f"the policy in {path} is not active: {error}"
             log.error("%s; using the shipped policy of %s", self._faults[name], kind)
         try:
             loaded = load_policy(kind)

@@ -261,7 +261,7 @@ class Reconciler:
             if server.marked_down:
                 self.prober.probe_soon(name)
         granted = await self.quotas.update(facts.inventory, running, facts.now)
-        self.prober.set_throttled(granted.rests.keys())
+        self.prober.set_throttled(granted.cooldowns.keys())
         facts = replace(facts, running=running.routing, main=main_lane(running.routing), granted=granted)
         self._crowding = update_overflow(self._crowding, facts)
         self._slowness = update_slowness(self._slowness, facts, running.votes)

@@ -98,8 +98,8 @@ def refresh_keys(file: Path) -> None:
 def key_refusal(secret: str, pool: str, origin: str) -> str:
     """The rule that now refuses this use of a stored API key; empty if it is allowed. Raises GuardUnavailable."""
     rule = ctypes.create_string_buffer(32)
-    texts = (_slice(text.encode(errors="replace")) for text in (secret, pool, origin))
-    length = _library().guard_key_refusal(*texts, rule)
+    strings = (_slice(text.encode(errors="replace")) for text in (secret, pool, origin))
+    length = _library().guard_key_refusal(*strings, rule)
     return rule.raw[:length].decode()
 
 

@@ -94,7 +94,7 @@ def _faults(
         yield Fault(text, "the registry cannot be read", "registry-lost", "registry")
     if snapshot.haproxy_error is not None:
         text = f"HAProxy: {snapshot.haproxy_error}"
-        yield Fault(text, "HAProxy does not answer", "haproxy-lost", "haproxy")
+        yield Fault(text, "HAProxy is not responding", "haproxy-lost", "haproxy")
     for text in snapshot.refused:
         yield Fault(f"HAProxy refused: {text}", "HAProxy refused a change")
     for text in snapshot.storage_faults:

@@ -138,7 +138,7 @@ def _quota(state: _NodeState) -> Measured:
         spent, time_left = quota.spent / quota.limit, (quota.renews_at - state.now) / (days * DAY)
         if spent > 1 - time_left:
             message = (
-                f"has spent {spent:.0%} of its {quota.limit:,} calls of the {quota.period}, "
+                f"has used {spent:.0%} of its quota of {quota.limit:,} calls per {quota.period}, "
                 f"and {time_left:.0%} of the {quota.period} is left"
             )
             found.append((spent, message))
@@ -159,7 +159,7 @@ MEASURED = frozenset(_MEASURES) - {"node-quota"}
 def signal_of(one: Event) -> Signal:
     pool = one.data.get("pool")
     # The event describes what nodegate did about it; a notice must begin with what was wrong.
-    text = f"HAProxy did not answer: {one.text}" if one.kind is Kind.HAPROXY_RESTARTED else one.text
+    text = f"HAProxy did not respond: {one.text}" if one.kind is Kind.HAPROXY_RESTARTED else one.text
     return Signal(
         one.kind.value, one.subject, 1.0, text, str(pool) if pool is not None else None, since=one.at
     )

@@ -55,7 +55,7 @@ class ExchangeResult:
 
 @dataclass(slots=True)
 class _Stage:
-    """Progress for the timeout message. `connected_at` uses `perf_counter`: the loop's clock may stand still."""
+    """Progress for the timeout message. `connected_at` uses `perf_counter`: the loop's clock may be frozen."""
 
     timeout_message: str
     address: str | None = None

@@ -116,8 +116,10 @@ def parse_calls(body: bytes, methods: Mapping[str, str], finalized: int) -> list
     """The calls of a body; `methods` is `PoolState.methods`. None if responses could not be matched to them safely."""
     try:
         is_batch = body.lstrip().startswith(b"[")
-        texts = [bytes(each) for each in msgspec.json.decode(body, type=list[Raw])] if is_batch else [body]
-        calls = [_parse_call(text, methods, finalized) for text in texts]
+        raw_calls = (
+            [bytes(each) for each in msgspec.json.decode(body, type=list[Raw])] if is_batch else [body]
+        )
+        calls = [_parse_call(text, methods, finalized) for text in raw_calls]
     except (ValueError, RecursionError):
         return None
     # Otherwise a client could have the result of one call stored for another.

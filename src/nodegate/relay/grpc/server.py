@@ -193,7 +193,7 @@ _READS = re.compile(r"/(?!.*\.TransactionExecutionService/)")
 INVALID = (b"grpc-status", b"3")
 TOO_MANY_STREAMS = (
     (b"grpc-status", b"8"),
-    (b"grpc-message", b"too many streams of this client at once (client.max_subscriptions)"),
+    (b"grpc-message", b"too many concurrent streams from this client (client.max_subscriptions)"),
     (b"grpc-retry-pushback-ms", b"10000"),
 )
 OVER_BUDGET = (

@@ -41,11 +41,11 @@ MAX_CONCURRENT_PARTS = 3
 LIMIT_TTL = 600.0
 """Seconds for which a pool's ranges are split up front, after a node has stated a limit that holds for any filter."""
 
-_PART_FAILED = error_object(INTERNAL_ERROR, "no node answered for a part of the range, try again")
+_PART_FAILED = error_object(INTERNAL_ERROR, "no node responded for a part of the range, try again")
 
 TOO_LARGE = error_object(
     LIMIT_EXCEEDED,
-    "block range too large: the answer does not fit into the gateway's memory, ask for fewer blocks",
+    "block range too large: the response does not fit into the gateway's memory, request fewer blocks",
 )
 
 

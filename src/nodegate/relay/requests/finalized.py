@@ -284,7 +284,7 @@ class _Batch:
         return None if result is None else [result]
 
     async def _write_miss(self, writer: BodyWriter, call: Call, responses: Responses, node: str) -> None:
-        """Forward a node's response, and keep a copy for the cache while there is room."""
+        """Forward a node's response, and keep a copy for the cache while it fits."""
         reservation = self._sender.reservation
         copy = bytearray() if node and call.block is not None else None
         async for chunk in responses.for_call(call.id.decode()):

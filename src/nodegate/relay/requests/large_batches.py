@@ -133,7 +133,7 @@ def _is_refusal(response: HttpResponse, count: int) -> bool:
 async def _forward_calls(
     response: HttpResponse, calls: Sequence[BatchCall], reservation: Reservation, writer: BatchWriter
 ) -> Sequence[BatchCall]:
-    """Write one response for each call. Returns the calls for which the node had no room in its response."""
+    """Write one response for each call. Returns the calls that exceeded the node's limit on response size."""
     responses = Responses(response, [call.id for call in calls], reservation)
     try:
         for number, call in enumerate(calls):

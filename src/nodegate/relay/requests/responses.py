@@ -38,7 +38,7 @@ MAX_BUFFERED_BYTES = 16 * 2**20
 MAX_CALLS = 10_000
 """More than any policy allows in a batch."""
 
-MISSING_RESPONSE = error_object(INTERNAL_ERROR, "the call was not answered")
+MISSING_RESPONSE = error_object(INTERNAL_ERROR, "no response to this call")
 
 
 class BrokenResponse(ConnectionError):

@@ -137,9 +137,7 @@ class Feed:
             if isinstance(subscriber, Filter):
                 subscriber.lost = True
             else:
-                subscriber.close(
-                    "some logs could not be fetched: connect again, and ask eth_getLogs for them"
-                )
+                subscriber.close("some logs could not be fetched: reconnect, and fetch them with eth_getLogs")
 
     def publish(self, topic: Topic, value: bytes, *, for_filters: bytes = b"") -> None:
         """Send the JSON `value` to the topic's subscriptions. Its filters get `for_filters` instead, if given."""

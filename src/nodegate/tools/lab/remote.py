@@ -73,7 +73,7 @@ class RemoteLab:
             raise Malformed(f"{self.control} is not a lab's control port: {error}") from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise Unavailable(
-                f"no lab answers at {self.control}; is `nodegate lab nodes` running, and is --control right?"
+                f"no lab responds at {self.control}; is `nodegate lab nodes` running, and is --control right?"
             ) from error
         if not isinstance(body, dict):
             raise Malformed(f"{self.control} is not a lab's control port")

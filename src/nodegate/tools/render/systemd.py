@@ -72,7 +72,7 @@ def render_systemd(host: Host) -> tuple[Rendered, ...]:
 
 def _nodegate(host: Host) -> str:
     return f"""\
-# nodegate: probes nodes, judges, and steers HAProxy. Stopping it leaves HAProxy serving.
+# nodegate: probes nodes and configures HAProxy. Stopping it leaves HAProxy serving.
 [Unit]
 Description=nodegate, health-aware gateway for full nodes
 After=network-online.target nodegate-haproxy.service
@@ -115,7 +115,7 @@ StartLimitIntervalSec=0
 Type=exec
 # Writes a first configuration if there is none, and becomes HAProxy.
 ExecStart={host.program} haproxy --config {host.config} --state {host.state}
-# Requests under way may finish.
+# Requests in flight may finish.
 KillSignal=SIGUSR1
 KillMode=mixed
 TimeoutStopSec=30

@@ -36,7 +36,7 @@ _SPECIAL_NETWORKS = {
     ),
     "an IPv4 address in disguise": ("::ffff:0:0/96", "::/96", "64:ff9b::/96", "64:ff9b:1::/48", "2002::/16"),
 }  # fmt: skip
-_NETWORKS = [(word, ip_network(text)) for word, texts in _SPECIAL_NETWORKS.items() for text in texts]
+_NETWORKS = [(word, ip_network(text)) for word, cidrs in _SPECIAL_NETWORKS.items() for text in cidrs]
 _GLOBAL_V6 = IPv6Network("2000::/3")
 
 

@@ -443,7 +443,7 @@ def test_a_node_that_leaves_the_pools_chain_is_down_at_once(fleet: Build) -> Non
     pool.see(2.0, a=reading("x"), b=reading("x"), c=reading("y"))
     assert pool.statuses() == "up up down"
     assert pool["c"].reasons == (
-        "on chain 'y', but the pool is on 'x': give the node another pool, or set chain = 'y' in [pools.main] and restart",
+        "on chain 'y', but the pool is on 'x': move the node to another pool, or set chain = 'y' in [pools.main] and reload",
     )
     assert pool.judgement.pools["main"].chain == "x"
 

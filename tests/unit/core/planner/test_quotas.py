@@ -1,4 +1,4 @@
-"""Quotas: what is left of them is shared out, and whose is spent rests until it is new."""
+"""Quotas: the remainder is shared between gateways, and a node whose quota is exhausted pauses until it resets."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_a_gateway_alone_may_use_a_quota_to_its_last_call() -> None:
     two = granted([node], used, SharedUsage(own=used, gateways=2), {"paid": 37}, {}, NOON)
     assert two.limits == {"paid": round_limit(37 + 350, 37)} != {"paid": 37 + 350}
     last = {"paid": Usage().plus(999, NOON)}
-    assert granted([node], last, SharedUsage(), {}, {}, NOON).rests == {}
+    assert granted([node], last, SharedUsage(), {}, {}, NOON).cooldowns == {}
 
 
 def test_a_providers_terms_say_what_it_takes_at_once() -> None:
@@ -71,14 +71,14 @@ def test_a_node_whose_quota_is_spent_rests_and_says_until_when() -> None:
 def test_a_provider_that_wants_to_be_left_alone_for_a_moment_is_left_to_haproxy() -> None:
     for seconds, rests in ((2, False), (5, False), (60, True)):
         found = granted([paid()], {}, SharedUsage(), {}, {"paid": Instant(NOON + seconds)}, NOON)
-        assert bool(found.rests) is rests
+        assert bool(found.cooldowns) is rests
 
 
 def test_a_node_of_ones_own_is_counted_only_while_it_refuses_requests() -> None:
     node = replace(paid(), provider=None)
     assert granted([node], {}, SharedUsage(), {}, {}, NOON).usage == {}
     refused = granted([node], {}, SharedUsage(), {}, {"paid": Instant(NOON + 60)}, NOON)
-    assert refused.rests["paid"].why == "paused until 12:01:00 UTC: throttled by its provider"
+    assert refused.cooldowns["paid"].why == "paused until 12:01:00 UTC: throttled by its provider"
 
 
 def test_a_provider_rests_at_once_where_another_tier_is_on_standby() -> None:
@@ -92,8 +92,8 @@ def test_a_provider_rests_at_once_where_another_tier_is_on_standby() -> None:
         ({"tier": 2, "pool": "other"}, False),
     ):
         nodes = [better, replace(paid(), id="other", **other)]
-        assert bool(granted(nodes, {}, SharedUsage(), {}, soon, NOON).rests) is rests
-        assert not granted(nodes, {}, SharedUsage(), {}, {"paid": NOON}, NOON).rests
+        assert bool(granted(nodes, {}, SharedUsage(), {}, soon, NOON).cooldowns) is rests
+        assert not granted(nodes, {}, SharedUsage(), {}, {"paid": NOON}, NOON).cooldowns
 
 
 @given(rate=st.integers(1, 500), gateways=st.integers(1, 9))

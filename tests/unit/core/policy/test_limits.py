@@ -26,7 +26,7 @@ POLICY = load_policy("iri", parse(OWN, file="own.toml")).policy
         ("banned", None, None, "100 refusals within a minute ban a client for 300 s", "budget.ban_after"),
         ("queue", "getTips", None, "the lane heavy holds 3 at once per node; others wait 30 s", "classes.heavy.concurrency"),
         ("queue", "getTransactionsToApprove", None, "holds 1 at once", "methods.getTransactionsToApprove.concurrency"),
-        ("timeout", "getTips", None, "10 s to answer getTips", "methods.getTips.timeout"),
+        ("timeout", "getTips", None, "10 s to respond to getTips", "methods.getTips.timeout"),
         ("body-size", None, None, "98304 bytes", "body.max_bytes"),
         ("method-denied", "addNeighbors", None, "the method addNeighbors does not exist", "methods.addNeighbors.deny"),
         ("arg-value", "getTrytes", None, "argument of getTrytes", "methods.getTrytes.args"),

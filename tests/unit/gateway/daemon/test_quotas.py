@@ -67,12 +67,12 @@ class Haproxy:
 
     def __init__(self) -> None:
         self.calls: dict[str, int] = {}
-        self.rests: dict[str, Seconds] = {}
+        self.cooldowns: dict[str, Seconds] = {}
         self.left: Mapping[str, int] = {}
 
     async def read(self) -> tuple[Mapping[str, CallCounts], Mapping[str, Seconds]]:
         calls = {key: CallCounts(calls=count + 9, refused=9) for key, count in self.calls.items()}
-        return calls, self.rests
+        return calls, self.cooldowns
 
     def keep(self, left: Mapping[str, int]) -> None:
         self.left = left
@@ -121,11 +121,11 @@ async def test_calls_are_counted_by_method_too_each_of_a_batch(tmp_path: Path) -
 
 async def test_a_rest_ends_when_haproxy_says_so_however_late_the_daemons_clock_is(tmp_path: Path) -> None:
     haproxy = Haproxy()
-    haproxy.rests = {"paid": Seconds(60.0)}
+    haproxy.cooldowns = {"paid": Seconds(60.0)}
     quotas = Quotas(tmp_path / "usage.json", haproxy)
-    assert (await look(quotas, 1)).rests["paid"].until == NOW + 60
-    haproxy.rests = {}
-    assert (await look(quotas, 1)).rests == {}
+    assert (await look(quotas, 1)).cooldowns["paid"].until == NOW + 60
+    haproxy.cooldowns = {}
+    assert (await look(quotas, 1)).cooldowns == {}
 
 
 async def test_probes_count_and_one_that_is_refused_keeps_no_client_from_the_node(tmp_path: Path) -> None:
@@ -134,7 +134,7 @@ async def test_probes_count_and_one_that_is_refused_keeps_no_client_from_the_nod
     for outcome in (Reading(), Failure(kind=FailureKind.LIMITED, text="429")):
         quotas.observed(Observation(node_id="paid", at=NOW, duration=Seconds(0.1), outcome=outcome, calls=2))
     found = await look(quotas, 1)
-    assert (found.limits, found.rests) == ({"paid": 96}, {})
+    assert (found.limits, found.cooldowns) == ({"paid": 96}, {})
 
 
 async def test_a_damaged_file_costs_the_count_alone(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -260,7 +260,7 @@ def test_the_summary_has_neither_names_of_nodes_nor_quoted_answers() -> None:
 def test_before_the_first_pass_the_gateway_is_starting_and_says_what_hinders_it() -> None:
     found = condition(replace(fleet(asked("a", Status.DOWN)), ready=False, haproxy_error="not started"))
     assert (found.state, found.faults) == (State.STARTING, ("HAProxy: not started",))
-    assert found.summary == ("HAProxy does not answer",)
+    assert found.summary == ("HAProxy is not responding",)
 
 
 def test_the_operators_rules_decide_what_is_wrong_and_the_shipped_ones_where_none_are_sent() -> None:

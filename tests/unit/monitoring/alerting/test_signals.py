@@ -170,7 +170,7 @@ def test_the_last_hours_of_a_certificate_are_hours(days: float, text: str) -> No
 
 def test_an_alert_on_a_restarted_haproxy_says_what_was_wrong() -> None:
     restarted = event(NOW, Kind.HAPROXY_RESTARTED, "haproxy", "started HAProxy 2.8.25, process 7")
-    assert signal_of(restarted).text == "HAProxy did not answer: started HAProxy 2.8.25, process 7"
+    assert signal_of(restarted).text == "HAProxy did not respond: started HAProxy 2.8.25, process 7"
 
 
 def test_lost_nodes_are_counted() -> None:

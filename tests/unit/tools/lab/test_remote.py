@@ -42,7 +42,7 @@ async def test_errors_come_back_as_they_were_raised(remote: RemoteLab) -> None:
 
 
 async def test_a_lab_that_is_not_there_is_unavailable() -> None:
-    with pytest.raises(Unavailable, match="no lab answers at"):
+    with pytest.raises(Unavailable, match="no lab responds at"):
         await RemoteLab(f"http://127.0.0.1:{free_port()}").nodes()
 
 

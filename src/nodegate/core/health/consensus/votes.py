@@ -151,7 +151,7 @@ def compare_data(
             continue
         if large := [
             each for each in evidence.values() if each.digest is None
-        ]:  # only missing data can be told apart
+        ]:  # only missing data can be distinguished
             evidence = {name: large[0] if each.digest else each for name, each in evidence.items()}
         height, best = spot.block_for(check).height, max(each.plausibility for each in evidence.values())
         values = {name: str(each.digest) for name, each in evidence.items()}

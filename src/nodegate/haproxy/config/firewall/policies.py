@@ -26,8 +26,8 @@ GUARD = "guard"
 LIMITS = "limits"
 
 
-TEXTS = "texts"
-SHARED_MAPS = (GUARD, LIMITS, TEXTS)
+MESSAGES = "texts"
+SHARED_MAPS = (GUARD, LIMITS, MESSAGES)
 """Maps shared by all policies. `policy_map` names those of a single policy."""
 
 POLICY_MAPS = ("networks", "proxies", "cors")

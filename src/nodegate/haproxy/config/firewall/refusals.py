@@ -12,7 +12,7 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_RULE,
     TRACK_SHORT,
 )
-from nodegate.haproxy.config.firewall.policies import TEXTS, EnforcedPolicy, limit
+from nodegate.haproxy.config.firewall.policies import MESSAGES, EnforcedPolicy, limit
 from nodegate.haproxy.config.frontend.client_address import may_be_banned
 from nodegate.haproxy.config.frontend.health import empty_get_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -65,7 +65,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.RULE, _field(RefusalField.RULE), *by_guard),
         *(empty_get_lines() if policy.style is error_responses.Style.JSON_RPC else ()),
         # Refusals by HAProxy's own rules take their message from a map.
-        set_var(Var.REASON, f"var({Var.RULE}),map_str({map_reference(TEXTS)})", *by_rule),
+        set_var(Var.REASON, f"var({Var.RULE}),map_str({map_reference(MESSAGES)})", *by_rule),
         set_var(Var.STATUS, f"var({Var.REASON}),field(1,|),add(0)", *by_rule),
         set_var(Var.RETRY, f"var({Var.REASON}),field(2,|)", *by_rule),
         set_var(Var.REASON, f"var({Var.REASON}),field(3,|)", *by_rule),
@@ -190,7 +190,7 @@ _GATEWAY_HEADERS = "authorization,cache-control,x-api-key"
 
 def _preflight(policy: EnforcedPolicy) -> tuple[Words, ...]:
     is_preflight = if_outcome(Outcome.PREFLIGHT)
-    lookup = f"map_str({map_reference(TEXTS)})"
+    lookup = f"map_str({map_reference(MESSAGES)})"
     return (
         set_var(Var.VERDICT, "str(served)", *is_preflight),
         words(

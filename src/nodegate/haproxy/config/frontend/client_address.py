@@ -29,7 +29,7 @@ class Mark(StrEnum):
     """The values in these maps."""
 
     PROXY = "proxy"
-    UNDECIDED = "undecided"  # too few requests so far to tell whether it is dominant
+    UNDECIDED = "undecided"  # too few requests so far to decide whether it is dominant
 
 
 def ipv4_lookalikes(listed: Iterable[str]) -> dict[str, str]:

@@ -67,7 +67,7 @@ class WebhookChannel(Channel):
                     delay = retry_after(response.headers.get("Retry-After", ""), time.time())
                     raise TryLater(f"{text}: {output}" if output else text, retry_after=delay)
         except TimeoutError as error:
-            raise Unavailable(f"{host} did not answer within {self.settings.timeout:g} s") from error
+            raise Unavailable(f"{host} did not respond within {self.settings.timeout:g} s") from error
         except (aiohttp.ClientError, OSError, ValueError) as error:
             raise Unavailable(f"{host} cannot be reached: {type(error).__name__}") from error
 

@@ -79,7 +79,7 @@ PROOF_OF_WORK = Cause(
 )
 UNANSWERED = Cause(
     name="unanswered",
-    advice="the node takes the request and never answers it: look at its threads and its database",
+    advice="the node accepts the request and never responds: look at its threads and its database",
 )
 CLOSED = Cause(
     name="node-closed",

@@ -109,12 +109,12 @@ class Node(ABC):
                 async for chunk in response.aiter_bytes():
                     body += chunk
                     if len(body) > MAX_RESPONSE_BYTES:
-                        raise Malformed(f"{self.url} answers with more than {MAX_RESPONSE_BYTES >> 20} MiB")
+                        raise Malformed(f"{self.url} returned more than {MAX_RESPONSE_BYTES >> 20} MiB")
                 return response.status_code, body
         except httpx.TimeoutException as error:
-            raise Unavailable(f"{self.url} did not answer within {self._timeout:g} s") from error
+            raise Unavailable(f"{self.url} did not respond within {self._timeout:g} s") from error
         except httpx.ConnectError as error:
-            message = f"no node answers at {self.url} ({error}); name its API with --node URL"
+            message = f"no node responds at {self.url} ({error}); name its API with --node URL"
             raise Unavailable(message) from error
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
             reason = str(error) or type(error).__name__
@@ -178,7 +178,7 @@ class Iri(Node):
     async def neighbours(self) -> tuple[Neighbour, ...]:
         found = (await self._command("getNeighbors")).get("neighbors")
         if not isinstance(found, list):
-            message = "answers getNeighbors without a list of neighbors; is it an IRI node?"
+            message = "returned no list of neighbors for getNeighbors; is it an IRI node?"
             raise Malformed(f"{self.url} {message}")
         return tuple(self._neighbour(one) for one in found)
 
@@ -198,7 +198,7 @@ class Iri(Node):
     async def _command(self, command: str, **parameters: object) -> dict[str, Any]:
         document = await self._request("POST", "/", {"command": command, **parameters})
         if not isinstance(document, dict):
-            raise Malformed(f"{self.url} does not answer {command} as a node does")
+            raise Malformed(f"{self.url} did not return a valid response to {command}")
         return document
 
     def _count(self, document: dict[str, Any], key: str) -> int:
@@ -255,7 +255,7 @@ class Hornet(Node):
         # HORNET 1 wraps its responses in an envelope, HORNET 2 does not.
         found = document.get("data") if isinstance(document, dict) else document
         if not isinstance(found, list):
-            raise Malformed(f"{self.url} answers without a list of peers; is it HORNET's API?")
+            raise Malformed(f"{self.url} returned no list of peers; is it HORNET's API?")
         neighbours = tuple(self._neighbour(one) for one in found)
         self._path = path
         return neighbours

@@ -132,7 +132,7 @@ class InetDiag:
             try:
                 data = self._socket.recv(BUFFER_BYTES)
             except OSError as error:
-                raise Unavailable(f"the kernel's inet_diag does not answer: {error.strerror}") from error
+                raise Unavailable(f"the kernel's inet_diag does not respond: {error.strerror}") from error
             offset, end = 0, len(data)
             data += bytes(_MESSAGE.size)  # the last message is a short one
             while offset < end:

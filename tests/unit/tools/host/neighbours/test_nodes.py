@@ -122,7 +122,7 @@ async def test_iri_asked_as_hornet_is_told() -> None:
 
 async def test_nobody_there_and_nobody_answering_are_unavailable() -> None:
     there = Iri(f"http://127.0.0.1:{free_port()}")
-    with pytest.raises(Unavailable, match=r"no node answers.*--node"):
+    with pytest.raises(Unavailable, match=r"no node responds.*--node"):
         await there.neighbours()
     await there.close()
     async with Lab(LabOptions()) as lab:
@@ -138,14 +138,14 @@ async def test_nobody_there_and_nobody_answering_are_unavailable() -> None:
     ("kind", "response", "error", "words"),
     [
         ("iri", http(200, b"<html>"), Malformed, "not respond with JSON"),
-        ("iri", http(200, b"[]"), Malformed, "as a node does"),
-        ("iri", http(200, b"{}"), Malformed, "without a list"),
+        ("iri", http(200, b"[]"), Malformed, "did not return a valid response"),
+        ("iri", http(200, b"{}"), Malformed, "returned no list"),
         ("iri", http(200, b'{"neighbors":[5]}'), Malformed, "without an address"),
         ("iri", http(400, b'{"error":"Command [getNeighbors] is unknown"}'), Malformed, "is unknown"),
         ("iri", http(500, b'{"exception":"boom"}'), Unavailable, "boom"),
         ("iri", http(200, b'{"neighbors":"' + b"x" * 9_000_000 + b'"}'), Malformed, "8 MiB"),
         ("iri", b"nonsense\r\n\r\n", Unavailable, "failed"),
-        ("hornet", http(200, b'{"data":{}}'), Malformed, "without a list"),
+        ("hornet", http(200, b'{"data":{}}'), Malformed, "returned no list"),
         ("hornet", http(200, b'{"data":[{"alias":"x"}]}'), Malformed, "without an identity"),
     ],
 )  # fmt: skip

@@ -92,11 +92,11 @@ def sockets(params: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
     """The addresses from which nearly all of a gateway's requests come; None if no gateway's state is readable."""
-    texts = []
+    maps = []
     for state in (*_STATES, *params.get("states", ())):
         with suppress(OSError):
-            texts.append(read(f"{state}/haproxy/maps/dominant-client.map"))
-    return re.findall(r"^(\S+) proxy$", "\n".join(texts), re.MULTILINE) if texts else None
+            maps.append(read(f"{state}/haproxy/maps/dominant-client.map"))
+    return re.findall(r"^(\S+) proxy$", "\n".join(maps), re.MULTILINE) if maps else None
 
 
 def _socket(path: Path) -> dict[str, Any]:

@@ -44,10 +44,10 @@ def guarded_files(wanted: Item, firewall: str) -> list[Item]:
     """The files of SSH and the firewall, which are written under the rollback timer."""
     if firewall == "nftables":
         return list(wanted["guarded"])
-    texts, mode = (ufw_files(wanted), "0640") if firewall == "ufw" else (firewalld_files(wanted), "0644")
+    contents, mode = (ufw_files(wanted), "0640") if firewall == "ufw" else (firewalld_files(wanted), "0644")
     return [item for item in wanted["guarded"] if item["path"] == wanted["sshd_file"]] + [
         {"path": path, "content": text, "owner": "root", "group": "root", "mode": mode_of(path, mode)}
-        for path, text in texts.items()
+        for path, text in contents.items()
     ]
 
 
@@ -85,14 +85,14 @@ def ufw_runs() -> bool:
 
 def ufw_files(wanted: Item) -> dict[str, str]:
     """ufw's own rule files. Its command takes a process for each rule, too slow for the Tor exits."""
-    texts = {
+    contents = {
         path: ufw_merged(text_of(path), "".join(ufw_rules(wanted, version)))
         for version, path in ((4, "/etc/ufw/user.rules"), (6, "/etc/ufw/user6.rules"))
     }
-    texts["/etc/default/ufw"] = re.sub(
+    contents["/etc/default/ufw"] = re.sub(
         r"(?m)^DEFAULT_INPUT_POLICY=\W?ACCEPT.*", 'DEFAULT_INPUT_POLICY="DROP"', text_of("/etc/default/ufw")
     )
-    return texts
+    return contents
 
 
 def ufw_merged(text: str, rules: str) -> str:
@@ -186,7 +186,7 @@ def firewalld_files(wanted: Item) -> dict[str, str]:
     precedes all zones with the limited ports and the Tor exits."""
     public = [xml_match(opening) for opening in wanted["openings"] if not opening["sources"]]
     policy = ['<ingress-zone name="ANY"/>', '<egress-zone name="HOST"/>', *policy_rules(wanted)]
-    texts = {
+    contents = {
         f"/etc/firewalld/services/{NAME}.xml": xml("service", "", public),
         f"/etc/firewalld/policies/{NAME}.xml": xml("policy", ' target="CONTINUE"', policy),
     }
@@ -194,15 +194,15 @@ def firewalld_files(wanted: Item) -> dict[str, str]:
         path = f"/etc/firewalld/ipsets/{NAME}-tor{version}.xml"
         entries = [f"<entry>{address}</entry>" for address in wanted[f"tor{version}"]]
         if entries or text_of(path):
-            texts[path] = xml(
+            contents[path] = xml(
                 "ipset", ' type="hash:ip"', [f'<option name="family" value="{family}"/>', *entries]
             )
     for name in served_zones():
         path, service = f"/etc/firewalld/zones/{name}.xml", f'<service name="{NAME}"/>'
         text = text_of(path) or text_of(f"/usr/lib/firewalld/zones/{name}.xml")
         text = re.sub(r"(<zone\b[^>]*)/>", r"\1>\n</zone>", text)
-        texts[path] = text if service in text else text.replace("</zone>", f"  {service}\n</zone>")
-    return texts
+        contents[path] = text if service in text else text.replace("</zone>", f"  {service}\n</zone>")
+    return contents
 
 
 def policy_rules(wanted: Item) -> Iterator[str]:

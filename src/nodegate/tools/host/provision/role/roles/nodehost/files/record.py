@@ -95,10 +95,10 @@ def _files(wanted: Item) -> set[str]:
 
 def _programs(wanted: Item) -> set[str]:
     """The programs that the wanted units start. A formerly uploaded one may now be the host's own."""
-    texts = [item.get("content", "") for item in wanted["files"]]
+    contents = [item.get("content", "") for item in wanted["files"]]
     return {
         path
-        for text in texts
+        for text in contents
         for _, path in re.findall(r'^ExecStart=("?)(.+?)\1(?:\s|$)', text, re.MULTILINE)
     }
 
