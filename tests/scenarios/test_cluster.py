@@ -15,8 +15,19 @@ import pytest
 import pytest_asyncio
 
 from support import until
-from support.clusterbed import PATIENCE, Cluster, Machine, all_flow, new_cluster, until_intended, watched
+from support.clusterbed import (
+    GUIDE,
+    PATIENCE,
+    Cluster,
+    Machine,
+    all_flow,
+    new_cluster,
+    until_intended,
+    watched,
+)
+from support.consul import ANONYMOUS
 from support.machines import HostGateway, Watching, flows, watching
+from support.manual import Page
 
 pytestmark = [
     pytest.mark.scenario,
@@ -60,6 +71,67 @@ async def cluster(running: Cluster) -> AsyncIterator[Cluster]:
     await running.whole()
     yield running
     await running.mend()
+
+
+async def test_the_high_availability_guide_verifies_and_consul_dns_drops_a_stopped_gateway(
+    cluster: Cluster,
+) -> None:
+    listing, dig = GUIDE.section("Verify").commands()
+    first, *others = cluster.machines
+    _allow_dns(cluster)
+
+    async def resolves_to(machine: Machine, live: list[Machine]) -> None:
+        addresses = {each.host.address for each in live}
+        await until(
+            lambda: set(machine.host.run("sh", "-c", dig).stdout.split()) == addresses,
+            within=PATIENCE, what=f"Consul DNS returns {addresses}", every=0.3,
+        )  # fmt: skip
+
+    for machine in cluster.machines:
+        output = await _until_exit_code(machine, listing, 0)
+        assert f"{machine.name} *" in output
+        assert all(each.host.address in output for each in cluster.machines)
+        await resolves_to(machine, cluster.machines)
+    await first.gateway.terminate()
+    await resolves_to(others[0], others)
+    await _until_exit_code(others[0], listing, 2)
+
+
+def _allow_dns(cluster: Cluster) -> None:
+    """Give the agents' default token the permissions that the guide names."""
+    rules = 'service "nodegate" { policy = "read" }\nnode_prefix "" { policy = "read" }'
+    for path, document in (
+        ("policy", {"Name": "dns", "Rules": rules}),
+        (f"token/{ANONYMOUS}", {"Policies": [{"Name": "dns"}]}),
+    ):
+        done = cluster.machines[0].host.run(
+            "curl", "-sS", "--fail-with-body", "-X", "PUT", "-H", f"X-Consul-Token: {cluster.token}",
+            "-d", json.dumps(document), f"http://127.0.0.1:8500/v1/acl/{path}",
+        )  # fmt: skip
+        assert done.returncode == 0, done
+
+
+async def _until_exit_code(machine: Machine, command: str, code: int) -> str:
+    """The command's output, once it exits with `code`."""
+
+    async def output() -> str:
+        result = await machine.nodegate(command)
+        return result.out if result.code == code else ""
+
+    text: str = await until(output, within=PATIENCE, what=f"`{command}` exits with {code}", every=0.5)
+    return text
+
+
+async def test_a_rolling_upgrade_of_the_gateways_loses_no_request(cluster: Cluster) -> None:
+    (check,) = Page.read("guides/rolling-upgrades.md").section("Upgrade a cluster").commands()
+    async with watched(cluster) as streams:
+        for machine in cluster.machines:
+            master = machine.gateway.haproxy_pids[0]
+            await machine.gateway.restart()
+            await _until_exit_code(machine, check, 0)
+            assert machine.gateway.haproxy_pids[0] == master
+        await all_flow(streams)
+        unharmed(cluster, streams)
 
 
 async def test_a_node_registered_on_one_gateway_serves_through_all(cluster: Cluster) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
@@ -11,10 +12,12 @@ from typing import Any
 import aiohttp
 import pytest
 
-from support import PATIENCE, until
+from support import PATIENCE, free_port, until
 from support.consul import ConsulAgent, consul_binary
 from support.dataplane_support import Node, Request, http
 from support.gateway import Gateway, Said, run
+from support.manual import Page
+from support.shell import Operator
 
 pytestmark = pytest.mark.scenario
 
@@ -101,6 +104,39 @@ async def read_anew(gateway: Gateway) -> int:
     passes = (await gateway.status())["passes"] + 2
     status = await gateway.until_status(lambda status: status["passes"] >= passes, "two passes more")
     return int(status["haproxy"]["pid"])
+
+
+async def test_the_guide_migrates_a_service_from_fabio_and_then_off_consul(
+    agent: ConsulAgent, services: Services
+) -> None:
+    shop = await services.register("shop-1", "urlprefix-shop.example.org/")
+    # Fabio is not packaged, so a stand-in serves its routing table.
+    table = f"route add shop shop.example.org/ http://127.0.0.1:{shop.port}/\n"
+    fabio = await Node(name="fabio", answer=lambda _: http(table.encode())).start()
+    services.nodes["fabio"] = fabio
+    port = free_port()
+    guide = Page.read("guides/migrate-from-fabio.md").replace({
+        "*:9990": f"127.0.0.1:{port}", ":9990": f":{port}", ":9998": f":{fabio.port}", ":8500": f":{agent.ports.http}",
+    })  # fmt: skip
+    (toml,) = guide.blocks("toml")
+    (request,) = guide.section("Switch the clients").commands()
+    (command,) = guide.section("Leave Consul").commands()
+    async with Gateway(toml=toml, start=False) as gateway:
+        gateway.listen = ""  # use the file's
+        await gateway.start()
+        operator = Operator(gateway)
+        await operator.until_success(*guide.section("Compare the routing tables").commands())
+        assert (gateway.home / "nodegate.txt").read_text() == table
+        assert json.loads(await operator.until_success(request))["node"] == "shop-1"
+
+        gateway.config.write_text(re.sub(r"\[registry\]\n.*\n", "", toml))
+        await gateway.restart()
+        advice = await operator.run(f"{command} 2>&1")
+        ((keys, heading),) = re.findall(r"write (.+) below (\[pools\.shop\])", advice)
+        operator.configure("\n".join([heading, *keys.split(", ")]))
+        agent.deregister("shop-1")
+        await operator.run("nodegate reload")
+        assert json.loads(await operator.until_success(request))["node"] == "shop-1"
 
 
 async def test_services_are_found_checked_and_routed_as_their_tags_say(

@@ -5,7 +5,8 @@
         await cluster.holder()              # the machine that has the shared address
 
 Consul runs with the configuration that `nodegate render consul` writes: gossip key, TLS, and everything denied without a
-token; keepalived with that of `nodegate render keepalived`.
+token; keepalived with that of `nodegate render keepalived`. The gateways are set up from the text of the high availability
+guide, with the token of the Consul guide.
 """
 
 from __future__ import annotations
@@ -13,11 +14,14 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import re
 import secrets
+import shlex
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from subprocess import Popen
 
@@ -26,22 +30,19 @@ from nodegate.tools.render.consul import ConsulHost, render_consul
 from support import until
 from support.certificates import Authority
 from support.consul import consul_binary
+from support.gateway import Said
 from support.machines import CLIENTS, HostGateway, HostLab, Keepalived, Watching, flows, holder, watching
+from support.manual import Page
 from support.netlab import Host, Net, network
 
 PATIENCE = 2 * support.PATIENCE
 """Seconds within which all three must have heard of something; a machine with two cores runs 18 programs here."""
 
-SETTINGS = """
-[registry]
-url = "consul://127.0.0.1:8500"
-token = "{token}"
-vanish_hold = 4.0
-check_interval = 1.0
+GUIDE = Page.read("guides/high-availability.md")
 
-[cluster]
-name = "{name}"
-address = "{address}"
+POOL = """kind = "iri"
+checks = "none"  # each machine's lab has its own tangle
+server_timeout = 5.0
 
 [probe]
 interval = 1.0
@@ -49,12 +50,8 @@ timeout = 2.0
 
 [health]
 fall = 4
-
-[pools.main]
-kind = "iri"
-checks = "none"  # each machine's lab has its own tangle
-server_timeout = 5.0
 """
+"""Replaces the guide's pool: the lab's nodes, with short intervals."""
 
 
 @dataclass
@@ -95,6 +92,12 @@ class Machine:
     def holds(self) -> bool:
         """Whether the shared address is here."""
         return self.vrrp is not None and self.vrrp.holds()
+
+    async def nodegate(self, command: str) -> Said:
+        """Run a guide's `nodegate` command line for this gateway."""
+        program, *arguments = shlex.split(command)
+        assert program == "nodegate"
+        return await self.gateway.cli(*arguments)
 
     def raft_leader(self) -> str:
         """Address of the leader, as the server here sees it; empty if there is none."""
@@ -168,29 +171,67 @@ async def new_cluster(folder: Path) -> AsyncIterator[Cluster]:
     """All of it, whole; `folder` takes its files."""
     consul_binary()
     token = str(uuid.uuid4())
-    with network(3, needs=("socat", "curl", "keepalived")) as net:
+    with network(3, needs=("socat", "curl", "keepalived", "dig")) as net:
         async with AsyncExitStack() as stack:
             cluster = Cluster(net, token)
             key, authority = base64.b64encode(secrets.token_bytes(32)).decode(), Authority()
             for number, host in enumerate(net.hosts, start=1):
-                toml = SETTINGS.format(token=token, name=f"gw{number}", address=host.address)
-                gateway = await stack.enter_async_context(HostGateway(host, net.address, toml))
+                gateway = await stack.enter_async_context(HostGateway(host, net.address))
                 lab = HostLab(host, 1, folder, public=True)
                 machine = Machine(host, gateway, lab, folder / f"consul{number}", number)
                 _configure(machine, net, key, authority, token)
                 machine.start_consul()
                 cluster.machines.append(machine)
             await cluster.led()
-            await asyncio.gather(*(gateway.start() for gateway in cluster.gateways))
-            for machine in cluster.machines:
-                await machine.lab.ready()
-                node = {"id": machine.node, "url": machine.lab.urls[0], "kind": "iri"}
-                await machine.gateway.api("POST", "/api/v1/nodes", node)
+            await _follow_guide(cluster, await _gateway_token(cluster, folder))
             await cluster.whole()
             for place, machine in enumerate(cluster.machines):
                 machine.vrrp = stack.enter_context(Keepalived(net, machine.host, priority=150 - 10 * place))
             await cluster.holder()
             yield cluster
+
+
+async def _gateway_token(cluster: Cluster, folder: Path) -> str:
+    """Create the gateways' token with the policy and the commands of the Consul guide."""
+    section = Page.read("guides/consul.md").section("ACL policy")
+    (folder / "nodegate.hcl").write_text(section.blocks("hcl")[0])
+
+    def consul(command: str) -> str:
+        arguments = shlex.split(command)[1:]
+        done = cluster.machines[0].host.run(
+            consul_binary(), *arguments, f"-token={cluster.token}", cwd=folder
+        )
+        return done.stdout if done.returncode == 0 else ""
+
+    # A new leader needs a moment before it accepts ACL requests.
+    outputs = [
+        await until(partial(consul, command), within=PATIENCE, what=command, every=0.5)
+        for command in section.commands()
+    ]
+    secret: str = re.findall(r"SecretID: +(\S+)", outputs[-1])[0]
+    return secret
+
+
+async def _follow_guide(cluster: Cluster, token: str) -> None:
+    """Configure and start the gateways, and add each machine's node through its own gateway."""
+    for machine in cluster.machines:
+        own = {
+            "192.0.2.11": machine.host.address,
+            "[registry]\n": "[registry]\nvanish_hold = 4.0\ncheck_interval = 1.0\n",
+            "[cluster]\n": f'[cluster]\nname = "{machine.name}"\n',
+            'kind = "evm"\n': POOL,
+        }
+        (toml,) = GUIDE.replace(own).blocks("toml")
+        machine.gateway.config.write_text(toml)
+        machine.gateway.listen = ""  # use the file's
+        (machine.gateway.home / "consul-token").write_text(token)
+    await asyncio.gather(*(gateway.start() for gateway in cluster.gateways))
+    urls = {f"http://192.0.2.2{machine.number}:8545": machine.lab.urls[0] for machine in cluster.machines}
+    commands = GUIDE.section("Add the nodes").replace(urls).commands()
+    for machine, command in zip(cluster.machines, commands, strict=True):
+        await machine.lab.ready()
+        added = await machine.nodegate(command)
+        assert added.code == 0, added
 
 
 def _configure(machine: Machine, net: Net, key: str, authority: Authority, token: str) -> None:

@@ -65,6 +65,18 @@ class Operator:
 
         await until(is_printed, what=f"{command} prints {text}", every=0.3)
 
+    async def until_success(self, *commands: str) -> str:
+        """Repeat the commands until they all succeed. Returns the standard output of the last one, which must have some."""
+
+        async def output() -> str:
+            try:
+                return await self.run(*commands)
+            except AssertionError:
+                return ""
+
+        out: str = await until(output, what=f"{commands} succeed", every=0.3)
+        return out
+
     def write(self, name: str, text: str) -> None:
         (self.gateway.home / name).write_text(text)
 
