@@ -148,9 +148,8 @@ async def serves_and_refuses(program: Path) -> None:
 
             status, body = await call("eth_blockNumber")
             assert (status, body["result"][:2]) == (200, "0x")
-            status, body = await call("admin_peers")
-            assert body["error"]["code"] == -32601
-            print("REFUSED", status, body)
+            _, body = await call("admin_peers")
+            assert "(rule method-unknown)" in body["error"]["message"]
             async with client.get(f"http://{gateway.admin}/ui/login") as response:
                 assert response.status == 200
             assert await gateway.interrupt() == 0

@@ -61,7 +61,7 @@ class Channel(ABC):
 
     @abstractmethod
     async def deliver(self, document: Document, number: str) -> None:
-        """Send one document, which covers many alerts, or none in a test (docs/guides/alerts.md lists its fields; `title` is
+        """Send one document, which covers many alerts, or none in a test (docs/reference/alerts.md lists its fields; `title` is
         one line, `text` the full message). `number` is the same for every attempt. Raises NodegateError if it was not
         accepted; it is then retried, except after Refused."""
 
