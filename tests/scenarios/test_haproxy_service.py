@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
@@ -138,6 +139,25 @@ async def test_clients_wait_for_a_haproxy_that_its_service_starts_again_and_not_
                     return bool((await late.wait()).failed == {"refused": 1})
 
             await until(refused, what="clients are refused")
+
+
+async def test_haproxy_starts_although_an_address_from_old_settings_cannot_be_bound() -> None:
+    async with quick_lab() as lab:
+        await lab.start(1)
+        async with apart(lab) as (gateway, service):
+            await service.start()
+            await gateway.start()
+            await gateway.until_serving("iri-1")
+            await gateway.terminate()
+            await service.stop()
+            host, port = gateway.listen.split(":")
+            gateway.listen = f"{host}:{free_port()}"
+            with socket.create_server((host, int(port))):
+                await service.start()
+                await gateway.start()
+                await gateway.until_serving("iri-1")
+                async with gateway.load(url=f"http://{gateway.listen}") as load:
+                    await flowing(load, 1)
 
 
 async def test_a_frozen_haproxy_makes_the_gateway_unready_until_its_service_has_replaced_it() -> None:

@@ -110,10 +110,18 @@ class Lifecycle:
                 f"HAProxy is already running in {directory}, process {found.master}; `nodegate down` stops it"
             )
 
+        configured = parse_binds(static.text())
+
         async def check(text: str) -> None:
             await self._process.validate(self._process.paths.config)
             held = await asyncio.to_thread(offered_addresses, self._process.paths.listeners_socket)
-            await wait_for_addresses(parse_binds(text), held)
+            binds = parse_binds(text)
+            try:
+                await wait_for_addresses([each for each in binds if each not in configured], held)
+            except Conflict as error:
+                # Only a running HAProxy gets a new configuration, so an address from old settings must not block the start.
+                raise Unsafe(str(error)) from error
+            await wait_for_addresses([each for each in binds if each in configured], held)
 
         await self._with_first_good(static, check, unchanged=True)
 
