@@ -8,6 +8,7 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
+from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from support import until
 from support.anvil import CHAIN_ID, SENDER, Anvil, needs_anvil
@@ -72,7 +73,7 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
         unharmed(stream.report())
         # The rate is kept, too; on a busy machine requests may reach the provider closer to each other than they were sent.
         assert (provider.refused - refused).total() <= 0.01 * QUOTA
-        assert abs(provider.calls.total() - QUOTA) <= 0.01 * QUOTA
+        assert 0.99 * QUOTA - MAX_RESERVED_CALLS <= provider.calls.total() <= QUOTA
 
         await own.kill()
 

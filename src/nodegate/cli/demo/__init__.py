@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 import sys
-import tempfile
 from contextlib import suppress
-from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 import typer
@@ -20,7 +18,7 @@ from nodegate.cli.common.fleet import methods_listing, nodes_listing
 from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.output import print_json
 from nodegate.cli.demo.chapters import ACCOUNT, CHAPTERS, WITH_PROVIDER
-from nodegate.cli.demo.environment import DemoEvent, Stage, staged
+from nodegate.cli.demo.environment import DemoEvent, Stage, demo_directory, staged
 from nodegate.cli.lab import shutdown_event
 from nodegate.common.errors import BadDocument, NodegateError
 from nodegate.core.views.costs import CostsDocument, NodeCosts
@@ -55,7 +53,7 @@ def demo(
     keeps running for your own experiments, unless you give --once.
     """
     if story == "providers" and kind not in {None, "evm"}:
-        raise BadDocument.at("command line", "the story about providers has nodes of kind evm", key="--kind")
+        raise BadDocument.at("command line", "--story providers needs nodes of kind evm", key="--kind")
     node_kind = "evm" if story == "providers" else kind or "iri"
     once = once or as_json or not sys.stdout.isatty()
     if not asyncio.run(_play(story, node_kind, once=once, as_json=as_json)):
@@ -67,14 +65,14 @@ async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
     paid = story == "providers"
     show.line(f"starting {'four' if paid else 'five'} simulated nodes and a gateway …")
     stage_options: dict[str, Any] = {"nodes": 4, "account": ACCOUNT} if paid else {}
-    with tempfile.TemporaryDirectory(prefix="nodegate-demo-") as directory:
+    with demo_directory() as directory:
         events: list[DemoEvent] = []
 
-        def told(event: DemoEvent) -> None:
+        def on_event(event: DemoEvent) -> None:
             events.append(event)
             show.event(event)
 
-        async with staged(Path(directory), kind, told, **stage_options) as stage:
+        async with staged(directory, kind, on_event, default_ports=not once, **stage_options) as stage:
             fault = ""
             with show:
                 watching = asyncio.create_task(_watch(stage, show))
@@ -113,7 +111,7 @@ def _document(stage: Stage, events: list[DemoEvent], fault: str) -> dict[str, An
 
 
 async def _watch(stage: Stage, show: _Lines) -> None:
-    while True:
+    while isinstance(show, _Screen):
         rows: tuple[NodeRow, ...] = ()
         with suppress(NodegateError):
             rows = tuple((await stage.gateway.nodes()).values())
@@ -123,12 +121,12 @@ async def _watch(stage: Stage, show: _Lines) -> None:
 
 async def _keep_running(stage: Stage, show: _Lines) -> None:
     state, control = stage.gateway.state, stage.lab.remote.control
-    show.line("The demo keeps running, with its clients. Try in another terminal:\n")
+    show.line("The gateway and its clients keep running. Try these commands in another terminal:\n")
     show.line(f"  nodegate nodes list --watch --state {state}")
     show.line(f"  nodegate lab fault {stage.names[1]} hang --control {control}")
     show.line(f"  nodegate {'scale status' if stage.provider is None else 'nodes costs'} --state {state}")
     show.line(f"  {_curl(stage)}\n")
-    show.line("Ctrl-C stops it and cleans up.")
+    show.line("Press Ctrl-C to stop and clean up.")
     await shutdown_event().wait()
     show.line("stopping …")
 
@@ -154,9 +152,6 @@ class _Lines:
     def __exit__(self, *_: object) -> None:
         return None
 
-    def state(self, rows: tuple[NodeRow, ...], report: LoadReport) -> None:
-        """Show the current nodes and request statistics."""
-
     def line(self, text: str) -> None:
         self.console.print(Text(text))
 
@@ -168,7 +163,7 @@ class _Lines:
     def end(self, document: dict[str, Any]) -> None:
         requests = document["requests"]
         latency = requests["latency_ms"]
-        summary = f"{requests['ok']} client requests answered, {requests['failed']} failed"
+        summary = f"{requests['ok']:,} client requests succeeded, {requests['failed']} failed"
         self.console.print()
         self.console.print(Text(summary, style="bold green" if document["ok"] else "bold red"))
         self.console.print(
@@ -200,8 +195,9 @@ class _Screen(_Lines):
             self.console.print(nodes_listing(self._rows))
 
     def state(self, rows: tuple[NodeRow, ...], report: LoadReport) -> None:
+        """Show the current nodes and request statistics."""
         self._rows = rows or self._rows
         slow = "" if report.p99 is None else f", p99 {report.p99 * 1000:.1f} ms"
-        summary = f"\n{report.ok:,} client requests answered, {report.failures} failed{slow}\n"
+        summary = f"\n{report.ok:,} client requests succeeded, {report.failures} failed{slow}\n"
         text = Text(summary, style="red" if report.failures else "green")
         self._live.update(Group(text, nodes_listing(self._rows)))

@@ -6,9 +6,10 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-from nodegate.cli.demo.environment import PROVIDER, Stage, T, scaled_by_the_lab, until
+from nodegate.cli.demo.environment import CONNECTIONS, PROVIDER, Stage, T, scaled_by_the_lab
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Status
+from nodegate.common.model import Intent, Status
+from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
 from nodegate.core.views.models import NodeRow
 from nodegate.tools.lab.faults import FaultName
 
@@ -18,7 +19,7 @@ Chapter = Callable[[Stage], Awaitable[None]]
 
 async def _opening(stage: Stage) -> None:
     await stage.wait_for_responses(50)
-    stage.report("five nodes serve", f"clients call {stage.gateway.url}, and every node serves its share")
+    stage.report("five nodes serve", f"clients send their requests to {stage.gateway.url}")
 
 
 def _fault(index: int, fault: FaultName, chapter: str, **parameters: float) -> Chapter:
@@ -28,11 +29,11 @@ def _fault(index: int, fault: FaultName, chapter: str, **parameters: float) -> C
 
 async def _broken(stage: Stage, name: str, fault: FaultName, chapter: str, **parameters: float) -> None:
     await stage.lab.remote.fault(name, fault, **parameters)
-    out, took = await timed(stage.node(name, _is_out))
+    out, took = await timed(_out(stage, name))
     stage.report(chapter, f"{name} is out: {'; '.join(out.reasons)}", took)
     await stage.lab.remote.heal(name)
-    _, took = await timed(stage.node(name, serves))
-    stage.report("it is mended", f"{name} serves again", took)
+    _, took = await timed(_recovered(stage, name))
+    stage.report("it recovers", f"{name} serves again", took)
 
 
 async def _wrong_data(stage: Stage) -> None:
@@ -47,15 +48,21 @@ async def _wrong_data(stage: Stage) -> None:
     for name, (fault, _) in faults.items():
         await stage.lab.remote.fault(name, fault)
     for name, (_, chapter) in faults.items():
-        out = await stage.node(name, _is_out)
+        out = await _out(stage, name)
         stage.report(chapter, f"{name} is out: {'; '.join(out.reasons)}", time.monotonic() - began)
         await stage.lab.remote.heal(name)
-    _, took = await timed(asyncio.gather(*(stage.node(name, serves) for name in faults)))
-    stage.report("both are mended", f"{' and '.join(faults)} serve again", took)
+    _, took = await timed(asyncio.gather(*(_recovered(stage, name) for name in faults)))
+    stage.report("both recover", f"{' and '.join(faults)} serve again", took)
 
 
-def _is_out(row: NodeRow) -> bool:
-    return row.status is Status.DOWN and not row.serving
+async def _out(stage: Stage, name: str) -> NodeRow:
+    return await stage.node(
+        name, lambda row: row.status is Status.DOWN and not row.serving, "to be taken out"
+    )
+
+
+async def _recovered(stage: Stage, name: str) -> NodeRow:
+    return await stage.node(name, serves, "to serve again")
 
 
 async def _growth(stage: Stage) -> None:
@@ -64,15 +71,18 @@ async def _growth(stage: Stage) -> None:
     await stage.gateway.add(node)
     await stage.wait_for_responses(0, node.id)
     stage.report(
-        "a node is added", f"{node.id} was probed, proven healthy, and serves", time.monotonic() - began
+        "a node is added", f"{node.id} passed its health checks and serves", time.monotonic() - began
     )
 
 
 async def _drain(stage: Stage) -> None:
     began = time.monotonic()
     await stage.gateway.call_api(lambda client: client.revise(stage.names[0], {"intent": "drain"}))
-    await stage.node(stage.names[0], lambda row: not row.serving and not row.sessions)
-    took, before = time.monotonic() - began, stage.load.report()
+    await stage.node(stage.names[0], lambda row: not row.serving and not row.sessions, "to drain")
+    took = time.monotonic() - began
+    # Its last responses may still be waiting in the clients' sockets.
+    await stage.wait_for_responses(stage.load.report().ok + CONNECTIONS)
+    before = stage.load.report()
     await stage.wait_for_responses(before.ok + 100)
     late = stage.load.report().by_node.get(stage.names[0], 0) - before.by_node.get(stage.names[0], 0)
     if late:
@@ -83,46 +93,55 @@ async def _drain(stage: Stage) -> None:
 async def _crash(stage: Stage) -> None:
     pid = (await stage.gateway.status()).haproxy.pid
     await stage.gateway.kill()
-    answered = stage.load.report().ok
-    await stage.wait_for_responses(answered + 150)
+    before = stage.load.report().ok
+    await stage.wait_for_responses(before + 150)
     stage.report(
-        "nodegate is killed (-9)",
-        f"{stage.load.report().ok - answered} more requests were answered without it",
+        "nodegate is killed",
+        f"{stage.load.report().ok - before} more requests succeeded without it",
     )
     began = time.monotonic()
     await stage.gateway.start()
     status = await stage.gateway.status()
     if status.haproxy.pid != pid:
-        raise Unavailable(f"HAProxy was process {pid} and is {status.haproxy.pid}: it was not adopted")
-    drained = await stage.node(stage.names[0], lambda row: row.serving is False)
+        raise Unavailable(
+            f"HAProxy was not taken over: its process ID changed from {pid} to {status.haproxy.pid}"
+        )
+    await stage.node(
+        stage.names[0], lambda row: row.serving is False and row.intent is Intent.DRAIN, "to stay drained"
+    )
     stage.report(
         "nodegate is back",
-        f"it took over the running HAProxy (process {pid}); {stage.names[0]} still has the intent {drained.intent}",
+        f"it took over the running HAProxy, and {stage.names[0]} is still drained",
         time.monotonic() - began,
     )  # fmt: skip
 
 
 async def _scaling(stage: Stage) -> None:
     """Enable scaling at the pool's current size, then remove one node permanently."""
-    serving = await _serving(stage)
+    count = len(stage.names)  # one node was added and one drained
+    serving = await stage.until(
+        lambda: _serving(stage), lambda rows: len(rows) == count, f"{count} nodes to serve"
+    )
     began = time.monotonic()
-    await stage.gateway.restart_with(scaled_by_the_lab(len(serving), stage.lab.remote.control))
-    await until(lambda: _serving(stage), lambda rows: rows.keys() >= serving.keys())
+    await stage.gateway.restart_with(scaled_by_the_lab(count, stage.lab.remote.control))
+    await stage.until(
+        lambda: _serving(stage), lambda rows: rows.keys() >= serving.keys(), f"{count} nodes to serve"
+    )
     stage.report(
-        "the pool is given a size",
-        f"{len(serving)} healthy nodes; nodegate was restarted, HAProxy kept serving",
+        "autoscaling is enabled",
+        f"the pool is kept at {count} healthy nodes",
         time.monotonic() - began,
     )  # fmt: skip
     began = time.monotonic()
     await stage.lab.remote.remove(stage.names[4])
-    rows = await until(
-        lambda: _serving(stage), lambda rows: len(rows.keys() - {stage.names[4]}) >= len(serving)
+    rows = await stage.until(
+        lambda: _serving(stage), lambda rows: bool(rows.keys() - serving.keys()), "a replacement node"
     )
     name = min(rows.keys() - serving.keys())
     await stage.wait_for_responses(0, name)
     stage.report(
-        "a node dies for good",
-        f"{name} was started instead of {stage.names[4]}, proven healthy, and serves", time.monotonic() - began,
+        "a node is lost",
+        f"{name} was started to replace {stage.names[4]}, and serves", time.monotonic() - began,
     )  # fmt: skip
 
 
@@ -131,19 +150,21 @@ async def _subscribers(stage: Stage) -> None:
     if (subscribers := stage.subscribers) is None:
         return
     height = (await stage.gateway.status()).pools[0].height or 0
-    await until(subscribers.newest, lambda newest: newest >= height)
+    await stage.until(
+        subscribers.newest, lambda newest: newest >= height, f"subscribers to receive block {height}"
+    )
     found = subscribers.document()
     if found["sent"] != found["received"] or any(found["twice"]):
         raise Unavailable(f"subscribers missed blocks or received one twice: {found}")
     counts = ", ".join(f"{received} of {received}" for received in found["received"])
-    stage.report("subscribers heard of every block", f"{counts}, none twice")
+    stage.report("subscribers received every block", f"{counts}, none twice")
 
 
 CHAPTERS: tuple[Chapter, ...] = (
     _opening,
-    _fault(1, FaultName.REFUSE, "a node dies"),
-    _fault(2, FaultName.LAG, "a node lags", milestones=100),
-    _fault(3, FaultName.LIE, "a node lies about its height"),
+    _fault(1, FaultName.REFUSE, "a node crashes"),
+    _fault(2, FaultName.LAG, "a node falls behind", milestones=100),
+    _fault(3, FaultName.LIE, "a node reports a false height"),
     _wrong_data, _growth, _drain, _crash, _scaling, _subscribers,
 )  # fmt: skip
 
@@ -162,52 +183,55 @@ async def timed(waiting: Awaitable[T]) -> tuple[T, float]:
     return row, asyncio.get_running_loop().time() - began
 
 
-ACCOUNT = {"requests_per_day": 100_000, "price": "50", "currency": "EUR"}
+ACCOUNT = {"requests_per_month": 3_000_000, "price": "50", "currency": "EUR"}
 """The provider's quota, and the price of 1,000,000 calls."""
 
-REMAINING_CALLS = 50
+REMAINING_CALLS = 200
 """Calls left in the quota when the provider joins tier 1."""
 
 
 async def _standby(stage: Stage) -> None:
     await stage.wait_for_responses(50)
-    stage.report("own nodes serve", "all requests go to them, and the provider is on standby")
+    stage.report("self-hosted nodes serve", "they get all requests, and the provider is on standby")
 
 
 async def _deaths(stage: Stage) -> None:
     *first, last = stage.names[:-1]
     for name in first:
         await stage.lab.remote.fault(name, FaultName.REFUSE)
-        _, took = await timed(stage.node(name, _is_out))
-        stage.report("an own node dies", f"{name} is out", took)
+        _, took = await timed(_out(stage, name))
+        stage.report("a node crashes", f"{name} is out", took)
     await stage.lab.remote.fault(last, FaultName.REFUSE)
     _, took = await timed(stage.wait_for_responses(0, PROVIDER))
-    stage.report("the last own node dies", "the provider serves in their place", took)
+    stage.report("the last node crashes", "traffic fails over to the provider", took)
     await stage.wait_for_responses(100, PROVIDER)
 
 
 async def _return(stage: Stage) -> None:
     name = stage.names[0]
     await stage.lab.remote.heal(name)
-    await stage.node(name, serves)
-    _, took = await timed(stage.node(PROVIDER, lambda row: row.standby))
-    stage.report("an own node is back", f"{name} serves, and the provider is on standby again", took)
+    await _recovered(stage, name)
+    _, took = await timed(stage.node(PROVIDER, lambda row: row.standby, "to return to standby"))
+    stage.report("a node recovers", f"{name} serves, and the provider is on standby again", took)
 
 
 async def _quota(stage: Stage) -> None:
     """Let the provider serve beside the self-hosted node until its quota is exhausted."""
     assert stage.provider is not None
     quota = stage.provider.calls.total() + REMAINING_CALLS
-    changes = {"tier": 1, "provider": {**ACCOUNT, "requests_per_day": quota}}
+    changes = {"tier": 1, "provider": {**ACCOUNT, "requests_per_month": quota}}
     await stage.gateway.call_api(lambda client: client.revise(PROVIDER, changes))
-    await stage.node(PROVIDER, lambda row: row.usage is not None and row.usage.quotas[0].left == 0)
+    await stage.node(PROVIDER, _is_exhausted, "to exhaust its quota")
     calls = stage.provider.calls.total()
-    if not 0.99 * quota <= calls <= quota:
+    if calls > quota:
         raise Unavailable(f"the provider got {calls:,} calls, with a quota of {quota:,}")
-    text = (
-        f"the provider got {calls:,} calls, and gets no more until tomorrow; {stage.names[0]} keeps serving"
-    )
-    stage.report(f"its quota of {quota:,} calls ends", text)
+    text = f"the provider got {calls:,} calls, and gets no more this month; {stage.names[0]} keeps serving"
+    stage.report(f"a quota of {quota:,} calls runs out", text)
+
+
+def _is_exhausted(row: NodeRow) -> bool:
+    spent = row.usage is not None and row.usage.quotas[0].left <= MAX_RESERVED_CALLS
+    return spent and not row.serving and not row.sessions
 
 
 async def _recovery(stage: Stage) -> None:
@@ -215,8 +239,8 @@ async def _recovery(stage: Stage) -> None:
     for name in others:
         await stage.lab.remote.heal(name)
     for name in others:
-        await stage.node(name, serves)
-    stage.report("all own nodes are back", "nothing more is paid for")
+        await _recovered(stage, name)
+    stage.report("all nodes recover", "the provider is no longer needed")
 
 
 WITH_PROVIDER: tuple[Chapter, ...] = (_standby, _deaths, _return, _quota, _recovery)

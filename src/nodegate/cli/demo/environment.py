@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import random
 import signal
 import sys
+import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TypeVar
@@ -19,8 +21,8 @@ import aiohttp
 from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.connection import find_daemon
 from nodegate.cli.up import free_address
-from nodegate.common.errors import NodegateError, Unavailable
-from nodegate.common.model import Question
+from nodegate.common.errors import Conflict, NodegateError, Unavailable
+from nodegate.common.model import Question, Seconds
 from nodegate.core.views.models import NodeDetail, NodeRow, StatusDocument
 from nodegate.nodes.kinds import typical_request
 from nodegate.tools.lab.load import Load, LoadOptions
@@ -29,11 +31,17 @@ from nodegate.tools.lab.rpc_provider import LabProvider
 
 T = TypeVar("T")
 
-POLL_INTERVAL = 0.05
-START_TIMEOUT = 30.0
-STEP_TIMEOUT = 30.0
-"""Seconds until a step of a chapter fails; each normally takes a few."""
-STOP_TIMEOUT = 20.0
+POLL_INTERVAL = 0.1
+TIMEOUT = Seconds(120.0)
+"""Deadline of every step and request. Each normally takes a few seconds at most, but the machine may be busy."""
+MAX_LOAD_DURATION = Seconds(86_400.0)
+MAX_LOG_LINES = 15
+"""Lines of the gateway's log that an error message quotes."""
+DEFAULT_PORTS = (14267, 9780)
+"""The usual ports for clients and for the admin API."""
+RANDOM_PORTS = range(20_000, 32_000)
+"""Below the range that Linux assigns to outgoing connections."""
+START_ATTEMPTS = 3
 REQUESTS_PER_SECOND = 100.0
 CONNECTIONS = 50
 """Each is a separate client with sticky sessions; there are enough that every node gets some."""
@@ -46,18 +54,20 @@ NO_CACHE_HEADERS = {"Cache-Control": "no-cache"}
 
 SETTINGS = """\
 # The demo's gateway: probes are more frequent than in production, to keep the demo short.
+# Its time limits are generous, so that a busy machine does not make the nodes look unhealthy.
 [gateway]
 listen = ["{clients}"]
 admin = "{admin}"
 
 [probe]
 interval = 0.3
-timeout = 1.0
+timeout = 30.0
 
 [safety]
 panic_threshold = 0.7
 
 [pools.main]
+max_latency = 30.0
 tier_recovery = 1.0
 """
 
@@ -69,8 +79,25 @@ stop = {stop}
 cooldown = 1.0
 replace_after = 10.0
 idle_for = 10.0
-timeout = 30.0
+timeout = 120.0
 """
+
+
+@contextmanager
+def demo_directory() -> Iterator[Path]:
+    """A temporary directory from which HAProxy can load the guard's library. Raises Unavailable."""
+    advice = "set TMPDIR to another directory"
+    try:
+        temporary = tempfile.TemporaryDirectory(prefix="nodegate-demo-")
+    except OSError as error:
+        raise Unavailable(f"cannot create a temporary directory: {error.strerror}; {advice}") from error
+    with temporary as name:
+        directory = Path(name)
+        if os.statvfs(directory).f_flag & os.ST_NOEXEC:
+            raise Unavailable(
+                f"{directory.parent} is mounted with noexec, so HAProxy cannot load nodegate's library from it; {advice}"
+            )
+        yield directory
 
 
 class DemoGateway:
@@ -78,29 +105,46 @@ class DemoGateway:
         self.state = directory / "state"
         self.config = directory / "nodegate.toml"
         self.log = directory / "nodegate.log"
-        taken: set[int] = set()
-        clients, admin = (free_address(address, taken) for address in ("127.0.0.1:14267", "127.0.0.1:9780"))
-        self.url = f"http://{clients}"
-        self.config.write_text(SETTINGS.format(clients=clients, admin=admin), encoding="utf-8")
+        self.url = ""
         self._process: asyncio.subprocess.Process | None = None
+        """None while nodegate is stopped on purpose."""
+
+    async def start_on_free_ports(self, *, prefer_defaults: bool) -> None:
+        """The first start. Another program may take a free port before nodegate binds it. Raises as `start`."""
+        for attempt in range(1, START_ATTEMPTS + 1):
+            ports = DEFAULT_PORTS if prefer_defaults and attempt == 1 else random.sample(RANDOM_PORTS, 2)
+            taken: set[int] = set()
+            clients, admin = (free_address(f"127.0.0.1:{port}", taken) for port in ports)
+            self.url = f"http://{clients}"
+            self.config.write_text(SETTINGS.format(clients=clients, admin=admin), encoding="utf-8")
+            try:
+                return await self.start()
+            except Conflict:
+                if attempt == START_ATTEMPTS:
+                    raise
+        return None
 
     async def start(self) -> None:
-        """Start it and wait for the first reconciliation. Raises Unavailable with its last log line."""
-        with self.log.open("ab") as log:
+        """Start it and wait until it is healthy. Raises as `raise_if_exited` and `until`."""
+        with self.log.open("wb") as log:
             self._process = await self._run("up", "-c", str(self.config), output=log)
-        try:
-            await until(self.status, lambda status: status.state == "ok", within=START_TIMEOUT)
-        except Unavailable as error:
-            last_lines = self.log.read_text(encoding="utf-8", errors="replace").strip().splitlines()[-1:]
-            raise Unavailable(
-                f"the gateway did not start: {last_lines[0] if last_lines else error}"
-            ) from error
+        await until(
+            self.status, lambda status: status.state == "ok", "the gateway to start", self.raise_if_exited
+        )
+
+    async def raise_if_exited(self) -> None:
+        """If nodegate has exited by itself, raise an error with the end of its log: Conflict if a port is taken,
+        otherwise Unavailable."""
+        if self._process is None or (code := self._process.returncode) is None:
+            return
+        lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()[-MAX_LOG_LINES:]
+        quoted = "".join(f"\n  {line.removeprefix('nodegate: ')}" for line in lines)
+        error = Conflict if code == Conflict.exit_code else Unavailable
+        raise error(f"the demo's gateway exited with code {code}{':' if lines else ''}{quoted}")
 
     async def kill(self) -> None:
         """SIGKILL nodegate; HAProxy keeps running."""
-        if self._process is not None and self._process.returncode is None:
-            self._process.kill()
-            await self._process.wait()
+        await self._end(signal.SIGKILL)
 
     async def stop(self) -> None:
         """Stop nodegate and HAProxy, whatever state they are in."""
@@ -124,20 +168,22 @@ class DemoGateway:
 
     async def _end(self, number: signal.Signals) -> None:
         """Stop nodegate gracefully, or kill it after a timeout."""
-        if self._process is None or self._process.returncode is not None:
+        process, self._process = self._process, None
+        if process is None or process.returncode is not None:
             return
-        self._process.send_signal(number)
+        process.send_signal(number)
         try:
-            async with asyncio.timeout(STOP_TIMEOUT):
-                await self._process.wait()
+            async with asyncio.timeout(TIMEOUT):
+                await process.wait()
         except TimeoutError:
-            await self.kill()
+            process.kill()
+            await process.wait()
 
     async def call_api(self, operation: Callable[[AdminClient], T]) -> T:
         """Call the admin API in a thread, so that it never blocks the client load."""
 
         def call() -> T:
-            with AdminClient(find_daemon(self.state, None, None, environ={})) as client:
+            with AdminClient(find_daemon(self.state, None, None, environ={}), timeout=TIMEOUT) as client:
                 return operation(client)
 
         return await asyncio.to_thread(call)
@@ -165,7 +211,9 @@ class Subscribers:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
+        """Subscribe, and wait for the first block. Raises Unavailable."""
         self._tasks = [asyncio.create_task(self._listen(heights)) for heights in self._received]
+        await until(self.newest, bool, "the subscribers' first block")
 
     async def stop(self) -> None:
         for task in self._tasks:
@@ -193,10 +241,18 @@ class Subscribers:
         }
 
     async def _listen(self, heights: list[int]) -> None:
+        while not heights:  # the relay, which handles subscriptions, may still be starting
+            with suppress(aiohttp.WSServerHandshakeError):
+                await self._subscribe(heights)
+            await asyncio.sleep(POLL_INTERVAL)
+
+    async def _subscribe(self, heights: list[int]) -> None:
         async with aiohttp.ClientSession(trust_env=False) as session, session.ws_connect(self._url) as socket:
             await socket.send_json(SUBSCRIBE_CALL)
             async for message in socket:
                 notification = message.json()
+                if "error" in notification:
+                    return
                 if "params" in notification:
                     heights.append(int(notification["params"]["result"]["number"], 16))
 
@@ -237,46 +293,70 @@ class Stage:
     def report(self, chapter: str, text: str, took: float | None = None) -> None:
         self.on_event(DemoEvent(at=time.monotonic() - self.began, chapter=chapter, text=text, took=took))
 
+    async def until(self, poll: Callable[[], Awaitable[T]], condition: Callable[[T], bool], what: str) -> T:
+        """As `until`, but fails immediately if the gateway or the lab has exited."""
+        return await until(poll, condition, what, self.gateway.raise_if_exited, self.lab.raise_if_exited)
+
     async def wait_for_responses(self, count: int, node: str | None = None) -> None:
-        async def look() -> int:
+        """Wait until clients have received more than `count` responses in total, or from `node`."""
+
+        async def responses() -> int:
             report = self.load.report()
             return report.ok if node is None else report.by_node.get(node, 0)
 
-        await until(look, lambda seen: seen > count)
+        await self.until(responses, lambda seen: seen > count, f"responses from {node or 'the gateway'}")
 
-    async def node(self, name: str, condition: Callable[[NodeRow], bool]) -> NodeRow:
-        async def look() -> NodeRow:
+    async def node(self, name: str, condition: Callable[[NodeRow], bool], what: str) -> NodeRow:
+        """Wait until the node meets `condition`; `what` describes that, as in "to recover"."""
+
+        async def row() -> NodeRow:
             return (await self.gateway.nodes())[name]
 
-        return await until(look, condition)
+        return await self.until(row, condition, f"{name} {what}")
 
 
 async def until(
-    poll: Callable[[], Awaitable[T]], condition: Callable[[T], bool], *, within: float = STEP_TIMEOUT
+    poll: Callable[[], Awaitable[T]],
+    condition: Callable[[T], bool],
+    what: str,
+    *checks: Callable[[], Awaitable[None]],
+    within: float = TIMEOUT,
 ) -> T:
-    """Poll until `condition` holds and return the value. NodegateError and KeyError count as "not yet".
-    Raises Unavailable after `within` seconds."""
+    """Poll until `condition` holds, and return the value. NodegateError and KeyError from `poll` count as "not yet";
+    an error from one of the `checks` ends the wait. Raises Unavailable after `within` seconds of waiting for `what`."""
     deadline = time.monotonic() + within
-    last: object = "nothing seen"
-    while time.monotonic() < deadline:
+    while True:
+        for check in checks:
+            await check()
+        last: object
         try:
-            seen = await poll()
+            last = seen = await poll()
             if condition(seen):
                 return seen
-            last = seen
         except (NodegateError, KeyError) as error:
             last = error
+        if time.monotonic() >= deadline:
+            raise Unavailable(f"waited {within:g} s for {what}; last seen: {_describe(last)}")
         await asyncio.sleep(POLL_INTERVAL)
-    raise Unavailable(f"not within {within:g} s; last seen: {last}")
+
+
+def _describe(seen: object) -> str:
+    if isinstance(seen, StatusDocument):
+        return "; ".join((seen.state, *seen.faults))
+    if isinstance(seen, NodeRow):
+        return "; ".join((f"{seen.id} is {seen.status}", *seen.reasons))
+    if isinstance(seen, dict):
+        return ", ".join(map(_describe, seen.values()))
+    return str(seen)
 
 
 @asynccontextmanager
 async def staged(
     directory: Path, kind: str, on_event: Callable[[DemoEvent], None], *, nodes: int = 5,
-    account: Mapping[str, object] | None = None,
+    account: Mapping[str, object] | None = None, default_ports: bool = False,
 ) -> AsyncIterator[Stage]:  # fmt: skip
     """Start and stop everything that a story needs. With `account` (the provider's limits), the last node is behind
-    a provider. Raises Unavailable."""
+    a provider. With `default_ports`, the gateway uses the usual ports if they are free. Raises NodegateError."""
     async with AsyncExitStack() as running:
         lab = await running.enter_async_context(
             await LabProcess.start(nodes, kind, arguments=("--interval", "1"))
@@ -287,13 +367,16 @@ async def staged(
             running.push_async_callback(provider.stop)
         gateway = DemoGateway(directory)
         running.push_async_callback(gateway.stop)
-        await gateway.start()
+        await gateway.start_on_free_ports(prefer_defaults=default_ports)
         for node in lab.nodes if provider is None else lab.nodes[:-1]:
             await gateway.add(node)
         if provider is not None:
             paid = LabNode(id=PROVIDER, url=await provider.start(), kind=kind)
             await gateway.add(paid, tier=2, provider=account)
-        await until(gateway.nodes, lambda rows: all(row.serving for row in rows.values()))
+        await until(
+            gateway.status, lambda status: sum(pool.up for pool in status.pools) == nodes and not status.changes,
+            "all nodes to be in service", gateway.raise_if_exited, lab.raise_if_exited,
+        )  # fmt: skip
         request = typical_request(kind)
         load = Load(
             LoadOptions(
@@ -303,6 +386,8 @@ async def staged(
                 headers={**request.headers, **NO_CACHE_HEADERS},
                 rate=REQUESTS_PER_SECOND,
                 connections=CONNECTIONS,
+                timeout=TIMEOUT,
+                duration=MAX_LOAD_DURATION,
                 # gRPC reports errors in trailers, which an HTTP/1.1 client does not read.
                 expect=b"iota-node" if request.http2 else b"",
             )
@@ -316,8 +401,8 @@ async def staged(
         running.push_async_callback(end_load)
         subscribers = Subscribers(gateway.url) if kind == "evm" and provider is None else None
         if subscribers is not None:
-            await subscribers.start()
             running.push_async_callback(subscribers.stop)
+            await subscribers.start()
         yield Stage(
             lab=lab, gateway=gateway, load=load, request=request, began=time.monotonic(), on_event=on_event,
             subscribers=subscribers, provider=provider,

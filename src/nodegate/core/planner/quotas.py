@@ -28,6 +28,11 @@ With a backup tier every cooldown drains the node, because HAProxy uses no backu
 RATE_SUFFIX = "/rate"
 """Key suffix in `ProviderState.limits`: `<node id>/rate` is this gateway's share of the provider's requests per second."""
 
+MAX_RESERVED_CALLS = 40
+"""Calls of a quota that clients do not get, per gateway. The daemon sends its probes and consensus checks directly, and
+HAProxy's limit reflects them only after the next reconciliation; by then clients may have used all that was left.
+This covers a full probe together with a round of checks."""
+
 
 def granted(
     nodes: Collection[Node],
@@ -52,16 +57,17 @@ def granted(
         mine = own.get(node.id, Usage()).at(now)
         usage[node.id] = total_usage((mine, *(each.get(node.id, Usage()) for each in shared.others)), now)
         quotas = quotas_of(node.provider, usage[node.id], now)
+        usable = {quota: _usable_calls(quota, shared.gateways) for quota in quotas}
         if quotas:
             unpublished = mine.today - shared.own.get(node.id, Usage()).at(now).today
-            share = (min(quota.left for quota in quotas) + unpublished) // shared.gateways - unpublished
+            share = (min(usable.values()) + unpublished) // shared.gateways - unpublished
             before = counted.get(node.id, 0)
             limit = before + max(0, share)
             limits[node.id] = round_limit(limit, before) if shared.gateways > 1 else limit
         if node.provider is not None and (rate := node.provider.requests_per_second):
             limits[node.id + RATE_SUFFIX] = max(1, rate // shared.gateways)
         until = refused_until.get(node.id, now)
-        if spent := [quota for quota in quotas if quota.left < shared.gateways]:
+        if spent := [quota for quota in quotas if usable[quota] < shared.gateways]:
             cooldowns[node.id] = _quota_cooldown(max(spent, key=lambda quota: quota.renews_at))
         elif until - now > SHORT_COOLDOWN_SECONDS or (until > now and _has_standby(node, nodes)):
             cooldowns[node.id] = Cooldown(
@@ -70,6 +76,11 @@ def granted(
             )
     by_method = usage_by_method(usage, (own, *shared.others), now)
     return ProviderState(usage={**usage, **by_method}, limits=limits, cooldowns=cooldowns)
+
+
+def _usable_calls(quota: Quota, gateways: int) -> int:
+    """The calls that are left for clients. The reserve takes at most a tenth of a small quota."""
+    return quota.left - min(MAX_RESERVED_CALLS * gateways, quota.limit // 10)
 
 
 def round_limit(limit: int, counted: int) -> int:

@@ -184,7 +184,10 @@ CONNECTIONS = 2
 
 
 class QuickProbe:
-    def __init__(self, settings: Settings) -> None:
+    """`count_calls` gets the calls sent to a node, for its quota."""
+
+    def __init__(self, settings: Settings, count_calls: Callable[[str, int], None] = lambda *_: None) -> None:
+        self._count_calls = count_calls
         self._upstreams, self._max_bytes = upstreams_of(settings), settings.probe.max_bytes
 
     async def responds(self, node: Node, address: str | None, within: Seconds) -> bool:
@@ -195,6 +198,7 @@ class QuickProbe:
         if not requests:
             return True
         target = replace(subject.target, pinned=node.address or address)
+        self._count_calls(node.id, CONNECTIONS * requests[0].calls)
         async with Exchanger(max_bytes=self._max_bytes) as exchanger:
             deadline = Deadline.within(within)
             probes = (exchanger.send(target, requests[0], deadline) for _ in range(CONNECTIONS))

@@ -324,7 +324,7 @@ class Daemon:
     def _jobs(self, more: Mapping[str, Run]) -> dict[str, Run]:
         hanging = HangingNodes(
             RuntimeSocket(self.driver.paths.runtime_socket),
-            QuickProbe(self.settings).responds,
+            QuickProbe(self.settings, self.quotas.count_calls).responds,
             self.clock, snapshot=self.context.snapshot, observed=self.reconciler.prober.add_observation,
             suspected=self.driver.streams.suspect,
         )  # fmt: skip

@@ -15,7 +15,7 @@ import aiohttp
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.tools.lab.faults import FaultName, fault
 
-_TIMEOUT: Final = 10.0
+_TIMEOUT: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +89,7 @@ def _failure(status: int, body: dict[str, Any]) -> NodegateError:
     return kinds.get(status, Refused)(message)
 
 
-_START_TIMEOUT: Final = 30.0
+_START_TIMEOUT: Final = 120.0
 _STOP_TIMEOUT: Final = 10.0
 
 
@@ -132,6 +132,11 @@ class LabProcess:
     @property
     def pid(self) -> int:
         return self._process.pid
+
+    async def raise_if_exited(self) -> None:
+        """Raise Unavailable with the child's error output if it is no longer running."""
+        if (code := self._process.returncode) is not None:
+            raise Unavailable(f"the lab exited with code {code}: {await _kill(self._process)}")
 
     async def stop(self) -> None:
         """Terminate the child gracefully; kill it after ten seconds."""

@@ -12,7 +12,7 @@ import pytest
 from nodegate.cli.demo.chapters import CHAPTERS, WITH_PROVIDER
 from nodegate.cli.demo.environment import PROVIDER, DemoEvent, Stage
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Status
+from nodegate.common.model import Intent, Status
 
 
 class World:
@@ -54,10 +54,11 @@ class World:
 
     def revise(self, name: str, changes: Mapping[str, Any]) -> None:
         if "provider" in changes:
-            self.calls = changes["provider"]["requests_per_day"] + self.over
+            self.calls = changes["provider"]["requests_per_month"] + self.over
+            self.rows[name].serving = False
             self.rows[name].usage = SimpleNamespace(quotas=[SimpleNamespace(left=0)])
         else:
-            self.rows[name].serving, self.rows[name].intent = False, changes["intent"]
+            self.rows[name].serving, self.rows[name].intent = False, Intent(changes["intent"])
 
     async def kill(self) -> None:
         self.pid = self.pid_after
@@ -65,7 +66,7 @@ class World:
     async def start(self, *_: object) -> None:
         """It is there at once."""
 
-    restart_with = start
+    restart_with = raise_if_exited = start
 
     async def status(self) -> Any:
         return SimpleNamespace(haproxy=SimpleNamespace(pid=self.pid), pools=[SimpleNamespace(height=9)])
@@ -90,7 +91,16 @@ async def tell(world: Any, chapters: Any, *, heard: Mapping[str, list[int]] | No
     world.gateway = SimpleNamespace(
         **{
             name: getattr(world, name)
-            for name in ("url", "add", "call_api", "kill", "start", "restart_with", "status")
+            for name in (
+                "url",
+                "add",
+                "call_api",
+                "kill",
+                "start",
+                "restart_with",
+                "status",
+                "raise_if_exited",
+            )
         },
         nodes=lambda: _now(world.rows),
     )
@@ -112,23 +122,23 @@ HEARD = {"sent": [3, 3], "received": [3, 3], "twice": [0, 0]}
 
 async def test_the_story_about_nodes_tells_what_the_gateway_did() -> None:
     told = await tell(World("a", "b", "c", "d", "e"), CHAPTERS, heard=HEARD)
-    assert told["a node dies"] == "b is out: broken"
-    assert told["nodegate is back"].endswith("(process 7); a still has the intent drain")
-    assert told["a node dies for good"].startswith("auto was started instead of e")
-    assert told["subscribers heard of every block"] == "3 of 3, 3 of 3, none twice"
+    assert told["a node crashes"] == "b is out: broken"
+    assert told["nodegate is back"].endswith("a is still drained")
+    assert told["a node is lost"].startswith("auto was started to replace e")
+    assert told["subscribers received every block"] == "3 of 3, 3 of 3, none twice"
 
 
 async def test_the_story_about_a_provider_ends_with_its_quota() -> None:
     told = await tell(World("a", "b", "c", PROVIDER), WITH_PROVIDER)
-    assert told["the last own node dies"] == "the provider serves in their place"
-    assert told["its quota of 350 calls ends"].startswith("the provider got 350 calls")
+    assert told["the last node crashes"] == "traffic fails over to the provider"
+    assert told["a quota of 500 calls runs out"].startswith("the provider got 500 calls")
 
 
 @pytest.mark.parametrize(
     ("fault", "heard", "words"),
     [
         ({"late": 1}, HEARD, "after it was drained"),
-        ({"pid_after": 8}, HEARD, "HAProxy was process 7 and is 8"),
+        ({"pid_after": 8}, HEARD, "changed from 7 to 8"),
         ({}, HEARD | {"received": [3, 2]}, "missed blocks"),
         ({}, HEARD | {"twice": [0, 1]}, "missed blocks"),
     ],
@@ -142,9 +152,8 @@ async def test_a_promise_that_is_not_kept_ends_the_story(
         await tell(world, CHAPTERS, heard=heard)
 
 
-@pytest.mark.parametrize("over", [1, -10])
-async def test_a_provider_that_is_asked_beyond_its_quota_ends_the_story(over: int) -> None:
+async def test_a_provider_that_is_asked_beyond_its_quota_ends_the_story() -> None:
     world = World("a", "b", "c", PROVIDER)
-    world.over = over
-    with pytest.raises(Unavailable, match="with a quota of 350"):
+    world.over = 1
+    with pytest.raises(Unavailable, match="with a quota of 500"):
         await tell(world, WITH_PROVIDER)

@@ -1,8 +1,11 @@
 from __future__ import annotations
 
+import os
+import tempfile
 from collections import Counter
 from collections.abc import Mapping
 from importlib import import_module
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -56,16 +59,31 @@ async def test_what_subscribers_missed_or_heard_twice_is_counted() -> None:
 
 
 async def test_a_look_that_fails_is_tried_again_until_time_is_up() -> None:
-    looks = iter([NotFound("not yet"), 1, 2])
+    looks = iter([NotFound("not yet"), 1, 2, 3])
 
     async def look() -> int:
         if isinstance(found := next(looks), Exception):
             raise found
         return found
 
-    assert await until(look, lambda seen: seen == 2) == 2
-    with pytest.raises(Unavailable, match=r"^not within 0 s; last seen: nothing seen$"):
-        await until(look, lambda seen: True, within=0.0)
+    assert await until(look, lambda seen: seen == 2, "two") == 2
+    with pytest.raises(Unavailable, match=r"^waited 0 s for four; last seen: 3$"):
+        await until(look, lambda seen: seen == 4, "four", within=0.0)
+
+
+def test_an_unusable_temporary_directory_is_reported(
+    command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    done = command("demo")
+    assert (done.code, "cannot create a temporary directory: No such file" in done.err) == (4, True)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(
+        os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_NOEXEC)
+    )  # mounting needs root
+    done = command("demo")
+    assert (done.code, f"{tmp_path} is mounted with noexec" in done.err) == (4, True)
+    assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize(
@@ -110,7 +128,7 @@ def test_a_log_file_gets_a_line_for_each_event_and_the_verdict(capsys: pytest.Ca
         "  1.2 s  a node dies: it is out  (1.0 s)",
         " 12.3 s  it is killed: and back",
         "",
-        "9 client requests answered, 1 failed",
+        "9 client requests succeeded, 1 failed",
         "latency p50 1.0 ms, p99 2.0 ms; by node: iri-1 5, iri-2 4",
         "the demo stopped",
         "  timeout",
@@ -125,8 +143,8 @@ def test_a_terminal_shows_how_clients_fare_and_the_last_nodes_that_were_seen(
     screen = _Screen()
     fast = LoadReport(ok=1200, latencies=Counter({0.004: 1200}))
     for report, words in (
-        (LoadReport(), "0 client requests answered, 0 failed\n"),
-        (fast, "1,200 client requests answered, 0 failed, p99 4.0 ms\n"),
+        (LoadReport(), "0 client requests succeeded, 0 failed\n"),
+        (fast, "1,200 client requests succeeded, 0 failed, p99 4.0 ms\n"),
     ):
         screen.state((), report)
         screen.console.print(screen._live.get_renderable())

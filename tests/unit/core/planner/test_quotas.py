@@ -20,7 +20,13 @@ from nodegate.common.model import (
     Usage,
     total_usage,
 )
-from nodegate.core.planner.quotas import granted, round_limit, terms_entries, with_cooldowns
+from nodegate.core.planner.quotas import (
+    MAX_RESERVED_CALLS,
+    granted,
+    round_limit,
+    terms_entries,
+    with_cooldowns,
+)
 from nodegate.haproxy.config.providers.quotas import Term
 from support.planning import facts_of
 
@@ -36,13 +42,29 @@ def paid(**terms: int) -> Node:
     return Node(id="paid", url="http://192.0.2.1:8545", kind="evm", provider=Provider(**terms))
 
 
-def test_a_gateway_alone_may_use_a_quota_to_its_last_call() -> None:
+def test_clients_may_use_a_quota_except_for_a_reserve_per_gateway() -> None:
     node, used = paid(requests_per_day=1000), {"paid": Usage().plus(300, NOON)}
-    assert granted([node], used, SharedUsage(), {"paid": 37}, {}, NOON).limits == {"paid": 37 + 700}
+    assert granted([node], used, SharedUsage(), {"paid": 37}, {}, NOON).limits == {"paid": 37 + 700 - 40}
     two = granted([node], used, SharedUsage(own=used, gateways=2), {"paid": 37}, {}, NOON)
-    assert two.limits == {"paid": round_limit(37 + 350, 37)} != {"paid": 37 + 350}
-    last = {"paid": Usage().plus(999, NOON)}
+    assert two.limits == {"paid": round_limit(37 + 350 - 40, 37)} != {"paid": 37 + 350 - 40}
+    last = {"paid": Usage().plus(959, NOON)}
     assert granted([node], last, SharedUsage(), {}, {}, NOON).cooldowns == {}
+    assert granted([paid(requests_per_day=20)], {}, SharedUsage(), {}, {}, NOON).limits == {"paid": 18}
+
+
+@given(
+    quota=st.integers(400, 5000),
+    steps=st.lists(st.tuples(st.integers(0, 2000), st.integers(0, MAX_RESERVED_CALLS))),
+)
+def test_the_daemons_own_calls_between_two_reconciliations_stay_within_the_quota(
+    quota: int, steps: list[tuple[int, int]]
+) -> None:
+    """In each step clients take as much as HAProxy allows, while the daemon checks the node unless it is paused."""
+    node, usage = paid(requests_per_day=quota), Usage().at(NOON)
+    for demand, checks in steps:
+        found = granted([node], {"paid": usage}, SharedUsage(), {}, {}, NOON)
+        usage = usage.plus(min(demand, found.limits["paid"]) + (0 if found.cooldowns else checks), NOON)
+    assert usage.today <= quota
 
 
 def test_a_providers_terms_say_what_it_takes_at_once() -> None:
@@ -58,7 +80,7 @@ def test_a_method_that_only_one_gateway_has_used_adds_up() -> None:
 
 
 def test_a_node_whose_quota_is_spent_rests_and_says_until_when() -> None:
-    node, spent = paid(requests_per_day=1000), {"paid": Usage().plus(1000, NOON)}
+    node, spent = paid(requests_per_day=1000), {"paid": Usage().plus(1000 - MAX_RESERVED_CALLS, NOON)}
     found = granted([node], spent, SharedUsage(), {"paid": 400}, {}, NOON)
     assert found.limits == {"paid": 400}
     verdict = NodeHealth(node_id="paid", status=Status.UP, since=NOON)

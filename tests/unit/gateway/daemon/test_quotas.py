@@ -59,7 +59,8 @@ def test_a_file_from_before_counters_could_be_missing_is_read() -> None:
     assert read_usage(text, file="usage.json").counted == {"paid|7": CallCounts(calls=4, refused=1)}
 
 
-NODE = Node(id="paid", url="http://192.0.2.1:8545", kind="evm", provider=Provider(requests_per_day=100))
+NODE = Node(id="paid", url="http://192.0.2.1:8545", kind="evm", provider=Provider(requests_per_day=111))
+"""Clients may use 100 calls; a tenth of the quota is reserved."""
 
 
 class Haproxy:
