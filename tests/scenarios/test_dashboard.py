@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, before a real gateway with real traffic."""
+"""The dashboard in a real browser, on a real gateway with real traffic."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from nodegate.core.access import Role
 from nodegate.tools.lab.load import Load
 from nodegate.web.dashboard.passwords import Passwords
 from support import until
-from support.browser import PHONE, Tab, chromium, is_live, needs_chromium, open_at, tab
+from support.browser import PHONE, THEMES, Tab, chromium, is_live, needs_chromium, open_at, tab
 from support.gateway import QUICK, Gateway, ids, quick_lab
 
 pytestmark = [
@@ -39,6 +39,20 @@ FOCUSED = "(e => (e.getAttribute('aria-label') || e.innerText || e.tagName).trim
 SCROLLING = (
     "[...document.querySelectorAll('.tablebox')].filter(box => box.scrollWidth > box.clientWidth).length"
 )
+LAYOUT_FAULTS = """() => {
+  const all = (selector) => [...document.querySelectorAll(selector)];
+  const box = (element) => element.getBoundingClientRect();
+  const below = (element) => Math.round(box(element.closest(".card")).bottom - box(element).bottom);
+  const faults = {
+    "sparklines are at different heights": new Set(all(".trend").map(below)).size !== 1,
+    "a chart does not fill its card": all(".plot").some((plot) => below(plot) > 20),
+    "a legend overlaps its chart": all(".legend").some((one) => box(one).bottom > box(one.nextElementSibling).top),
+    "something is cut off": all(".events, .tile, .pool .tablebox").some(
+      (one) => one.scrollHeight > one.clientHeight + 1 || one.scrollWidth > one.clientWidth + 1),
+    "a node takes too much space": all(".pool tbody tr").some((row) => box(row).height > innerHeight / 5),
+  };
+  return Object.keys(faults).filter((fault) => faults[fault]);
+}"""
 HOSTILE = '<img src=x onerror="window.pwned=1">{{7*7}}'
 PATHS = {
     "overview": "/ui/",
@@ -220,6 +234,37 @@ async def test_every_page_is_whole_in_both_themes_and_on_a_phone_and_asks_nobody
         assert window.hosts == {stage.gateway.admin}
 
 
+async def test_the_overview_shows_each_node_and_keeps_its_layout_at_both_widths(stage: Stage) -> None:
+    async with stage.logged_in(bypass_csp=True) as window:
+        page = window.page
+        rows = page.get_by_role("table", name="Nodes of pool main").locator("tbody tr")
+        await expect(rows).to_have_count(6)
+        await expect(rows.first).to_contain_text(re.compile(r"dead\s*down"))
+        for label, value in (("Lag", r"\d"), ("Latency", r"\d m?s"), ("Error rate", "%"), ("Traffic", "%")):
+            cells = rows.locator(f"td[data-label='{label}']")
+            await expect(cells.filter(has_text=re.compile(value)).first).to_be_visible()
+        await expect(page.locator(".tile", has_text="Cache hit rate")).to_contain_text(
+            "no cacheable calls yet"
+        )
+        await expect(page.locator(".plot svg")).to_have_count(4)
+        await page.evaluate("document.fonts.ready")
+
+        for width, height in ((1440, 900), PHONE):
+            await page.set_viewport_size({"width": width, "height": height})
+            for theme in THEMES:
+                await in_theme(page, theme)
+                assert await window.axe() == [], (width, theme)
+            assert await page.evaluate(LAYOUT_FAULTS) == [], width
+
+        await page.get_by_role("button", name="errors", exact=True).click()
+        await expect(page.get_by_role("button", name="errors", exact=True, pressed=False)).to_be_visible()
+        await open_at(page, f"{stage.url}/ui/nodes")
+        box = await page.locator("tbody tr", has_text="iri-1").bounding_box()
+        assert box is not None
+        assert box["height"] < PHONE[1] / 5
+        assert window.faults == []
+
+
 async def arrives(page: Page, title: str) -> None:
     """Wait until a link has led to the page of that title, and that page takes input: the former one was live, too."""
     await expect(page.get_by_role("heading", level=1)).to_have_text(title)
@@ -290,11 +335,11 @@ async def test_a_node_is_drained_weighted_and_removed_and_undo_brings_it_back(ow
         apply = dialog.get_by_role("button", name="Apply")
         await expect(apply).to_be_disabled()
         await dialog.get_by_role("radio", name="Drain: no new requests").click()
-        await expect(dialog).to_contain_text("4 other nodes of the pool main serve")
+        await expect(dialog).to_contain_text("4 other nodes of the pool main are serving")
         await own_stage.gateway.intend("iri-4", "drain")  # somebody else, while the dialog is open
-        await expect(dialog).to_contain_text("3 other nodes of the pool main serve")
+        await expect(dialog).to_contain_text("3 other nodes of the pool main are serving")
         await own_stage.gateway.intend("iri-4", "serve")
-        await expect(dialog).to_contain_text("4 other nodes of the pool main serve")
+        await expect(dialog).to_contain_text("4 other nodes of the pool main are serving")
         for weight in ("900", "3.7"):
             await dialog.get_by_label("Weight, 0 to 256").fill(weight)
             await expect(dialog).to_contain_text("The weight must be a whole number from 0 to 256.")
@@ -340,7 +385,7 @@ async def test_a_node_is_added_by_its_address_and_an_alert_is_silenced_for_one_n
 ) -> None:
     async with own_stage.logged_in("/ui/add", size=PHONE, bypass_csp=True) as window:
         page = window.page
-        address = page.get_by_label("Address of its API")
+        address = page.get_by_label("URL of the node's API")
         answer = page.locator("p.effect")
         with refusing() as nobody:
             await address.fill(nobody)
@@ -351,11 +396,11 @@ async def test_a_node_is_added_by_its_address_and_an_alert_is_silenced_for_one_n
         await expect(answer).to_contain_text(f"{own_stage.spare} is a node of kind iri")
         assert await window.axe() == []
         await address.fill("http://192.0.2.1")
-        await expect(answer).to_contain_text("Nothing is added before you have seen")
+        await expect(answer).to_contain_text("Probe the address first")
         await expect(page.get_by_role("button", name="Add", exact=True)).to_be_hidden()
         await address.fill(own_stage.spare)
         await page.keyboard.press("Enter")
-        await page.get_by_label("Name").fill("spare")
+        await page.get_by_role("textbox", name="Name").fill("spare")
         await page.get_by_role("button", name="Add", exact=True).click()
         await expect(page.locator(".message")).to_contain_text("spare is added")
         await own_stage.gateway.until_serving("spare")
@@ -389,6 +434,7 @@ async def counts_alerts(page: Page, stage: Stage, *, dead: bool) -> bool:
         alert["subject"]
         for alert in alerts
         if alert["state"] == "firing" and not alert["muted"] and not alert["silenced_until"]
+        if alert["severity"] != "info"
     ]
     # In one read: the link is hidden as soon as nothing fires.
     shown = "".join(await page.locator(".top").get_by_role("link", name="alert").all_inner_texts())
@@ -414,15 +460,14 @@ async def test_a_viewer_sees_everything_and_can_change_nothing(stage: Stage) -> 
         ):
             await open_at(page, stage.url + path)
             await expect(page.get_by_role("button", name=change)).to_have_count(0)
-        await open_at(page, f"{stage.url}/ui/")
-        title = page.get_by_role("heading", name="Requests/s to nodes")  # those from the cache are not in it
-        assert (await title.evaluate("title => title.getClientRects()[0].height")) < 30, "it has two lines"
 
 
 async def test_a_client_is_banned_and_set_free(own_stage: Stage) -> None:
     async with own_stage.logged_in("/ui/clients") as window:
         page = window.page
-        await expect(page.get_by_text("all are trusted")).to_be_visible()  # as the stream of requests is
+        await expect(
+            page.get_by_text("all clients are trusted")
+        ).to_be_visible()  # as the stream of requests is
         await page.get_by_role("button", name="Ban a client").dblclick()
         dialog = page.get_by_role("dialog")
         await expect(dialog).to_be_visible()
@@ -443,7 +488,7 @@ async def test_a_client_is_banned_and_set_free(own_stage: Stage) -> None:
             "198.51.100.9"
         ]
         await page.get_by_role("button", name="Lift the ban of 198.51.100.9").click()
-        await expect(page.get_by_text("Nobody is banned.")).to_be_visible()
+        await expect(page.get_by_text("No clients are banned.")).to_be_visible()
         assert (await own_stage.gateway.api("GET", "/api/v1/bans"))["bans"] == []
         await page.get_by_role("button", name="Ban a client").click()
         await page.get_by_role("dialog").get_by_label("IP address").fill(HOSTILE)
@@ -498,7 +543,7 @@ class Keyboard:
 
     async def find(self, text: str) -> None:
         """Type into the field for everything, slower than the page is updated."""
-        await self.go("Request, client, node, method")
+        await self.go("Search request, client, node, method")
         state = self.page.locator(".state")
         await self.page.keyboard.type(text[:3])
         await state.evaluate(
@@ -541,7 +586,7 @@ async def test_each_job_of_an_operator_takes_three_presses_from_the_overview_by_
             await arrives(page, "Clients")
             await keyboard.press("Ban 10 min: 127.0.0.1")
             await keyboard.press("Lift the ban of 127.0.0.1")
-            await expect(page.get_by_text("Nobody is banned.")).to_be_visible()
+            await expect(page.get_by_text("No clients are banned.")).to_be_visible()
         async with job() as keyboard:  # a change of the policy, tried and applied
             await keyboard.find("attachToTangle")
             await arrives(page, "Search")
@@ -582,7 +627,7 @@ async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_
         await expect(page.locator(".message")).to_contain_text("was reverted")
         assert (await own_stage.gateway.api("GET", "/api/v1/policies/iri"))["version"] == before
 
-        await form.get_by_label("Your document").fill(
+        await form.get_by_label("Policy document").fill(
             'kind = "iri"\n[client]\nallowed = ["198.51.100.0/24"]\n'
         )
         await form.get_by_role("button", name="Preview").click()
@@ -599,7 +644,7 @@ async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_
 
         await field.fill(HOSTILE)
         await page.keyboard.press("Enter")
-        await expect(page.get_by_text("No node, no method and no client is called")).to_be_visible()
+        await expect(page.get_by_text("No node, method or client matches")).to_be_visible()
         assert await page.evaluate("window.pwned") is None
 
 
@@ -679,7 +724,7 @@ async def test_everything_can_be_reached_by_keyboard(stage: Stage) -> None:
             walked.append(await page.evaluate(FOCUSED))
             if walked[-1] == "Change iri-4":
                 break
-        assert walked[0] == "Skip to the page"
+        assert walked[0] == "Skip to content"
         assert {"Nodes", "Log out", "Filter nodes", "Latency", "iri-1", "Change iri-1"} <= set(walked), walked
         assert walked[-1] == "Change iri-4"
         outline = await page.evaluate("getComputedStyle(document.activeElement).outlineStyle")
@@ -755,8 +800,8 @@ async def test_theme_and_time_zone_are_kept_for_the_session(stage: Stage) -> Non
             return datetime.fromisoformat(await row.locator("td").first.inner_text())
 
         utc = await started()
-        await page.get_by_role("button", name="Times: UTC").click()
-        await expect(page.get_by_role("button", name="Times: IST")).to_be_visible()
+        await page.get_by_role("button", name="Time zone: UTC").click()
+        await expect(page.get_by_role("button", name="Time zone: IST")).to_be_visible()
         assert await started() - utc == timedelta(hours=5, minutes=30)
 
 

@@ -120,14 +120,16 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
         await open_at(page, f"http://{stage.first.admin}/ui/registrations")
         waiting = page.get_by_role("table", name="Waiting registrations")
         await expect(waiting.locator("tbody tr")).to_have_count(2)
-        badge = page.get_by_role("link", name="Registrations 2 waiting")
+        badge = page.get_by_role("link", name="Registrations 2 pending")
         await expect(badge).to_be_visible()
         await window.screenshots("dashboard-registrations-waiting")
         assert await window.axe() == []
 
-        await page.get_by_role("button", name=f"Decide about the registration of {friend}").click()
+        await page.get_by_role("button", name=f"Review the registration of {friend}").click()
         dialog = page.get_by_role("dialog")
-        await expect(dialog).to_contain_text("If rejected, it is removed and its owner gets a mail.")
+        await expect(dialog).to_contain_text(
+            "If rejected, it is removed and its owner is notified by e-mail."
+        )
         await window.screenshot("dashboard-decide-dark-1360")
         await dialog.get_by_role("button", name="Approve").click()
         await expect(page.locator(".message")).to_contain_text(f"the node {friend} is approved")
@@ -137,12 +139,12 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
         assert (row["state"], row["node"]) == ("active", name)
         await stage.mails.mail("friend@example.org", "is in")
 
-        await page.get_by_role("button", name=f"Decide about the registration of {stranger}").click()
-        await dialog.get_by_label("Reason, which the owner gets by mail").fill("<b>members only</b>")
+        await page.get_by_role("button", name=f"Review the registration of {stranger}").click()
+        await dialog.get_by_label("Reason, e-mailed to the owner").fill("<b>members only</b>")
         await dialog.get_by_role("button", name="Reject").click()
         await expect(page.locator(".message")).to_contain_text(f"the registration of {stranger} has ended")
         await expect(waiting.locator("tbody tr")).to_have_count(0)
-        await expect(page.get_by_text("None pending.")).to_be_visible()
+        await expect(page.get_by_text("No pending registrations.")).to_be_visible()
         others = page.get_by_role("table", name="Registrations", exact=True)
         await expect(others.locator("tr", has_text=stranger)).to_contain_text("<b>members only</b>")
         await expect(others.locator("tr", has_text=friend)).to_contain_text("active")

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 
 from nodegate.common.model import Instant, Seconds, Snapshot, Status
 from nodegate.core.views.nodes import status_of
+from nodegate.monitoring.node_traffic import NodeTraffic
 from nodegate.monitoring.telemetry.events import Event
 
 EPOCH = Instant(0.0)
@@ -34,7 +35,7 @@ MAX_EVENTS = 1_000
 REQUESTS = "requests"
 """Requests per second that went to nodes."""
 ERRORS = "errors"
-"""Of these, 5xx responses and failed connections per second."""
+"""Of these, per second, those with a failed connection, a broken response, or a retry (or hedge) on another node."""
 REFUSALS = "refusals"
 """Requests per second that the policy refused; `refusals/RULE` for each rule."""
 SESSIONS = "sessions"
@@ -92,12 +93,13 @@ class Ring:
 
 
 class History:
-    """Charts read `series`, `node_series` and `events`; the daemon writes with the other methods."""
+    """Charts read `series`, `node_series`, `traffic` and `events`; the daemon writes with the other methods."""
 
     def __init__(self) -> None:
         self._series: dict[str, tuple[Ring, Ring]] = {}  # in both resolutions, the fine one first
         self._nodes: dict[str, dict[str, Ring]] = {}
         self._node_slot = -1
+        self.traffic = NodeTraffic()
         self._events: deque[Event] = deque(maxlen=MAX_EVENTS)
         self._counters: dict[str, tuple[Instant, float]] = {}
         self._now = Instant(0.0)
@@ -147,7 +149,9 @@ class History:
         for view in snapshot.judgement.pools.values():
             if view.height is not None:
                 self.add_point(f"{HEIGHT}/{view.pool}", view.height, now)
-        if int(now // NODE_STEP) != self._node_slot:
+        is_new_step = int(now // NODE_STEP) != self._node_slot
+        self.traffic.observe(snapshot, sample=is_new_step)
+        if is_new_step:
             self._node_slot = int(now // NODE_STEP)
             self._sample_nodes(snapshot, [node.id for node in snapshot.nodes[:MAX_NODES]], now)
 

@@ -261,9 +261,9 @@ def _reason(member: _Member, standing: Standing, tiers: _Tiers, settings: PoolSe
     if standing is Standing.REPLACED:
         return f"serves again when it has been healthy for {settings.tier_recovery:g} s"
     if standing in {Standing.STANDBY, Standing.WAITS}:
-        return "on standby for better tiers"
+        return "on standby for preferred tiers"
     if tiers.needed < member.tier <= tiers.serving:
-        return "serving overflow from better tiers"
+        return "serving overflow from preferred tiers"
     if tiers.first < member.tier <= tiers.serving:
-        return "serving until better tiers have enough healthy nodes"
+        return "serving until preferred tiers have enough healthy nodes"
     return None

@@ -20,7 +20,6 @@ from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.alerting.signals import NODE_STATES, signals
-from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.telemetry.events import Severity
 
 MAX_LISTED_NODES = 3
@@ -40,12 +39,13 @@ class State(StrEnum):
 
 class Fault(NamedTuple):
     """A sentence for the operator, and a `summary` for anonymous readers that neither names nodes nor quotes responses.
-    `signal` and `subject` identify the cause, if known."""
+    `signal` and `subject` identify the cause, if known; `severity` is the highest among the rules that match."""
 
     text: str
     summary: str
     signal: str = ""
     subject: str = ""
+    severity: Severity = Severity.WARNING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +94,7 @@ def _faults(
         yield Fault(text, "the registry cannot be read", "registry-lost", "registry")
     if snapshot.haproxy_error is not None:
         text = f"HAProxy: {snapshot.haproxy_error}"
-        yield Fault(text, "HAProxy is not responding", "haproxy-lost", "haproxy")
+        yield Fault(text, "HAProxy is not responding", "haproxy-lost", "haproxy", Severity.CRITICAL)
     for text in snapshot.refused:
         yield Fault(f"HAProxy refused: {text}", "HAProxy refused a change")
     for text in snapshot.storage_faults:
@@ -115,24 +115,30 @@ def _faults_of_signals(
 ) -> Iterator[Fault]:
     """The faults that match the rules: pools first, then nodes grouped by pool."""
     wanted = frozenset(name for rule in rules for name in rule.on) - _REPORTED_ABOVE
-    nodes: dict[tuple[str, str], list[Signal]] = {}
+    nodes: dict[tuple[str, str], list[Fault]] = {}
     for signal in signals(snapshot, facts, now, wanted):
-        if not any(rule.matches(signal) for rule in rules):
+        if not (severities := [rule.severity for rule in rules if rule.matches(signal)]):
             continue
+        fault = Fault(
+            signal.text, signal.summary or signal.text, signal.name, signal.subject, _highest(severities)
+        )
         if signal.name in NODE_STATES:
-            nodes.setdefault((signal.pool or "", signal.name), []).append(signal)
+            nodes.setdefault((signal.pool or "", signal.name), []).append(fault)
         else:
-            yield Fault(signal.text, signal.summary or signal.text, signal.name, signal.subject)
+            yield fault
     totals = Counter(node.pool for node in snapshot.nodes)
     for (pool, name), found in sorted(nodes.items()):
         summary = f"{len(found)} of {totals[pool]} nodes of pool {pool} {NODE_STATES[name]}"
         if len(found) <= MAX_LISTED_NODES:
-            yield from (Fault(signal.text, summary, name, signal.subject) for signal in found)
+            yield from (fault._replace(summary=summary) for fault in found)
         else:
-            names = ", ".join(signal.subject.removeprefix("node/") for signal in found[:MAX_LISTED_NODES])
-            yield Fault(
-                f"{summary}: {names} and {len(found) - MAX_LISTED_NODES} more", summary, name, f"pool/{pool}"
-            )
+            names = ", ".join(fault.subject.removeprefix("node/") for fault in found[:MAX_LISTED_NODES])
+            text = f"{summary}: {names} and {len(found) - MAX_LISTED_NODES} more"
+            yield Fault(text, summary, name, f"pool/{pool}", _highest(fault.severity for fault in found))
+
+
+def _highest(severities: Iterable[Severity]) -> Severity:
+    return max(severities, key=lambda severity: severity.rank)
 
 
 class ConditionCache:

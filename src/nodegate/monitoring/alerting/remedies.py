@@ -21,7 +21,7 @@ _POOL = "nodegate nodes list --pool {name}"
 _EVENTS = "nodegate events --since 1h"
 
 REMEDIES: Mapping[str, Remedy] = {
-    "node-down": Remedy("Check that it is running, and read its log.", _NODE),
+    "node-down": Remedy("Check that it is running and in sync, and read its log.", _NODE),
     "node-degraded": Remedy("Check the reasons; it gets fewer requests meanwhile.", _NODE),
     "node-unknown": Remedy("Check that this gateway can still probe its nodes.", _NODE),
     "node-lag": Remedy("Check its neighbours, its disk and its clock.", _NODE),

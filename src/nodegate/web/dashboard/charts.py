@@ -1,4 +1,4 @@
-"""Line charts of the last hour."""
+"""Charts and sparklines."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from nicegui import ui
 from nicegui.element import Element
 
 from nodegate.common.model import Instant
-from nodegate.monitoring.history import Point
-from nodegate.web.dashboard.formats import spark, window
+from nodegate.monitoring.history import COARSE, Point
+from nodegate.web.dashboard.formats import HEIGHT, spark, window
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.hub import LiveData
 
@@ -22,15 +22,15 @@ POINTS = 180
 """Points of one line: 20 seconds each, which is about one for three pixels of a screen."""
 UPDATES_PER_REDRAW = 5
 """Updates between two redraws of a chart: 10 seconds, half a point."""
-COLOURS = ("#2f7fb3", "#c0504d", "#c98a1b", "#3c9460", "#7d6bb0", "#5f7486", "#b0568d", "#4a9a9a")
-"""Readable on light and dark backgrounds."""
+COLOURS = ("#3b82d6", "#8b6fd6", "#1f9d9d", "#c9679f", "#a3862e", "#5f7486", "#6f9c3d", "#c27a4e")
+"""Readable on light and dark backgrounds. Red, amber and green are left to `FIXED_COLOURS`, where they mean a state."""
 GREY = "#7b8896"
 FIXED_COLOURS = {
-    "up": "#3c9460",
-    "degraded": "#c98a1b",
-    "down": "#c0504d",
+    "up": "#2fa36b",
+    "degraded": "#d9971e",
+    "down": "#dc5057",
     "unknown": GREY,
-    "errors": "#c0504d",
+    "errors": "#dc5057",
     "pool": GREY,
     "this node": COLOURS[0],
 }
@@ -41,28 +41,34 @@ Lines = Callable[[Instant], Mapping[str, Sequence[Point]]]
 
 
 class Plot(Element, component=Path("assets") / "plot.js"):
-    def __init__(self, title: str) -> None:
+    def __init__(self, label: str) -> None:
         super().__init__()
-        self.props.update({"options": _options(), "role": "img", "aria-label": f"{title}, the last hour"})
+        self.props.update({"options": _options(), "label": label, "legend": False})
         self.classes("chart")
 
 
+def points_between(since: Instant, until: Instant, limit: int = POINTS) -> int:
+    """The number of points for a line. Each covers at least five seconds: the rates of single seconds are mostly noise."""
+    return min(limit, int((until - since) // COARSE))
+
+
 def chart(frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: bool = False) -> None:
-    """Draw a chart of the last hour; values are multiplied by `unit`. A node's chart has a legend only for several
-    lines, and need not start at zero."""
-    plot, zone = Plot(title), frame.zone
+    """Draw a chart of the last hour; values are multiplied by `unit`. Only several lines have a legend. A node's chart
+    need not start at zero."""
+    plot, zone = Plot(f"{title}, last hour"), frame.zone
 
     def show(data: LiveData) -> None:
         since, options = window(data.snapshot.started_at, data.at), _options()
         found = lines(since)
         if of_node:
             options["yAxis"] |= {"min": None, "scale": True}
-            options["legend"]["show"] = len(found) > 1
         options["xAxis"] |= {"min": zone.chart_millis(since), "max": zone.chart_millis(data.at)}
         for (label, points), colour in zip(found.items(), cycle(COLOURS), strict=False):
             drawn = [[zone.chart_millis(point.at), round(point.value * unit, 3)] for point in points]
             options["series"].append(_line(label, drawn, FIXED_COLOURS.get(label, colour)))
-        plot.props["options"] = options
+        if not of_node:
+            options["series"][0]["areaStyle"] = {"opacity": 0.1}
+        plot.props.update(options=options, legend=len(found) > 1)
         plot.update()
 
     frame.on_update(show, every=3 * UPDATES_PER_REDRAW if of_node else UPDATES_PER_REDRAW)
@@ -70,15 +76,15 @@ def chart(frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: b
 
 def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
     """Add a bar chart. Returns the function that draws it, from the first day to the last."""
-    plot = Plot(label)
-    plot.props["aria-label"] = f"{label} per day"
+    plot = Plot(f"{label} per day")
 
     def draw(first: date, last: date, values: Mapping[date, int]) -> None:
         days, options = [first + timedelta(number) for number in range((last - first).days + 1)], _options()
         options["xAxis"] |= {"type": "category", "data": [day.isoformat() for day in days]}
         options["yAxis"]["minInterval"] = 1
         options["series"] = [
-            _line(label, [], COLOURS[0]) | {"type": "bar", "data": [values.get(day, 0) for day in days]}
+            _line(label, [], COLOURS[0])
+            | {"type": "bar", "data": [values.get(day, 0) for day in days] if values else []}
         ]
         plot.props["options"] = options
         plot.update()
@@ -89,16 +95,16 @@ def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
 def sparkline(frame: Frame, name: str, label: str) -> None:
     """A small line without axes beside a figure: the series `name` in the last hour."""
     svg = ui.element("svg").classes("trend")
-    svg.props(
-        f'viewBox="0 0 80 20" preserveAspectRatio="none" role="img" aria-label="{label}, the last hour"'
-    )
+    svg.props(f'viewBox="0 0 80 20" preserveAspectRatio="none" role="img" aria-label="{label}, last hour"')
     with svg:
-        path = ui.element("path").props('d="M0 19"')
+        area, line = ui.element("path").classes("area"), ui.element("path")
 
     def show(data: LiveData) -> None:
         since = window(data.snapshot.started_at, data.at)
-        points = frame.context.history.series(name, since=since, points=80)
-        path.props["d"] = spark(points, since, data.at) or "M0 19"
+        points = frame.context.history.series(name, since=since, points=points_between(since, data.at, 60))
+        # From the first point to the last, so that all sparklines have the same width.
+        path = spark(points, points[0].at, points[-1].at, from_zero=True) if points else ""
+        line.props["d"], area.props["d"] = path, path and f"{path}V{HEIGHT}H0Z"
 
     frame.on_update(show, every=UPDATES_PER_REDRAW)
 
@@ -111,16 +117,15 @@ def _line(label: str, data: list[list[float]], colour: str) -> dict[str, Any]:
 
 
 def _options() -> dict[str, Any]:
-    text_style = {"color": GREY, "fontFamily": "system-ui, sans-serif", "fontSize": 12}
-    line = {"lineStyle": {"color": "rgba(128,140,155,.25)"}}
+    text_style = {"color": GREY, "fontFamily": "Roboto, sans-serif", "fontSize": 12}
+    line = {"lineStyle": {"color": "rgba(128,140,155,.18)"}}
     return {
         "animation": False,
         "useUTC": True,  # see Zone.chart_millis
         "textStyle": text_style,
-        "grid": {"left": 8, "right": 18, "top": 30, "bottom": 4, "containLabel": True},
-        "legend": {"left": 0, "top": 0, "icon": "roundRect", "itemWidth": 14, "itemHeight": 3, "textStyle": text_style},
+        "grid": {"left": 2, "right": 12, "top": 10, "bottom": 4, "containLabel": True},
         "tooltip": {"trigger": "axis", "confine": True, "renderMode": "richText"},
-        "xAxis": {"type": "time", "axisLabel": text_style | {"hideOverlap": True}, "axisLine": line, "axisTick": {"show": False}},
-        "yAxis": {"type": "value", "min": 0, "axisLabel": text_style, "splitLine": line},
+        "xAxis": {"type": "time", "axisLabel": text_style | {"hideOverlap": True, "padding": [0, 6]}, "axisLine": line, "axisTick": {"show": False}},
+        "yAxis": {"type": "value", "min": 0, "splitNumber": 4, "axisLabel": text_style, "splitLine": line},
         "series": [],
     }  # fmt: skip

@@ -11,17 +11,17 @@ from nicegui import ui
 from nodegate.common.model import Intent, Source
 from nodegate.core.views.events import AlertRow
 from nodegate.core.views.formats import plural
-from nodegate.core.views.nodes import node_detail
+from nodegate.core.views.nodes import node_rows
 from nodegate.core.views.registrations import RegistrationRow
-from nodegate.core.views.status import pool_rows
 from nodegate.web.api.events import NewSilence
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.elements import button, enable, heading, note, tag
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.hub import UPDATE_INTERVAL, WAITING
+from nodegate.web.dashboard.summaries import drain_effect
 
 INTENTS = {
-    Intent.SERVE.value: "Serve: requests as long as it is healthy",
+    Intent.SERVE.value: "Serve: receive requests while healthy",
     Intent.DRAIN.value: "Drain: no new requests",
     Intent.REMOVE.value: "Remove: drain, then delete",
 }
@@ -44,7 +44,7 @@ BAN_EFFECT = (
 
 
 _DECLARED_IN = {
-    Source.FILE: "nodegate.toml", Source.SERVICE: "A service in Consul", Source.DISCOVERED: "A source of nodegate.toml",
+    Source.FILE: "nodegate.toml", Source.SERVICE: "A service in Consul", Source.DISCOVERED: "Service discovery",
 }  # fmt: skip
 
 
@@ -55,7 +55,7 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
     where = _DECLARED_IN.get(row["source"], "")
     intents = {key: text for key, text in INTENTS.items() if not (declared and key == Intent.REMOVE.value)}
     with open_dialog(frame, f"Change {row['id']}") as dialog:
-        with ui.element("div").props('role="group" aria-label="Intent of the node"'):
+        with ui.element("div").props('role="group" aria-label="Desired state of the node"'):
             intent = ui.radio(intents, value=row["intent"].value)
         # No min and max: fields with limits silently change what was typed.
         weight = ui.number("Weight, 0 to 256", value=row["weight"], step=1)
@@ -63,8 +63,8 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
         tier = ui.number("Tier, 1 to 9", value=row["tier"], step=1)
         tier.props("outlined dense").set_enabled(not declared)
         if declared:
-            its = "its tier" if row["source"] is Source.DISCOVERED else "its weight, its tier"
-            note(f"{where} declares this node: {its} and whether it exists are changed there.")
+            its = "its tier" if row["source"] is Source.DISCOVERED else "its weight or tier"
+            note(f"{where} declares this node. Remove it, or change {its}, there.")
         effect = ui.label("").classes("effect").props('role="status"')
         apply = _dialog_buttons(dialog, "Apply")
 
@@ -115,9 +115,11 @@ async def ask_silence(frame: Frame, alert: AlertRow) -> None:
     with open_dialog(frame, "Silence an alert") as dialog:
         with ui.element("div").props('role="group" aria-label="What to silence"'):
             scope = ui.radio(list(scopes), value=next(iter(scopes)))
-        seconds = ui.select(SILENCE_DURATIONS, value=7200, label="For").props("outlined dense options-dense")
+        seconds = ui.select(SILENCE_DURATIONS, value=7200, label="Duration").props(
+            "outlined dense options-dense"
+        )
         reason = ui.input("Reason, for the other operators").props("outlined dense maxlength=200")
-        tag("p", "It stays listed, and is sent if it is still firing when the silence ends.").classes(
+        tag("p", "The alert stays listed. It is sent if it is still firing when the silence ends.").classes(
             "effect"
         )
         _dialog_buttons(dialog, "Silence")
@@ -145,13 +147,13 @@ async def ask_reject(frame: Frame, registration: RegistrationRow) -> None:
     approve = registration.state == WAITING
     if not may_open_dialog(frame):
         return
-    with open_dialog(frame, "Decide about a registration" if approve else "End a registration") as dialog:
+    with open_dialog(frame, "Review a registration" if approve else "End a registration") as dialog:
         tag("p", f"{registration.url} of {registration.email}")
-        reason = ui.input("Reason, which the owner gets by mail").props("outlined dense maxlength=200")
+        reason = ui.input("Reason, e-mailed to the owner").props("outlined dense maxlength=200")
         text = (
             "If approved, the node joins with a small weight that grows with its uptime. " if approve else ""
         )
-        tag("p", f"{text}If rejected, it is removed and its owner gets a mail.").classes("effect")
+        tag("p", f"{text}If rejected, it is removed and its owner is notified by e-mail.").classes("effect")
         with ui.element("div").classes("ends"):
             button("Cancel", lambda: dialog.submit(None))
             button("Reject", lambda: dialog.submit("reject"))
@@ -209,25 +211,18 @@ def _effect(frame: Frame, row: Mapping[str, Any], changes: Mapping[str, object])
     if not changes:
         return "Nothing changes."
     snapshot = frame.context.snapshot()
-    current = node_detail(snapshot, row["id"])
+    rows = node_rows(snapshot, pool=row["pool"])
+    current = next((each for each in rows if each["id"] == row["id"]), None)
     if current is None:
         return "The node has been removed in the meantime."
-    pools = pool_rows(snapshot, now=frame.context.clock.now())
-    pool = next((pool for pool in pools if pool.name == row["pool"]), None)
-    serving = (pool.serving or 0) if pool is not None else 0
-    others = serving - (1 if current.serving else 0)
     sentences = []
     intent = changes.get("intent")
     if intent in (Intent.DRAIN.value, Intent.REMOVE.value):
-        in_flight = current.sessions or 0
+        in_flight = current["sessions"] or 0
         sentences.append(f"It gets no new requests; {plural(in_flight, 'request')} in flight may finish.")
         if intent == Intent.REMOVE.value:
             sentences.append("Then its record is deleted.")
-        sentences.append(
-            f"{plural(others, 'other node')} of the pool {row['pool']} {'serves' if others == 1 else 'serve'}."
-            if others
-            else f"No other node of the pool {row['pool']} serves now: its clients would get errors."
-        )
+        sentences.append(drain_effect(current, rows)[0])
     if intent == Intent.SERVE.value:
         sentences.append("It gets requests as soon as its probes succeed.")
     if "weight" in changes:

@@ -98,9 +98,13 @@ def enable(element: Element, on: bool) -> None:
 
 
 @contextmanager
-def card(title: str, *classes: str) -> Iterator[Element]:
+def card(title: str, *classes: str, more: tuple[str, str] | None = None) -> Iterator[Element]:
+    """A card. `more` is the text and the target of a link beside its title."""
     with ui.element("section").classes("card " + " ".join(classes)) as box:
-        heading(box, title)
+        with ui.element("div").classes("card-head"):
+            heading(box, title)
+            if more is not None:
+                link(*more)
         yield box
 
 

@@ -19,8 +19,8 @@ WIDTH, HEIGHT = 80.0, 20.0
 
 
 HOUR = 3600.0
-MIN_WINDOW_SECONDS = 300.0
-"""Minimum time span of a chart, so that the first minute after a start does not fill it."""
+MIN_WINDOW_SECONDS = 60.0
+"""Minimum time span of a chart, so that the first seconds after a start do not fill it."""
 
 
 def window(started_at: Instant, now: Instant) -> Instant:
@@ -45,10 +45,26 @@ def number(value: int | None) -> str:
     return "-" if value is None else f"{value:,}"
 
 
-def state(status: Status, intent: Intent, serving: bool | None = None) -> str:
-    """A node's status and intent: `up`, `draining`, `draining, down`, or `down, kept in service` (by a safety check)."""
+def percent(share: float | None) -> str:
+    """A share as a percentage, with a decimal below 10%. Only none is 0%, and only all is 100%."""
+    if share is None:
+        return "-"
+    if 0 < share < 0.0995:
+        return "<0.1%" if share < 0.001 else f"{share:.1%}"
+    return f"{share if share == 1 else min(share, 0.99):.0%}"
+
+
+def state(row: Mapping[str, Any]) -> str:
+    """A node's state, such as `up`, `standby`, `draining, down` or `down, kept in service` (by a safety check). `row` has
+    the fields of NodeRow."""
+    status: Status = row["status"]
+    intent: Intent = row["intent"]
     if intent is Intent.SERVE:
-        return f"{status.value}, kept in service" if serving and status is Status.DOWN else status.value
+        if row["standby"] and status is Status.UP:
+            return "standby"
+        return (
+            f"{status.value}, kept in service" if row["serving"] and status is Status.DOWN else status.value
+        )
     word = "draining" if intent is Intent.DRAIN else "leaving"
     return word if status is Status.UP else f"{word}, {status.value}"
 
@@ -66,13 +82,13 @@ def height_age(row: Mapping[str, Any], now: Instant) -> str:
     return f"{span(old)} ago" if old > 0 else "a few seconds ago"
 
 
-def spark(points: Sequence[Point], since: Instant, until: Instant) -> str:
+def spark(points: Sequence[Point], since: Instant, until: Instant, *, from_zero: bool = False) -> str:
     """An SVG path of the points within the box of `WIDTH` by `HEIGHT`; "" for fewer than two. Times outside of
-    the window are drawn at its edges; a constant is a line in the middle."""
+    the window are drawn at its edges; a constant is a line in the middle, unless the scale starts `from_zero`."""
     if len(points) < 2 or until <= since:
         return ""
     values = [point.value for point in points]
-    low, high = min(values), max(values)
+    low, high = (0.0, max(values) or 1.0) if from_zero else (min(values), max(values))
     steps = []
     for point in points:
         x = WIDTH * min(1.0, max(0.0, (point.at - since) / (until - since)))

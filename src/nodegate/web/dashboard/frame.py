@@ -15,11 +15,13 @@ from nodegate.common.errors import NodegateError
 from nodegate.context import GatewayContext
 from nodegate.core.access import Right
 from nodegate.core.views.formats import plural
+from nodegate.monitoring.telemetry.events import Severity
 from nodegate.web.dashboard.actions import ActionResult, perform
 from nodegate.web.dashboard.auth import SESSION
 from nodegate.web.dashboard.elements import ROOT, link, tag
 from nodegate.web.dashboard.formats import UTC_ZONE, device_zone
 from nodegate.web.dashboard.hub import Hub, LiveData
+from nodegate.web.dashboard.icons import icon
 from nodegate.web.dashboard.sessions import Session
 
 P = ParamSpec("P")
@@ -168,27 +170,31 @@ class Frame:
             self._build_top()
         with menu:
             for path, name in PAGES:
-                entry = link(name, f"{ROOT}{path}")
+                with link(name, f"{ROOT}{path}") as entry:
+                    icon(path.strip("/") or "overview")
                 if path == here:
                     entry.props('aria-current="page"')
                 if path == "/registrations":
                     self._count_waiting(entry)
-        ui.skip_link("Skip to the page", target=tag("h1", title))
+        ui.skip_link("Skip to content", target=tag("h1", title))
 
     def _build_top(self) -> None:
-        link("nodegate", f"{ROOT}/").classes("brand")
-        state = StateLabel()
-        alerts = link("", f"{ROOT}/alerts").classes("status")
+        with ui.element("div").classes("identity"):
+            with link("nodegate", f"{ROOT}/").classes("brand"):
+                icon("logo")
+            state = StateLabel()
+            alerts = link("", f"{ROOT}/alerts").classes("status")
         with ui.element("form").props(f'role="search" action="{ROOT}/search"').classes("find"):
             field = ui.element("input").props(
                 'name="q" type="search" maxlength="300" autocomplete="off" spellcheck="false"'
             )
-            field.props["aria-label"] = field.props["placeholder"] = "Request, client, node, method"
+            field.props["aria-label"] = field.props["placeholder"] = "Search request, client, node, method"
             # "^" makes it an attribute: Vue would reset the property at each update, overwriting the user's input.
             field.props["^value"] = ui.context.client.request.query_params.get("q", "")
-        ui.element("span").classes("grow")
         tag("span", "operator" if self.may_write else "read-only").classes("soft role")
-        times = tag("button").props(f'type="button" title="{self.zone.name}; press for another time zone"')
+        times = tag("button").props(
+            f'type="button" title="{self.zone.name}; switch between UTC and local time"'
+        )
         times.classes("quiet").on(
             "click", lambda event: _zone_chosen(event, self._next_zone), js_handler=_OWN_ZONE
         )
@@ -196,14 +202,17 @@ class Frame:
         theme.props('type="button" title="Light, dark, or the device setting"')
         theme.on("click", lambda: theme.set_text(f"Theme: {THEMES[self._next_theme()]}"))
         with ui.element("form").props(f'method="post" action="{ROOT}/logout"'):
-            tag("button", "Log out").props('type="submit"').classes("quiet")
+            logout = tag("button", "Log out").props('type="submit"').classes("quiet")
+        for control, name in ((times, "zone"), (theme, "theme"), (logout, "logout")):
+            with control:
+                icon(name)
 
         def show(data: LiveData) -> None:
             state.show(data)
-            times.set_text(f"Times: {self.zone.abbreviation(data.at)}")
+            times.set_text(f"Time zone: {self.zone.abbreviation(data.at)}")
             alerts.set_text(plural(len(data.firing), "alert"))
             alerts.set_visibility(bool(data.firing))
-            critical = any(alert.severity == "critical" for alert in data.firing)
+            critical = any(alert.severity == Severity.CRITICAL for alert in data.firing)
             worst, other = ("s-down", "s-degraded") if critical else ("s-degraded", "s-down")
             alerts.classes(add=worst, remove=other)
 
@@ -216,7 +225,7 @@ class Frame:
 
         def show(data: LiveData) -> None:
             count.set_visibility(data.waiting > 0)
-            count.set_text(f"{data.waiting:,} waiting")
+            count.set_text(f"{data.waiting:,} pending")
 
         self.on_update(show)
 
@@ -263,7 +272,7 @@ def style() -> str:
 
 
 THEMES = {"auto": "Auto", "light": "Light", "dark": "Dark"}
-_STATES = {"ok": ("All is well", "up"), "starting": ("Starting", "unknown"), "impaired": ("Impaired", "down")}
+_STATES = {"ok": ("Healthy", "up"), "starting": ("Starting", "unknown"), "impaired": ("Impaired", "warning")}
 _OWN_ZONE = "() => emit(Intl.DateTimeFormat().resolvedOptions().timeZone, -new Date().getTimezoneOffset())"
 
 
@@ -272,6 +281,8 @@ class StateLabel(Element, component=Path("assets") / "state.js"):
 
     def show(self, data: LiveData) -> None:
         text, kind = _STATES[data.status.state]
+        if kind == "warning" and any(fault.severity is Severity.CRITICAL for fault in data.faults):
+            kind = "critical"
         fresh = {"text": text, "kind": kind, "age": data.status.pass_age_seconds, "number": data.number}
         self.props.update(fresh)
         self.update()

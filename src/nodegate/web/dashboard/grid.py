@@ -33,7 +33,8 @@ Read = str | Callable[[Any], Any]
 class Column:
     """`name` appears in the URL of a sorted table. `text` is the displayed value (None: the field `name`). `key` is the
     sort key (None: not sortable). `under` is a caption below the value; with `ages` it is the value's age. `href` is
-    the link target, `line` a sparkline with its label. `extra` columns are hidden first on a narrow screen."""
+    the link target, `line` a sparkline with its label, `meter` a share to draw as a bar, and `warn` highlights the
+    value. `extra` columns are hidden first on a narrow screen."""
 
     name: str
     label: str
@@ -45,10 +46,12 @@ class Column:
     ages: bool = False
     href: Callable[[Any], str | None] | None = None
     line: Callable[[Any], tuple[str, str]] | None = None
+    meter: Read | None = None
+    warn: Callable[[Any], bool] | None = None
     extra: bool = False
 
     def props(self, order: str | None) -> dict[str, Any]:
-        cell = {"count": "number", "time": "text"}.get(self.cell, self.cell)
+        cell = "number" if self.cell == "count" else self.cell
         return {
             "name": self.name, "label": self.label, "cell": "link" if self.href else cell,
             "sorts": self.key is not None, "order": order, "extra": self.extra,
@@ -66,6 +69,10 @@ class Column:
             fields[f"{self.name}_old"] = self.ages and bool(under)
         if self.line is not None:
             fields[f"{self.name}_line"], fields[f"{self.name}_line_text"] = self.line(row)
+        if self.meter is not None:
+            fields[f"{self.name}_meter"] = f"{read(row, self.meter) or 0:.0%}"
+        if self.warn is not None:
+            fields[f"{self.name}_warn"] = self.warn(row)
         return fields
 
 
@@ -89,6 +96,12 @@ class Table(Element, component=Path("assets") / "grid.js"):
         super().__init__()
         self.props.update(label=label, columns=[], rows=[], kept={})
 
+    def show(self, rows: list[dict[str, Any]]) -> None:
+        """Send the formatted rows to the browser, if they have changed."""
+        if rows != self.props["rows"]:
+            self.props["rows"] = rows
+            self.update()
+
 
 class Grid:
     """One table. `label` is its name for screen readers, `noun` names one row, `key` identifies rows (None: by index).
@@ -107,7 +120,7 @@ class Grid:
         sort: tuple[str, bool] | None = None,
         search_text: Callable[[Any], str] | None = None,
         act: Callable[[Any], RowAction | None] | None = None,
-        empty: str = "Nothing here.",
+        empty: str = "No entries.",
     ) -> None:
         self._zone, self._key = frame.zone, key
         self._act = act if frame.may_write else None
@@ -202,9 +215,7 @@ class Grid:
         shown = [
             self._format_row(*each) for each in enumerate(self._first(chosen, end)[end - PAGE_SIZE : end])
         ]
-        if shown != self._table.props["rows"]:
-            self._table.props["rows"] = shown
-            self._table.update()
+        self._table.show(shown)
         self._show_count(len(chosen), pages)
 
     def _id(self, index: int, row: Any) -> Any:
@@ -225,7 +236,7 @@ class Grid:
         key = self._columns[name].key
         assert key is not None
         first = nlargest if descending else nsmallest
-        return first(count, rows, key=lambda row: _sort_key(read(row, key)))
+        return first(count, rows, key=lambda row: sort_key(read(row, key)))
 
     def _show_count(self, count: int, pages: int) -> None:
         text = plural(count, self._noun) if count else self._empty
@@ -249,7 +260,7 @@ class Grid:
     def _update_columns(self) -> None:
         name, descending = self._sort or ("", False)
         order = "descending" if descending else "ascending"
-        buttons = () if self._act is None else (Column("act", "Change", "button"),)
+        buttons = () if self._act is None else (Column("act", "Action", "button"),)
         self._table.props["columns"] = [
             column.props(order if column.name == name else None)
             for column in (*self._columns.values(), *buttons)
@@ -305,10 +316,10 @@ def read(row: Any, how: Read) -> Any:
 
 
 @lru_cache(maxsize=50_000)
-def _sort_key(value: Any) -> tuple[bool, Any]:
+def sort_key(value: Any) -> tuple[bool, Any]:
     """A sort key that puts unknown values below all others, and `node-10` after `node-9`."""
     if isinstance(value, tuple):
-        return True, tuple(map(_sort_key, value))
+        return True, tuple(map(sort_key, value))
     if isinstance(value, str):
         return True, _natural_key(value)
     return (value is not None, 0 if value is None else value)

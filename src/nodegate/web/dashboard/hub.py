@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant, Snapshot
 from nodegate.context import GatewayContext
+from nodegate.core.views.cache import CacheSummary
 from nodegate.core.views.events import AlertRow, AlertsDocument
-from nodegate.core.views.models import StatusDocument
+from nodegate.core.views.models import PoolRow, StatusDocument
 from nodegate.core.views.nodes import node_rows
 from nodegate.core.views.registrations import RegistrationsDocument
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.monitoring.alerting.condition import Fault
+from nodegate.monitoring.alerting.defaults import rules_of
+from nodegate.monitoring.telemetry.events import Event, Severity
+from nodegate.web.api.cache import read_summary
 from nodegate.web.api.clients import Open, Recent, read_open, read_recent
 from nodegate.web.dashboard.sessions import Sessions
+from nodegate.web.dashboard.summaries import Row, merge_alerts, urgent_pools, with_traffic
 
 log = logging.getLogger("nodegate.dashboard")
 T = TypeVar("T")
@@ -28,7 +34,9 @@ UPDATE_INTERVAL = 2.0
 DATA_TTL = 2 * UPDATE_INTERVAL
 """Seconds for which data is reused for a newly opened page: with 10,000 nodes a read takes a quarter of a second."""
 UPDATES_PER_TABLE_READ = 3
-"""Updates between two reads of HAProxy's tables, which may have 100,000 clients, and of alerts and registrations."""
+"""Updates between two reads of HAProxy's tables, which may have 100,000 clients, and of alerts, caches and registrations."""
+CACHE_TIMEOUT = 2.0
+"""Seconds to wait for the caches' figures: a slow Valkey must not hold up the pages, which keep the last figures."""
 WAITING = "waiting"
 """The state of registrations that need an operator."""
 
@@ -37,18 +45,22 @@ WAITING = "waiting"
 class LiveData:
     """The daemon's state at one moment. `tables` is None while HAProxy is unreachable, with the reason in `tables_error`.
     `open` has the clients' open streams (None: unknown), `recent` their recent usage. `rows` are all nodes by id, with
-    the fields of NodeRow. `alerts` is None if unreadable; `registrations` is None without a portal, or if unreadable,
-    with the reason in `registrations_error`."""
+    the fields of NodeRow and of `with_traffic`. `pools` have their nodes and are in order of urgency. `events` are newest
+    first, with their alerts merged in. `alerts` is None if unreadable; `registrations` is None without a portal, or if
+    unreadable, with the reason in `registrations_error`."""
 
     at: Instant
     snapshot: Snapshot
     status: StatusDocument
     faults: tuple[Fault, ...]
     rows: Mapping[str, dict[str, Any]]
+    pools: Sequence[tuple[PoolRow, Sequence[Row]]]
+    events: Sequence[Event]
     tables: Tables | None
     open: Open | None
     recent: Recent
     alerts: AlertsDocument | None
+    caches: CacheSummary = field(default_factory=CacheSummary)
     registrations: RegistrationsDocument | None = None
     registrations_error: str = ""
     tables_error: str = ""
@@ -62,11 +74,10 @@ class LiveData:
 
     @property
     def firing(self) -> tuple[AlertRow, ...]:
-        """The firing alerts that are neither silenced nor muted by another alert with the same cause."""
+        """The firing alerts that need attention: not informational, silenced, or muted by another with the same cause."""
         rows = () if self.alerts is None else self.alerts.alerts
-        return tuple(
-            row for row in rows if row.state == "firing" and not row.muted and not row.silenced_until
-        )
+        firing = (row for row in rows if row.state == "firing" and row.severity != Severity.INFO)
+        return tuple(row for row in firing if not row.muted and not row.silenced_until)
 
 
 Show = Callable[[LiveData], None]
@@ -119,11 +130,19 @@ class Hub:
             "at": context.clock.now(),
             "status": context.status(),
             "faults": context.condition().found,
+            "events": self.merged(context.history.events()),
             "number": self._number,
         }
+        rows: Mapping[str, dict[str, Any]]
         if before is None or before.snapshot is not snapshot:
-            rows = {row["id"]: row for row in node_rows(snapshot)}
-            fresh |= {"snapshot": snapshot, "rows": rows}
+            rows = with_traffic(node_rows(snapshot), context.history.traffic.recent(snapshot))
+        else:
+            rows = before.rows
+        fresh |= {
+            "snapshot": snapshot,
+            "rows": rows,
+            "pools": urgent_pools(fresh["status"].pools, rows.values()),
+        }
         infrequent: dict[str, Any] = {}
         if before is None or whole or self._number % UPDATES_PER_TABLE_READ == 0:
             infrequent["tables"], infrequent["tables_error"] = await _read(context.firewall.tables())
@@ -131,6 +150,8 @@ class Hub:
             infrequent["alerts"], error = await _read(context.alerting.document())
             if error:
                 log.warning("the dashboard cannot show alerts: %s", error)
+            with suppress(TimeoutError):
+                infrequent["caches"] = await asyncio.wait_for(read_summary(context), CACHE_TIMEOUT)
             if context.registrations is not None:
                 found = await _read(context.registrations.listed())
                 infrequent["registrations"], infrequent["registrations_error"] = found
@@ -148,6 +169,10 @@ class Hub:
             LiveData(**fresh, **infrequent) if latest is None else replace(latest, **fresh, **infrequent)
         )
         return self._data
+
+    def merged(self, events: Sequence[Event]) -> list[Event]:
+        """Events of the log as the pages list them: newest first, with their alerts merged in."""
+        return merge_alerts(events, rules_of(self.context.settings.alerts))[::-1]
 
     async def run(self) -> None:
         while True:

@@ -1,4 +1,4 @@
-"""Tables shared by several pages: failed requests, a node's traffic by method, and providers' calls, quotas and costs.
+"""Columns and tables shared by several pages: nodes, events, failed requests, traffic by method, and providers' costs.
 
 Traffic by method comes from the end of the access log, because HAProxy counts by node and by method, but not by both."""
 
@@ -21,28 +21,53 @@ from nodegate.core.policy.limits import CLOSED_METHOD_RULES, remedy
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.requests import RequestRow
 from nodegate.monitoring.telemetry.access_log import newest
+from nodegate.monitoring.telemetry.events import Event
 from nodegate.web.api.requests import latest_requests
 from nodegate.web.dashboard.elements import ROOT, button, card, link, node_page, search_page
+from nodegate.web.dashboard.formats import ms, percent, state
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
+from nodegate.web.dashboard.summaries import has_many_errors, urgency
+
+NODE_STATE = Column("state", "Status", "status", text=state, key=lambda row: (*urgency(row), row["id"]))
+LAG = Column("lag_text", "Lag", "count", text="lag", key="lag")
+NODE_LATENCY = Column(
+    "latency_text", "Latency", "number", key="latency_ms",
+    text=lambda row: ms(None if row["latency_ms"] is None else row["latency_ms"] / 1000),
+)  # fmt: skip
+ERROR_RATE = Column(
+    "errors", "Error rate", "number", key="error_rate", text=lambda row: percent(row["error_rate"]), warn=has_many_errors
+)  # fmt: skip
+SHARE = Column(
+    "share", "Traffic", "number", key="share", text=lambda row: percent(row["share"]), meter="share"
+)
 
 MAX_REQUESTS = 1000
 """Maximum number of requests in a table."""
 COLUMNS = (
     Column(
-        "time", "When", "time", key="time", href=lambda row: search_page(row["id"]) if row["id"] else None,
-        under=lambda row: f"the newest of {row['count']:,}" if row["count"] > 1 else "",
+        "time", "Time", "time", key="time", href=lambda row: search_page(row["id"]) if row["id"] else None,
+        under=lambda row: f"latest of {row['count']:,}" if row["count"] > 1 else "",
     ),
     Column(
         "verdict", "Outcome", "status", key="verdict",
         under=lambda row: row["rule"] or (f"status {row['status']}" if row["status"] else ""),
     ),
     Column("client", "Client", "code", key="client"),
-    Column("asked", "Requested", "code", key="asked"),
+    Column("asked", "Request", "code", key="asked"),
     Column("reason", "Message to the client", "reasons"),
     Column("node", "Node", key="node", extra=True),
 )  # fmt: skip
+
+
+def event_key(event: Event) -> str:
+    return f"{event.at} {event.kind} {event.subject} {event.text}"
+
+
+def alert_caption(event: Event) -> str:
+    """Names the alert that was merged into the event, if any."""
+    return f"triggered the alert {event.data['alert']}" if "alert" in event.data else ""
 
 
 def allow_link(frame: Frame, kind: str, rule: str | None, method: str | None, client: str) -> None:
@@ -80,7 +105,8 @@ def errors_card(frame: Frame, title: str, empty: str, of: str | None) -> None:
             table.show(group_errors(found.requests))
 
         chosen = table.period(read)
-        button("Refresh", read)
+        with table.tools:
+            button("Refresh", read)
         ui.timer(0, read, once=True)  # once the page is there: the log may have a gigabyte
 
 
@@ -101,7 +127,7 @@ def read_methods(directory: Path, node_id: str) -> tuple[list[dict[str, Any]], s
     try:
         lines = list(newest(directory))
     except Unavailable:
-        return [], "There is no access log: gateway.access_log is off."
+        return [], "The access log is disabled (gateway.access_log)."
     calls: defaultdict[str, list[AccessLine]] = defaultdict(list)
     for line in lines:
         if line.node == node_id:
@@ -148,7 +174,7 @@ def calls_card(frame: Frame, node_id: str) -> None:
     def its(document: CostsDocument) -> Sequence[object]:
         return next((node.methods for node in document.nodes if node.id == node_id), ())
 
-    _card(frame, "Calls that its provider counts", "method", _METHODS, its)
+    _card(frame, "Provider usage by method", "method", _METHODS, its)
 
 
 def _card(

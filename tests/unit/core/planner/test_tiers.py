@@ -60,7 +60,7 @@ def test_another_tier_serves_when_no_better_node_is_left_and_hands_back_when_one
 ) -> None:
     made = pool(gateway)
     assert gets_requests(made) == {"n1", "n2"}
-    assert reasons(made, "t2") == ("on standby for better tiers",)
+    assert reasons(made, "t2") == ("on standby for preferred tiers",)
     for name in ("n1", "n2"):
         made.set_running(name, marked_down=True)
     assert gets_requests(made) == {"t2"}, "HAProxy does not wait for nodegate"
@@ -68,7 +68,7 @@ def test_another_tier_serves_when_no_better_node_is_left_and_hands_back_when_one
         made.judged(name, Status.DOWN)
     made.settle()
     assert (made.state("n1"), made.state("n2"), gets_requests(made)) == ("maint", "maint", {"t2"})
-    assert reasons(made, "t2") == ("serving until better tiers have enough healthy nodes",)
+    assert reasons(made, "t2") == ("serving until preferred tiers have enough healthy nodes",)
     for name in ("n1", "n2"):
         made.set_running(name, marked_down=False)
     made.judged("n1", Status.UP)

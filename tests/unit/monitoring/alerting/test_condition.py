@@ -154,6 +154,14 @@ def test_whenever_a_default_alert_fires_the_gateway_is_not_ok(rule: str) -> None
     assert found.summary
 
 
+@pytest.mark.parametrize(
+    ("rule", "severity"),
+    [("node-down", "critical"), ("node-lag", "warning"), ("node-lag-critical", "critical"), ("haproxy-lost", "critical")],
+)  # fmt: skip
+def test_a_fault_is_as_severe_as_its_worst_rule(rule: str, severity: str) -> None:
+    assert [fault.severity for fault in condition(*WRONG[rule]).found] == [severity]
+
+
 def test_a_healthy_gateway_is_ok_and_no_alert_fires() -> None:
     assert condition(UP) == Condition(state=State.OK)
     assert firing(UP, AlertFacts(), NOW) == set()

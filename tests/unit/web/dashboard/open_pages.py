@@ -14,15 +14,26 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from nicegui import Client
 
-from nodegate.common.model import Change, ChangeKind, Instant, Intent, Plan, ServerTraffic, Status, Withheld
+from nodegate.common.model import (
+    Change,
+    ChangeKind,
+    Instant,
+    Intent,
+    Plan,
+    PoolView,
+    ServerTraffic,
+    Status,
+    Withheld,
+)
 from nodegate.core.access import Role
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.events import AlertRow, AlertsDocument, SilenceRow
 from nodegate.core.views.formats import iso
 from nodegate.core.views.models import OpenCounts
 from nodegate.core.views.registrations import MailsView, RegistrationRow, RegistrationsDocument
+from nodegate.haproxy.runtime.cache import CacheStats
 from nodegate.haproxy.runtime.tables import ClientCount, MethodCount, RuleCount
-from nodegate.monitoring.telemetry.events import Event, Kind, event
+from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 from nodegate.web.dashboard import files, site
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.dashboard.sessions import INTERNAL_PROOF
@@ -35,7 +46,7 @@ LATER = iso(Instant(T0 + 3600))
 
 
 class Events(NoEvents):
-    """One alert fires, one is silenced, one has the same cause as another, one does not fire yet."""
+    """One alert fires, one is silenced, one has the same cause as another, one does not fire yet, one is informational."""
 
     async def document(self) -> AlertsDocument:
         def alert(rule: str, subject: str, severity: str, **fields: Any) -> AlertRow:
@@ -57,6 +68,7 @@ class Events(NoEvents):
             alert("node-down", "node/bad", "critical"),
             alert("node-errors", "node/bad", "warning", muted=True),
             alert("pool-out", "pool/main", "critical", state="pending"),
+            alert("ban", "client/198.51.100.2", "info"),
         )
         silences = [
             SilenceRow(id=number, rule="node-lag", subject="*", until=LATER, reason="known", gateway=gateway)
@@ -112,11 +124,17 @@ async def a_daemon(directory: Path) -> DaemonDouble:
     daemon.add(an_iri("drained", url="http://192.0.2.4:14265", intent=Intent.DRAIN), a_verdict("drained"))
     for number in range(MANY):
         daemon.add(an_iri(f"n{number:03}", url=f"http://192.0.2.3:{number + 1}"))
+    daemon.answers.by_pool = {"main": CacheStats(hits=2, coalesced=1, misses=1, entries=1, bytes=100)}
     change = Change(kind=ChangeKind.RELOAD, why="nothing was running")
     daemon.plan = Plan(
         changes=(change,), withheld=(Withheld(change=change, rule="panic", why="2 of 3 are out"),)
     )
+    daemon.facts = {"storage_faults": tuple(f"disk {number} is full" for number in range(3))}
     daemon.refresh()
+    empty_pools = {f"p{number}": PoolView(pool=f"p{number}") for number in range(8)}
+    daemon.snapshot = replace(
+        daemon.snapshot, judgement=replace(daemon.snapshot.judgement, pools=empty_pools)
+    )
     daemon.gateways = GatewaysDocument(
         me="east",
         gateways=(a_gateway("west", alive=False, why="no heartbeat", differs=("iri",)), a_gateway("east", this=True, address="")),
@@ -146,8 +164,9 @@ async def a_daemon(directory: Path) -> DaemonDouble:
 def happened() -> list[Event]:
     return [
         event(T0, Kind.NODE_DOWN, "node/bad", "bad is down"),
+        event(T0, Kind.ALERT_FIRING, "node/bad", "alert node-down: bad is down", severity=Severity.CRITICAL, rule="node-down"),
         event(T0, Kind.STARTED, "gateway", "nodegate was started"),
-    ]
+    ]  # fmt: skip
 
 
 def shown(page: Client) -> dict[str, Any]:
@@ -168,9 +187,9 @@ def shown(page: Client) -> dict[str, Any]:
         "disabled": [one.props.get("aria-label") for one in elements if "disabled" in one.props],
         "rows": {table["label"]: table["rows"] for table in tables},
         "charts": {
-            one.props["aria-label"]: one.props["options"]
+            one.props["label"]: one.props["options"] | {"legend": one.props["legend"]}
             for one in elements
-            if "options" in one.props and "aria-label" in one.props
+            if "legend" in one.props
         },
         "buttons": [table["label"] for table in tables if '"act"' in json.dumps(table["columns"])],
     }

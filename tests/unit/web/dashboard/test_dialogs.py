@@ -56,14 +56,14 @@ def test_a_dialog_says_what_a_change_does_to_the_pool() -> None:
     daemon.add(an_iri("a"), a_verdict("a"), a_server("a", sessions=1))
     assert effect(daemon, intent="drain") == (
         "It gets no new requests; 1 request in flight may finish. "
-        "No other node of the pool main serves now: its clients would get errors."
+        "No other node of the pool main is serving: its clients would get errors."
     )
     daemon.add(an_iri("b", url="http://192.0.2.2:14265"), a_verdict("b"), a_server("b"))
     assert effect(daemon, intent="remove").endswith(
-        "Then its record is deleted. 1 other node of the pool main serves."
+        "Then its record is deleted. 1 other node of the pool main is serving."
     )
     daemon.add(an_iri("c", url="http://192.0.2.3:14265"), a_verdict("c"), a_server("c"))
-    assert effect(daemon, intent="drain").endswith("2 other nodes of the pool main serve.")
+    assert effect(daemon, intent="drain").endswith("2 other nodes of the pool main are serving.")
     assert effect(daemon, intent="serve") == "It gets requests as soon as its probes succeed."
     assert effect(daemon, weight=7) == "Its share of requests goes from weight 100 to 7."
     daemon.facts = {"haproxy_error": "away"}

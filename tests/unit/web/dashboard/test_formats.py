@@ -29,8 +29,31 @@ def test_a_latency_is_in_milliseconds_up_to_a_second(value: float | None, text: 
 
 
 def test_a_node_that_safety_lets_serve_although_it_is_down_says_so() -> None:
-    assert formats.state(Status.DOWN, Intent.SERVE, True) == "down, kept in service"
-    assert formats.state(Status.DOWN, Intent.SERVE, False) == "down"
+    row = {"status": Status.DOWN, "intent": Intent.SERVE, "standby": False}
+    assert formats.state(row | {"serving": True}) == "down, kept in service"
+    assert formats.state(row | {"serving": False}) == "down"
+
+
+def test_a_healthy_backup_is_on_standby_and_an_unhealthy_one_shows_its_status() -> None:
+    row = {"intent": Intent.SERVE, "standby": True, "serving": True}
+    assert formats.state(row | {"status": Status.UP}) == "standby"
+    assert formats.state(row | {"status": Status.DEGRADED}) == "degraded"
+
+
+@pytest.mark.parametrize(
+    ("share", "text"),
+    [
+        (None, "-"),
+        (0, "0%"),
+        (0.0002, "<0.1%"),
+        (0.034, "3.4%"),
+        (0.0999, "10%"),
+        (0.999, "99%"),
+        (1, "100%"),
+    ],
+)
+def test_a_percentage_is_never_rounded_to_none_or_all(share: float | None, text: str) -> None:
+    assert formats.percent(share) == text
 
 
 def test_counts_and_nouns() -> None:
@@ -48,7 +71,12 @@ def test_counts_and_nouns() -> None:
     ],
 )
 def test_a_node_that_drains_is_not_just_up(status: str, intent: str, text: str) -> None:
-    assert formats.state(Status(status), Intent(intent)) == text
+    assert (
+        formats.state(
+            {"status": Status(status), "intent": Intent(intent), "standby": False, "serving": False}
+        )
+        == text
+    )
 
 
 def test_charts_begin_with_the_daemon_and_an_hour_ago_at_the_earliest() -> None:
@@ -67,6 +95,12 @@ def test_a_line_needs_two_points_and_a_span() -> None:
 def test_a_line_goes_from_left_to_right_and_up_for_more() -> None:
     points = [Point(at=Instant(T0 + 60 * step), value=float(step)) for step in range(3)]
     assert formats.spark(points, T0, Instant(T0 + 120)) == "M0.0 19.0L40.0 10.0L80.0 1.0"
+
+
+@pytest.mark.parametrize(("value", "path"), [(0.0, "M0.0 19.0L80.0 19.0"), (7.0, "M0.0 1.0L80.0 1.0")])
+def test_rates_share_the_baseline_zero(value: float, path: str) -> None:
+    points = [Point(at=Instant(T0 + at), value=value) for at in (0, 60)]
+    assert formats.spark(points, T0, Instant(T0 + 60), from_zero=True) == path
 
 
 @given(

@@ -4,7 +4,7 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.web.dashboard.grid import _sort_key
+from nodegate.web.dashboard.grid import sort_key
 
 
 @pytest.mark.parametrize(
@@ -19,4 +19,4 @@ from nodegate.web.dashboard.grid import _sort_key
 )
 def test_names_are_sorted_with_their_numbers_as_numbers_and_the_unknown_first(in_order: list[object]) -> None:
     mixed = in_order[::-1]
-    assert sorted(mixed, key=_sort_key) == in_order
+    assert sorted(mixed, key=sort_key) == in_order

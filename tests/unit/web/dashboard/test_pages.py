@@ -24,7 +24,7 @@ SEARCHES = (
     "nobody",
 )
 PATHS = (
-    "/", "/alerts", "/nodes", "/nodes?nodes=n00", "/nodes?status=drain", "/nodes?nodes-sort=-id", "/clients", "/policy", "/plan", "/events",
+    "/", "/?problems=all", "/alerts", "/nodes", "/nodes?nodes=n00", "/nodes?status=drain", "/nodes?nodes-sort=-id", "/clients", "/policy", "/plan", "/events",
     "/cache", "/cluster", "/registrations", "/add", "/nodes/good", "/nodes/bad", "/nodes/drained", "/nodes/none",
     *(f"/search?q={text}" for text in SEARCHES),
 )  # fmt: skip
@@ -106,12 +106,49 @@ def test_a_long_table_begins_with_the_worst_and_shows_what_the_address_asks_for(
 def test_the_overview_leads_from_each_problem_to_where_it_can_be_ended(pages: Pages) -> None:
     page = pages["viewer /"]
     assert page["links"]["bad is down: refused"] == "/ui/nodes/bad"
-    assert page["links"]["show"] == "/ui/nodes/bad"  # beside the event
-    assert page["links"]["1 withheld: reload: panic: 2 of 3 are out"] == "/ui/plan"
-    words = ["main", "1 up", "1 down", "120 unknown", "1 draining", "1 of 123 nodes serve"]
+    assert page["links"]["bad is down"] == "/ui/nodes/bad"  # the event
+    assert pages["viewer /?problems=all"]["links"]["1 withheld: reload: panic: 2 of 3 are out"] == "/ui/plan"
+    words = [
+        "main",
+        "iri · 1 of 123 nodes serving · cache hit rate 75%",
+        "1 down",
+        "120 unknown",
+        "1 draining",
+        "1 up",
+    ]
     assert page["texts"][page["texts"].index("main") :][: len(words)] == words
-    assert not {"No node yet", "Nothing has happened yet.", "0 degraded"} & set(page["texts"])
-    assert {"1 alert", "1 waiting"} <= set(page["texts"])
+    assert not {"No nodes yet", "No events yet.", "0 degraded"} & set(page["texts"])
+    assert {"1 alert", "1 pending"} <= set(page["texts"]), "informational alerts are not counted"
+
+
+def test_the_overview_lists_the_most_urgent_nodes_of_a_large_pool_and_links_to_the_others(
+    pages: Pages,
+) -> None:
+    page = pages["viewer /"]
+    rows = cells(page, "Nodes of pool main", "id", "state")
+    assert rows == [["bad", "down"], *([f"n{number:03}", "unknown"] for number in range(7))]
+    assert page["links"]["Show all 123 nodes of main"] == "/ui/nodes?nodes=main"
+    assert page["texts"][page["texts"].index("Cache hit rate") :][1:3] == ["75%", "3 calls saved"]
+
+
+def test_the_overview_limits_pools_and_problems_and_begins_with_the_worst(pages: Pages) -> None:
+    page, whole = pages["viewer /"], pages["viewer /?problems=all"]
+    assert list(page["rows"]) == [f"Nodes of pool {name}" for name in ("main", "p0", "p1", "p2", "p3", "p4")]
+    assert "Show the nodes of all 9 pools" in page["links"]
+    assert page["texts"][page["texts"].index("critical") + 1] == "bad is down: refused"
+    assert page["texts"].index("critical") < page["texts"].index("warning")
+    count = whole["texts"].count("warning") + 1
+    assert page["texts"].count("warning") + 1 == 4 < count
+    assert page["links"][f"Show all {count} problems"] == "/ui/?problems=all"
+
+
+def test_no_page_lists_an_alert_beside_its_event(pages: Pages) -> None:
+    assert [text for text in pages["viewer /"]["texts"] if text.endswith("bad is down")] == ["bad is down"]
+    merged = ["critical", "bad is down", "triggered the alert node-down"]
+    assert cells(pages["viewer /nodes/bad"], "Events of the node", "severity", "text", "text_under") == [
+        merged
+    ]
+    assert cells(pages["viewer /events"], "Events", "severity", "text", "text_under")[1:] == [merged]
 
 
 def test_an_alert_can_be_silenced_once_and_a_silence_ended_where_it_was_made(pages: Pages) -> None:
@@ -119,16 +156,17 @@ def test_an_alert_can_be_silenced_once_and_a_silence_ended_where_it_was_made(pag
     assert cells(page, "Alerts", "about", "severity_under", "act") == [
         ["bad", "", "Silence"],
         ["good", "silenced until 2023-11-14 23:13:20", None],
+        ["198.51.100.2", "", "Silence"],
     ]
-    assert cells(page, "Silences", "reason", "act") == [["known", "End"], ["known; made on east", None]]
-    assert "1 more have the same cause as one of these." in page["texts"]
-    assert any(text.startswith("Alerts are not sent") for text in page["texts"])
+    assert cells(page, "Silences", "reason", "act") == [["known", "End"], ["known; created on east", None]]
+    assert "Not shown: 1 alert with the same cause as one of these." in page["texts"]
+    assert any(text.startswith("No notification channel") for text in page["texts"])
 
 
 def test_a_registration_is_decided_ended_or_over(pages: Pages) -> None:
     page = pages["operator /registrations"]
     columns = ("email", "act")
-    assert cells(page, "Waiting registrations", *columns) == [["waiting@example.org", "Decide"]]
+    assert cells(page, "Waiting registrations", *columns) == [["waiting@example.org", "Review"]]
     assert cells(page, "Registrations", *columns) == [
         ["active@example.org", "End"],
         ["left@example.org", None],
@@ -183,17 +221,17 @@ def test_a_node_has_its_height_beside_that_of_its_pool_and_a_chart_of_one_line_h
     pages: Pages,
 ) -> None:
     charts = pages["viewer /nodes/good"]["charts"]
-    height, latency = charts["Height of the node, the last hour"], next(reversed(charts.values()))
+    height, latency = charts["Height of the node, last hour"], next(reversed(charts.values()))
     assert [(line["name"], line["data"][-1][1]) for line in height["series"]] == [
         ("pool", 1_234_657),
         ("this node", 1_234_567),
     ]
-    assert (height["yAxis"]["min"], height["legend"]["show"], latency["legend"]["show"]) == (
+    assert (height["yAxis"]["min"], height["legend"], latency["legend"]) == (
         None,
         True,
         False,
     )
-    fleet = pages["viewer /"]["charts"]["Nodes by status, the last hour"]
+    fleet = pages["viewer /"]["charts"]["Nodes by status, last hour"]
     assert {line["name"]: line["data"][-1][1] for line in fleet["series"]} == {
         "up": 2, "degraded": 0, "down": 1, "unknown": 120,
     }  # fmt: skip

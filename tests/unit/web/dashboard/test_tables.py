@@ -25,7 +25,7 @@ def test_equal_errors_of_one_client_are_one_row_with_the_newest() -> None:
     ]  # fmt: skip
     time, verdict = (column.cells(rows[0], UTC_ZONE) for column in COLUMNS[:2])
     assert (time["time_under"], time["href"], verdict["verdict_under"]) == (
-        "the newest of 3", "/ui/search?q=0", "rate",
+        "latest of 3", "/ui/search?q=0", "rate",
     )  # fmt: skip
     failed = group_errors([request_row(line(verdict="failed", status=502))])[0]
     assert COLUMNS[0].cells(failed, UTC_ZONE)["time_under"] == ""
@@ -33,7 +33,7 @@ def test_equal_errors_of_one_client_are_one_row_with_the_newest() -> None:
 
 
 def test_the_methods_of_a_node_are_counted_with_their_failures_and_mean_times(tmp_path: Path) -> None:
-    assert read_methods(tmp_path, "n1") == ([], "There is no access log: gateway.access_log is off.")
+    assert read_methods(tmp_path, "n1") == ([], "The access log is disabled (gateway.access_log).")
     lines = [
         raw(0, total_ms=10), raw(1, total_ms=5, status=500), raw(2, status=404, total_ms=0), raw(3, verdict="failed", total_ms=1),
         raw(4, method="-", path="/x"), raw(5, node="n2"),

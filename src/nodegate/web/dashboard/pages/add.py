@@ -23,7 +23,7 @@ from nodegate.web.dashboard.actions import ACTOR, APPLY_TIMEOUT, ActionResult, p
 from nodegate.web.dashboard.elements import ROOT, card, enable, link, note, tag
 from nodegate.web.dashboard.frame import Frame
 
-INITIAL_HINT = "Nothing is added before you have seen the probe result."
+INITIAL_HINT = "Probe the address first. Nothing is added until you confirm."
 
 
 async def build(frame: Frame) -> None:
@@ -39,21 +39,23 @@ class _Form:
     def __init__(self, frame: Frame) -> None:
         self._frame = frame
         self._found: Node | None = None
-        with card("Where is it?"):
+        with card("Address"):
             with ui.element("form").classes("try").on("submit.prevent", self._probe):
-                self._address = ui.input("Address of its API", placeholder="http://192.0.2.1:14265")
+                self._address = ui.input("URL of the node's API", placeholder="http://192.0.2.1:14265")
                 self._address.classes("wide").props(
                     "outlined dense autofocus autocomplete=off spellcheck=false"
                 )
-                self._verify = ui.checkbox("Check its certificate", value=True)
+                self._verify = ui.checkbox("Verify its TLS certificate", value=True)
                 for box in (self._address, self._verify):
                     box.on_value_change(self._forget)
                 self._button = tag("button", "Probe").classes("main").style("justify-self: end")
                 self._button.props('type="submit"')
-            note("Without a port the default ones are tried. The node's kind is detected automatically.")
+            note(
+                "If you omit the port, the default ports are tried. The node's kind is detected automatically."
+            )
             self._result = tag("p").props('role="status"').classes("effect")
         with (
-            card("Add it") as self._details,
+            card("Name and pool") as self._details,
             ui.element("form").classes("try").on("submit.prevent", self._add),
         ):
             self._name = ui.input("Name").props("outlined dense autocomplete=off spellcheck=false")
@@ -135,7 +137,7 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
             "under another name it gets the requests of another node"
         )
     text = f"{description(node, reading)}{_facts(reading)}."
-    return node, f"{text} But: {'; '.join(warnings)}." if warnings else text
+    return node, f"{text} Warning: {'; '.join(warnings)}." if warnings else text
 
 
 def pool_for(context: GatewayContext, kind: str) -> str:

@@ -6,7 +6,7 @@ from functools import partial
 
 from nodegate.core.access_line import parse_instant
 from nodegate.core.views.events import AlertRow
-from nodegate.core.views.formats import span
+from nodegate.core.views.formats import plural, span
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.dialogs import ask_silence
@@ -15,9 +15,7 @@ from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid, RowAction
 from nodegate.web.dashboard.hub import LiveData
 
-NO_CHANNEL = (
-    "Alerts are not sent: there is no channel for them. Add a table [alerts.channels.NAME] to nodegate.toml."
-)
+NO_CHANNEL = "No notification channel is configured. Add [alerts.channels.NAME] to nodegate.toml."
 
 
 async def build(frame: Frame) -> None:
@@ -27,14 +25,14 @@ async def build(frame: Frame) -> None:
             frame, "Alerts", "alert", _firing(frame), key=lambda row: f"{row.rule}|{row.subject}", sort=("severity", True),
             search_text=lambda row: f"{row.severity} {_about(row)} {row.text} {row.rule}",
             act=lambda row: None if row.silenced_until else RowAction("Silence", f"Silence {row.rule} of {_about(row)}", partial(ask_silence, frame, row)),
-            empty="No alert is firing.",
+            empty="No alerts are firing.",
         )  # fmt: skip
         others = note()
     with card("Silences"):
         silences = Grid(
             frame, "Silences", "silence", SILENCES, key=lambda row: f"{row.id} {row.gateway}".strip(), sort=("until", False),
             act=lambda row: None if row.gateway else RowAction("End", f"End the silence of {row.rule} of {row.subject}", partial(frame.run, actions.unsilence, row.id)),
-            empty="Nothing is silenced.",
+            empty="No active silences.",
         )  # fmt: skip
     channels = note()
 
@@ -48,7 +46,9 @@ async def build(frame: Frame) -> None:
         alerts = [row for row in fires if not row.muted]
         firing.show(alerts)
         covered = len(fires) - len(alerts)
-        others.set_text(f"{covered:,} more have the same cause as one of these." if covered else "")
+        others.set_text(
+            f"Not shown: {plural(covered, 'alert')} with the same cause as one of these." if covered else ""
+        )
         silences.show(document.silences)
 
     frame.on_update(show)
@@ -71,15 +71,15 @@ def _firing(frame: Frame) -> tuple[Column, ...]:
             "severity", "Severity", "status", key=lambda row: (Severity(row.severity).rank, row.since),
             under=lambda row: f"silenced until {zone.date(row.silenced_until)}" if row.silenced_until else "",
         ),
-        Column("about", "About", key=_about, text=_about, href=lambda row: subject_page(row.subject, row.rule), under=age),
-        Column("text", "What is wrong", "reasons"),
-        Column("advice", "What to do", "reasons"),
+        Column("about", "Subject", key=_about, text=_about, href=lambda row: subject_page(row.subject, row.rule), under=age),
+        Column("text", "Problem", "reasons"),
+        Column("advice", "Suggested action", "reasons"),
     )  # fmt: skip
 
 
 SILENCES = (
     Column("rule", "Rule"),
-    Column("subject", "About"),
+    Column("subject", "Subject"),
     Column("until", "Until", "time", key="until"),
-    Column("reason", "Reason", "reasons", text=lambda row: "; ".join(filter(None, (row.reason, row.gateway and f"made on {row.gateway}")))),
+    Column("reason", "Reason", "reasons", text=lambda row: "; ".join(filter(None, (row.reason, row.gateway and f"created on {row.gateway}")))),
 )  # fmt: skip

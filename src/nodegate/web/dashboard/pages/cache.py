@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from nicegui import ui
-
 from nodegate.core.views.cache import format_size
-from nodegate.web.api.cache import read_summary
 from nodegate.web.dashboard.elements import card, error_line, note
+from nodegate.web.dashboard.formats import percent
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
-from nodegate.web.dashboard.hub import UPDATE_INTERVAL
+from nodegate.web.dashboard.hub import LiveData
+from nodegate.web.dashboard.summaries import hit_rate
 
 COLUMNS = (
     Column("pool", "Pool", key="pool"),
     Column("cache", "Cache", key="cache"),
-    Column("rate", "Hit rate", "number", text=lambda row: row.hit_rate or "-"),
+    Column(
+        "rate",
+        "Hit rate",
+        "number",
+        text=lambda row: percent(hit_rate([row])),
+        meter=lambda row: hit_rate([row]),
+    ),
     Column("hits", "Calls saved", "count", key="hits"),
     Column("money", "Money saved", "number", text=lambda row: row.money or "-"),
     Column("entries", "Entries", "count", key="entries", extra=True),
@@ -33,13 +38,12 @@ async def build(frame: Frame) -> None:
         )
         state = note()
 
-    async def refresh() -> None:
-        caches = await read_summary(frame.context)
+    def show(data: LiveData) -> None:
+        caches = data.caches
         line = f"Persistent cache: {caches.persistent_text}"
         is_faulty = caches.persistent is not None and caches.persistent.fault is not None
         fault.set_text(line if is_faulty else "")
         state.set_text("" if is_faulty else line)
         grid.show(caches.pools)
 
-    await refresh()
-    ui.timer(2 * UPDATE_INTERVAL, refresh, immediate=False)
+    frame.on_update(show)

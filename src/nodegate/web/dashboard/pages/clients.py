@@ -20,9 +20,9 @@ from nodegate.web.dashboard.hub import LiveData
 MAX_CLIENTS = 500
 """Clients that a page can sort and filter; HAProxy may track 100,000."""
 BY = {
-    "refusals": "Refusals in a minute",
-    "cost": "Cost in a minute",
-    "requests": "Requests in 10 s",
+    "refusals": "Refusals per minute",
+    "cost": "Compute units per minute",
+    "requests": "Requests per 10 s",
     "open": "WebSockets and subscriptions",
 }
 
@@ -36,14 +36,14 @@ def columns(zone: Zone) -> tuple[Column, ...]:
     return (
         Column("client", "Client", key="client", href=lambda row: search_page(row.client), under=about),
         Column("refused", "Refused, 1 min", "number", key="refused"),
-        Column("told", "Most often because", "reasons", key=_rule, text=lambda row: _use(row).reason, under=_rule),
+        Column("told", "Most frequent refusal", "reasons", key=_rule, text=lambda row: _use(row).reason, under=_rule),
         Column("rate_10s", "Requests, 10 s", "number", key="rate_10s"),
         Column(
             "node_ms", "Node time, 1 min", "number", key=lambda row: _use(row).node_ms,
             text=lambda row: f"{_use(row).node_ms:,} ms",
         ),
         Column(
-            "cost_1m", "Units, 1 min", "number", key="cost_1m", under=lambda row: f"{row.cost_10s:,} in 10 s", extra=True
+            "cost_1m", "Compute units, 1 min", "number", key="cost_1m", under=lambda row: f"{row.cost_10s:,} in 10 s", extra=True
         ),
         Column("open", "Open", key=lambda row: _open(row).total, text=lambda row: _open(row).text, extra=True),
     )  # fmt: skip
@@ -64,7 +64,7 @@ def _open(row: ClientRow) -> OpenCounts:
 BANS = (
     Column("client", "Client", "code", key="client"),
     Column("until", "Until", "time", key="until"),
-    Column("by", "By", key="by"),
+    Column("by", "Banned by", key="by"),
 )
 
 
@@ -92,13 +92,13 @@ async def build(frame: Frame) -> None:
             frame, "Clients", "client", columns(frame.zone), key=lambda row: f"{row.kind}|{row.client}",
             sort=("refused", True), act=ban,
             search_text=lambda row: f"{row.client} {row.kind} {_rule(row)} {_use(row).reason or ''}",
-            empty="HAProxy tracks no client: there were no recent requests, all are trusted, or no pool has a policy.",
+            empty="No clients to show: there were no recent requests, all clients are trusted, or no pool has a policy.",
         )  # fmt: skip
         chosen = clients.choice("by", BY, "Top clients by", again)
         seen = note()
     with card("Bans"):
         bans = Grid(
-            frame, "Bans", "ban", BANS, key="client", sort=("until", False), act=unban, empty="Nobody is banned."
+            frame, "Bans", "ban", BANS, key="client", sort=("until", False), act=unban, empty="No clients are banned."
         )  # fmt: skip
         if frame.may_write:
             button("Ban a client", lambda: ask_ban(frame))

@@ -27,7 +27,7 @@ COLUMNS = (
     ),
     Column(
         "place",
-        "Address for clients",
+        "Client address",
         "code",
         text=lambda row: f"{row.address}:{row.port}" if row.address else "",
     ),
@@ -37,14 +37,14 @@ COLUMNS = (
 )
 ALONE = (
     "This gateway is not part of a cluster. With Consul as the registry, several gateways share their "
-    "nodes, intents, policies and bans."
+    "nodes, drains, policies and bans."
 )
 
 
 async def build(frame: Frame) -> None:
     gateways = frame.context.gateways
     if gateways().me is None:
-        with card("Other gateways"):
+        with card("Single gateway"):
             tag("p", ALONE)
         return
     faults = error_line()

@@ -9,14 +9,15 @@ from nodegate.web.dashboard.elements import card, note, subject_page
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
+from nodegate.web.dashboard.tables import alert_caption, event_key
 
 MAX_EVENTS = 1000
 COLUMNS = (
-    Column("at", "When", "time", key="at"),
+    Column("at", "Time", "time", key="at"),
     Column("severity", "Severity", "status", key=lambda event: event.severity.rank),
-    Column("kind", "Event", key="kind"),
-    Column("subject", "About", key="subject", href=lambda event: subject_page(event.subject)),
-    Column("text", "Description", "reasons"),
+    Column("kind", "Event", "code", key="kind", extra=True),
+    Column("subject", "Subject", key="subject", href=lambda event: subject_page(event.subject)),
+    Column("text", "Description", "reasons", under=alert_caption),
     Column("actor", "Changed by", text=lambda event: str(event.actor or "")),
 )
 ACTORS = {"all": "All events", ANY_ACTOR: "All changes"} | {
@@ -27,32 +28,33 @@ ACTORS = {"all": "All events", ANY_ACTOR: "All changes"} | {
 async def build(frame: Frame) -> None:
     with card("Latest events"):
         grid = Grid(
-            frame, "Events", "event", COLUMNS, key=id, sort=("at", True),
-            search_text=lambda event: f"{event.severity} {event.kind} {event.subject} {event.text} {event.actor or ''}",
-            empty="Nothing has happened yet.",
+            frame, "Events", "event", COLUMNS, key=event_key, sort=("at", True),
+            search_text=lambda event: f"{event.severity} {event.kind} {event.subject} {event.text} {alert_caption(event)} {event.actor or ''}",
+            empty="No events.",
         )  # fmt: skip
-    note("The newest 1,000 in that period. The command nodegate events lists all.")
+    note(
+        "Up to 1,000 events are shown, and an alert shares the row of its cause. For the full log, run nodegate events."
+    )
 
     def is_live() -> bool:
         return chosen() == (None, None) and actor() == "all"
 
-    def show(data: LiveData | None = None) -> None:
+    def show(data: LiveData) -> None:
         if is_live():
-            grid.show(reversed(frame.context.history.events()))  # newest first, also for equal timestamps
+            grid.show(data.events)
 
     async def read() -> None:
         since, until = chosen()
+        if is_live():
+            show(await frame.hub.latest())
+            return
         try:
-            if not is_live():
-                by = None if actor() == "all" else actor()
-                grid.show(
-                    reversed(
-                        await frame.context.alerting.recent(MAX_EVENTS, since=since, until=until, actor=by)
-                    )
-                )
+            by = None if actor() == "all" else actor()
+            found = await frame.context.alerting.recent(MAX_EVENTS, since=since, until=until, actor=by)
         except NodegateError as error:
             frame.message.show(str(error), bad=True)
-        show()
+            return
+        grid.show(frame.hub.merged(found))
 
     actor = grid.choice("actor", ACTORS, "Changed by", read)
     chosen = grid.period(read)

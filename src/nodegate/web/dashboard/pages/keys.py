@@ -121,8 +121,9 @@ async def build(frame: Frame) -> None:
             empty="There are no API keys.",
         )  # fmt: skip
         if frame.may_write:
-            button("Add a key", partial(edit, None), main=True)
-    with card("Usage of all keys" if chosen is None else f"Usage of {chosen[:64]}"):
+            with table.tools:
+                button("Add a key", partial(edit, None), main=True).classes("last")
+    with card("Usage of all keys" if chosen is None else f"Usage of {chosen[:64]}") as box:
         draw = daily_chart("Calls")
         methods = Grid(
             frame, "Methods", "method", METHOD_COLUMNS, key="method", sort=("calls", True), empty="No calls."
@@ -132,6 +133,7 @@ async def build(frame: Frame) -> None:
             button("Download CSV", download)
             if chosen is not None:
                 link("All keys", f"{ROOT}/keys")
+        methods.tools.move(box, target_index=1)  # the period applies to the chart, too
     await refresh()
     ui.timer(REFRESH_INTERVAL, refresh, immediate=False)
 

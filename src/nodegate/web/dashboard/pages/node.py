@@ -18,16 +18,17 @@ from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.charts import UPDATES_PER_REDRAW, chart
 from nodegate.web.dashboard.dialogs import ask_change, ask_confirmation
 from nodegate.web.dashboard.elements import button, card, facts, show_status, status_label, tag
-from nodegate.web.dashboard.formats import Zone, height_age, number, state
+from nodegate.web.dashboard.formats import Zone, height_age, number, percent, state
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
-from nodegate.web.dashboard.tables import calls_card, errors_card, read_methods
+from nodegate.web.dashboard.summaries import drain_effect
+from nodegate.web.dashboard.tables import alert_caption, calls_card, errors_card, event_key, read_methods
 
 EVENTS = (
-    Column("at", "When", "time"),
+    Column("at", "Time", "time"),
     Column("severity", "Severity", "status"),
-    Column("text", "Description", "reasons"),
+    Column("text", "Description", "reasons", under=alert_caption),
 )
 SERVERS = (
     Column("backend", "HAProxy backend", "link"),
@@ -42,14 +43,14 @@ METHODS = (
     Column("method", "Method", key="method"),
     Column("requests", "Requests", "number", key="requests"),
     Column("failed", "Failed", "number", key="failed"),
-    Column("mean", "Mean time, ms", "number", key="mean"),
+    Column("mean", "Mean latency (ms)", "number", key="mean"),
 )
 ERROR_RATES = (
     Column("method", "Method", key="method"),
     Column("calls", "Calls", "number", key="calls"),
     Column("errors", "Errors", "number", key="errors", under="causes_text"),
     Column("faults", "Succeeded elsewhere", "number", key="faults"),
-    Column("rate", "Recent error rate", text=lambda row: f"{row.error_rate:.1%}", key="error_rate"),
+    Column("rate", "Recent error rate", "number", text=lambda row: percent(row.error_rate), key="error_rate"),
 )
 
 
@@ -59,7 +60,7 @@ async def build(frame: Frame) -> None:
         tag("p", "There is no such node. It may have been removed, or its name is misspelt.")
         return
     node_id = detail.id  # the URL may contain its alias
-    with card("Now"):
+    with card("Status"):
         with ui.element("div").classes("row-of"):
             status = status_label()
             reasons = ui.label("").classes("why")
@@ -77,10 +78,10 @@ async def build(frame: Frame) -> None:
             serve.set_visibility(fresh is not None and fresh.intent is not Intent.SERVE)
         if fresh is None:
             show_status(status, "gone")
-            reasons.set_text("the node has been removed; this is what was last known of it")
+            reasons.set_text("This node has been removed. Its last known state is shown.")
             traffic.show(())
             return
-        show_status(status, state(fresh.status, fresh.intent, fresh.serving))
+        show_status(status, state(dict(fresh)))
         reasons.set_text("; ".join(fresh.reasons))
         put(_facts(fresh, frame.zone, data.at))
         traffic.show(_servers(data, fresh))
@@ -88,20 +89,20 @@ async def build(frame: Frame) -> None:
 
     with ui.element("div").classes("cards"):
         _charts(frame, detail)
-    nothing = "No request failed at this node, as far back as the access log goes."
+    nothing = "The access log has no failed requests for this node."
     errors_card(frame, "Latest errors", nothing, node_id)
-    with card("Error rates"):
+    with card("Error rates by method"):
         error_rates = Grid(
-            frame, "Error rates", "rates", ERROR_RATES, key="method", empty="No JSON-RPC call yet."
+            frame, "Error rates", "method", ERROR_RATES, key="method", empty="No JSON-RPC calls yet."
         )
     _history(frame, node_id)
-    with card("In HAProxy"):
+    with card("HAProxy backends"):
         traffic = Grid(frame, "Traffic by backend", "backend", SERVERS, empty="The node is not in HAProxy.")
     frame.on_update(show)
     calls_card(frame, node_id)
     await _methods(frame, node_id)
     with card("Record and last probe"), ui.element("details"):
-        tag("summary", "Show them as JSON")
+        tag("summary", "Show JSON")
         record = tag("pre").classes("record").props('tabindex="0" aria-label="Record and last probe as JSON"')
 
         def show_record(data: LiveData) -> None:
@@ -118,14 +119,9 @@ async def _set_intent(frame: Frame, node_id: str, intent: Intent) -> None:
     row = data.rows.get(node_id)
     if row is None:
         return
-    pool = next((pool for pool in data.status.pools if pool.name == row["pool"]), None)
-    last = intent is Intent.DRAIN and row["serving"] and pool is not None and pool.serving == 1
-    if last and not await ask_confirmation(
-        frame,
-        f"Drain {node_id}?",
-        f"No other node of the pool {row['pool']} serves now: its clients would get errors.",
-        "Drain it anyway",
-    ):
+    effect, is_covered = drain_effect(row, data.rows.values())
+    is_last = intent is Intent.DRAIN and row["serving"] and not is_covered
+    if is_last and not await ask_confirmation(frame, f"Drain {node_id}?", effect, "Drain it anyway"):
         return
     await frame.run(actions.change_node, node_id, {"intent": intent.value})
 
@@ -144,18 +140,18 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         probe = f"{outcome} in {observed.duration_ms:,.1f} ms at {zone.clock(observed.at)}"
     return {
         "URL": detail.url,
-        **({} if detail.alias is None else {"Clients see": detail.alias}),
+        **({} if detail.alias is None else {"Alias for clients": detail.alias}),
         "Kind and pool": f"{detail.kind}, {detail.pool}",
-        "Intent": detail.intent.value,
-        "Since": zone.date(detail.since),
+        "Desired state": detail.intent.value,
+        "Status since": zone.date(detail.since),
         "Height": number(detail.height) + (f", {age}" if age else ""),
         "Lag": number(detail.lag),
         "Peers": number(detail.peers),
         "Software": detail.software_version or "-",
         "Chain": (observed.chain if observed is not None else None) or "-",
         "Pruned up to": "nothing" if detail.pruned == 0 else number(detail.pruned),
-        "Blocks since": number(detail.first_block or None),
-        "Receipts since": number(detail.first_receipt or None),
+        "Earliest block": number(detail.first_block or None),
+        "Earliest receipt": number(detail.first_receipt or None),
         "Features": ", ".join(detail.features or ()) or "-",
         "Weight": f"{detail.weight} of 256",
         "Tier": str(detail.tier),
@@ -189,21 +185,20 @@ def _charts(frame: Frame, detail: NodeDetail) -> None:
         return {"pool": pool, "this node": own} if pool else {"Height": own}
 
     def latencies(since: Instant) -> dict[str, Sequence[Point]]:
-        return {"Latency in milliseconds": history.node_series(detail.id, LATENCY, since=since, points=120)}
+        return {"latency": history.node_series(detail.id, LATENCY, since=since, points=120)}
 
-    with card("Height, the last hour", "half"):
+    with card("Height"):
         chart(frame, "Height of the node", heights, of_node=True)
-    with card("Latency in milliseconds, the last hour", "half"):
-        chart(frame, "Latency in milliseconds of the node", latencies, unit=1000, of_node=True)
+    with card("Probe latency (ms)"):
+        chart(frame, "Probe latency of the node", latencies, unit=1000, of_node=True)
 
 
 def _history(frame: Frame, node_id: str) -> None:
     with card("Events"):
-        grid = Grid(frame, "Events of the node", "event", EVENTS, key=id, empty="Nothing yet.")
+        grid = Grid(frame, "Events of the node", "event", EVENTS, key=event_key, empty="No events yet.")
 
     def show(data: LiveData) -> None:
-        events = reversed(frame.context.history.events())
-        grid.show(event for event in events if event.subject == f"node/{node_id}")
+        grid.show(event for event in data.events if event.subject == f"node/{node_id}")
 
     frame.on_update(show)
 
@@ -212,7 +207,7 @@ async def _methods(frame: Frame, node_id: str) -> None:
     with card("Traffic by method"):
         grid = Grid(
             frame, "Traffic by method", "method", METHODS, sort=("requests", True),
-            empty="No request in the newest part of the access log.",
+            empty="The access log has no recent requests for this node.",
         )  # fmt: skip
         note = ui.label("").classes("soft")
 
@@ -222,7 +217,8 @@ async def _methods(frame: Frame, node_id: str) -> None:
             note.set_text(frame.zone.text(text))
 
         await read()
-        button("Refresh", read)
+        with grid.tools:
+            button("Refresh", read)
 
 
 RECORD = "id url kind pool weight maxconn intent tls_verify tier provider labels options headers key source version"

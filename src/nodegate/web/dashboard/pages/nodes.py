@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
-
-from nicegui import ui
 
 from nodegate.common.model import Instant, Intent
 from nodegate.common.settings.labels import format_labels
 from nodegate.monitoring.history import HEIGHT, LATENCY
 from nodegate.web.dashboard.dialogs import ask_change
 from nodegate.web.dashboard.elements import ROOT, card, link, node_page
-from nodegate.web.dashboard.formats import height_age, spark, state, window
+from nodegate.web.dashboard.formats import height_age, spark, window
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid, RowAction
-from nodegate.web.dashboard.tables import providers_card
+from nodegate.web.dashboard.summaries import group_of
+from nodegate.web.dashboard.tables import ERROR_RATE, LAG, NODE_LATENCY, NODE_STATE, SHARE, providers_card
 
-ORDER = {"down": 0, "degraded": 1, "unknown": 2, "up": 3}
-"""The most urgent status first."""
-STATUSES = {"all": "All", **{name: name.capitalize() for name in ORDER}, Intent.DRAIN.value: "Draining"}
+STATUSES = {
+    **{name: name.capitalize() for name in ("all", "down", "degraded", "unknown", "up", "standby")},
+    Intent.DRAIN.value: "Draining",
+}
 SPARKLINE_POINTS = 60
 
 
@@ -38,22 +39,18 @@ def _columns(frame: Frame) -> tuple[Column, ...]:
         Column(
             "id", "Node", key="id", href=lambda row: node_page(row["id"]), under=lambda row: "; ".join(row["reasons"])
         ),
-        Column(
-            "state", "Status", "status", key=lambda row: (ORDER[row["status"]], row["id"]),
-            text=lambda row: state(row["status"], row["intent"], row["serving"]),
-        ),
+        NODE_STATE,
         Column("pool", "Pool", key=lambda row: (row["pool"], row["id"]), under=_kind_and_labels, extra=True),
         Column(
             "height_text", "Height", "count", text="height", key="height", line=partial(line, HEIGHT),
             under=lambda row: height_age(row, clock.now()), ages=True,
         ),
-        Column("lag_text", "Lag", "count", text="lag", key="lag"),
-        Column(
-            "latency_text", "Latency", "number", key="latency_ms", line=partial(line, LATENCY),
-            text=lambda row: "-" if row["latency_ms"] is None else f"{row['latency_ms']:,.1f} ms",
-        ),
-        Column("weight", "Weight", "number", key="weight"),
-        Column("requests_text", "Requests", "count", text="requests", key="requests"),
+        LAG,
+        replace(NODE_LATENCY, line=partial(line, LATENCY)),
+        ERROR_RATE,
+        SHARE,
+        Column("weight", "Weight", "number", key="weight", extra=True),
+        Column("requests_text", "Requests", "count", text="requests", key="requests", extra=True),
     )  # fmt: skip
 
 
@@ -63,13 +60,12 @@ async def build(frame: Frame) -> None:
             frame, "Nodes", "node", _columns(frame), key="id", sort=("state", False),
             search_text=lambda row: f"{row['id']} {row['alias']} {row['url']} {_kind_and_labels(row)} {row['pool']} {row['status']} {' '.join(row['reasons'])}",
             act=lambda row: RowAction("Change", f"Change {row['id']}", partial(ask_change, frame, row)),
-            empty="No node is declared yet; `nodegate nodes add` declares one.",
+            empty="No nodes yet.",
         )  # fmt: skip
         chosen = grid.choice("status", STATUSES, "Status")
         if frame.may_write:
             with grid.tools:
-                ui.element("span").classes("grow")
-                link("Add a node", f"{ROOT}/add").classes("main")
+                link("Add a node", f"{ROOT}/add").classes("main last")
     providers_card(frame)
     grid.row_filter = lambda row: _is_chosen(chosen(), row)
     frame.on_update(lambda data: grid.show(data.rows.values()))
@@ -82,4 +78,4 @@ def _kind_and_labels(row: Mapping[str, Any]) -> str:
 def _is_chosen(choice: str, row: Mapping[str, Any]) -> bool:
     """Return True if the node matches the status filter; nodes being removed count as draining."""
     drains = row["intent"] is not Intent.SERVE
-    return choice in ("all", row["status"]) or (choice == Intent.DRAIN.value and drains)
+    return choice in ("all", row["status"], group_of(row)) or (choice == Intent.DRAIN.value and drains)

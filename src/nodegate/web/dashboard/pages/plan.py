@@ -8,24 +8,24 @@ from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid
 from nodegate.web.dashboard.hub import LiveData
 
-CHANGES = (Column("what", "Change", "reasons"), Column("why", "Why", "reasons"))
+CHANGES = (Column("what", "Change", "reasons"), Column("why", "Reason", "reasons"))
 WITHHELD = (
     Column("what", "Change", "reasons", text=lambda item: item.change.what),
     Column("rule", "Rule", "code"),
-    Column("why", "Why it is withheld", "reasons"),
-    Column("wanted", "Why it was wanted", "reasons", text=lambda item: item.change.why),
+    Column("why", "Blocked because", "reasons"),
+    Column("wanted", "Planned because", "reasons", text=lambda item: item.change.why),
 )
 REFUSED = (Column("text", "Message from HAProxy", "reasons", text=str),)
 
 
 async def build(frame: Frame) -> None:
     note("Once a second, and after each change, nodegate reconciles HAProxy with the desired state.")
-    with card("Withheld by safety"):
-        withheld = Grid(frame, "Withheld changes", "change", WITHHELD, empty="Nothing is withheld.")
-    with card("Changes of the latest reconciliation"):
+    with card("Withheld by safety checks"):
+        withheld = Grid(frame, "Withheld changes", "change", WITHHELD, empty="No changes are withheld.")
+    with card("Changes in the latest reconciliation"):
         nothing = "HAProxy is up to date; there is nothing to change."
         changes = Grid(frame, "Changes", "change", CHANGES, empty=nothing)
-    with card("Refused by HAProxy"):
+    with card("Rejected by HAProxy"):
         refused = Grid(frame, "Refused changes", "change", REFUSED, empty="HAProxy accepted every change.")
 
     def show(data: LiveData) -> None:

@@ -41,13 +41,13 @@ OTHERS = "all others"
 HTTP_METHODS = ["POST", "GET", "HEAD", "OPTIONS", "PUT", "PATCH", "DELETE"]
 METHODS = (
     Column("name", "Method", "code", key="name"),
-    Column("open", "Clients", "status", key=lambda row: (row["open"], row["name"])),
+    Column("open", "Access", "status", key=lambda row: (row["open"], row["name"])),
     Column("class_", "Class", key="class_"),
     Column("cost", "Cost", "number", key=lambda row: row["cost"].base, text=lambda row: _cost(row["cost"])),
-    Column("rate", "Per client", text=lambda row: _rate(row["rate"]), extra=True),
+    Column("rate", "Rate limit", text=lambda row: _rate(row["rate"]), extra=True),
     Column("timeout", "Timeout", "number", key="timeout", text=lambda row: f"{row['timeout']:g} s", extra=True),
     Column("asked", "Allowed", "count", key="asked"),
-    Column("cached", "From the cache", "count", key="cached", extra=True),
+    Column("cached", "Cache hits", "count", key="cached", extra=True),
     Column("failures", "5xx", "count", key="failures"),
 )  # fmt: skip
 
@@ -62,7 +62,7 @@ async def build(frame: Frame) -> None:
 
     frame.on_update(show_faults)
     if not kinds:
-        tag("p", "No pool has a policy: every request is passed on. See `nodegate policy`.")
+        tag("p", "No pool has a policy: all requests are forwarded unchecked.")
         return
     query = ui.context.client.request.query_params
     kind = query.get("kind", "")
@@ -79,7 +79,7 @@ async def build(frame: Frame) -> None:
         put = facts(known())
         own = of_kind(policies.in_use(), kind).own
         if own:
-            note("nodegate.toml names the document of this policy: it is changed there.")
+            note("This policy is read from a file named in nodegate.toml. Edit that file to change it.")
     frame.on_update(lambda data: kind in policies.kinds() and put(known()))
     form = PolicyChange(frame, kind) if frame.may_write and not own else None
     _tables(frame, kind, form)
@@ -132,10 +132,10 @@ def _tables(frame: Frame, kind: str, change: PolicyChange | None) -> None:
             frame, "Methods", "method", METHODS, key="name", sort=("asked", True), act=act if change else None,
             search_text=lambda row: f"{row['name']} {row['open']} {row['class_']}",
         )  # fmt: skip
-    with card("Refused, by rule"):
+    with card("Refused requests by rule"):
         refusals = Grid(
             frame, "Refusals by rule", "rule", rules, key="rule", sort=("count", True),
-            empty="Nothing was refused since HAProxy was started.",
+            empty="No requests have been refused since HAProxy started.",
         )  # fmt: skip
 
     def show(data: LiveData) -> None:
@@ -154,8 +154,8 @@ def _facts(policy: Policy, version: str, source: str) -> dict[str, str]:
         "Version": version,
         "Source": source,
         "Unlisted methods": "allowed" if is_open(policy, UNLISTED) else "refused",
-        "Largest body": f"{policy.body.max_bytes:,} bytes",
-        "One client": format_client_limits(policy),
+        "Maximum body size": f"{policy.body.max_bytes:,} bytes",
+        "Limits per client": format_client_limits(policy),
     }
 
 
@@ -166,7 +166,7 @@ def _rate(rate: Rate) -> str:
 
 
 def _cost(cost: Price) -> str:
-    return f"{cost.base}{' and more' if cost.per_item or cost.per_value or cost.per_blocks else ''}"
+    return f"{cost.base}{'+' if cost.per_item or cost.per_value or cost.per_blocks else ''}"
 
 
 def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, Any]]:
@@ -193,11 +193,11 @@ def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, An
 
 
 def _trial(frame: Frame, kind: str) -> None:
-    with card("Try a request"):
+    with card("Test a request"):
         note("The active policy validates the request. It is not sent to a node, and nothing is counted.")
         with ui.element("form").classes("try").on("submit.prevent", lambda: judge()):  # noqa: PLW0108 -- defined below
             defaults = ordinary_request(kind)
-            client = ui.input("Client's address", value="192.0.2.7").props("outlined dense")
+            client = ui.input("Client address", value="192.0.2.7").props("outlined dense")
             http = ui.select(HTTP_METHODS, value=defaults["method"], label="HTTP method").props(
                 "outlined dense"
             )
@@ -255,10 +255,10 @@ class PolicyChange:
     def __init__(self, frame: Frame, kind: str) -> None:
         self._frame, self._kind = frame, kind
         self._previewed = ""
-        with card("Change it") as box:
+        with card("Edit the policy") as box:
             box.props('id="change"')
             note("Write only what differs from the shipped policy. Nothing changes before you apply it.")
-            self._text = ui.textarea("Your document", value=self._active_text(), on_change=self._typed)
+            self._text = ui.textarea("Policy document", value=self._active_text(), on_change=self._typed)
             self._text.props("outlined dense autogrow spellcheck=false").classes("document")
             self._result = ui.element("div").props('role="status" aria-live="polite"')
             with ui.element("div").classes("row-of").style("margin-top: .8rem"):
@@ -345,7 +345,7 @@ def _show_preview(found: PolicyPreview) -> None:
         text = f"{finding.key}: {finding.message}"
         tag("p", f"Warning: {text}").classes("faults" if text in found.exposures else "soft")
     if not found.requests:
-        note("The access log has no request to try it on.")
+        note("The access log has no requests to test it against.")
         return
     tag(
         "p",

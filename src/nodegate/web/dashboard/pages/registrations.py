@@ -18,23 +18,20 @@ COLUMNS = (
     Column("email", "Owner", key="email"),
     Column("address", "Checked address", "code", extra=True),
     Column("kind", "Kind", extra=True),
-    Column("created", "Made", "time", text="created_at", key="created_at"),
+    Column("created", "Created", "time", text="created_at", key="created_at"),
 )
 """Columns of both tables."""
 OUTCOME_COLUMNS = (
     Column("state", "State", "status", key="state"),
-    Column("proven", "Proven", text=lambda row: span(row.proven_seconds) if row.proven_seconds else "", extra=True),
-    Column("reason", "Why it ended", "reasons"),
+    Column("proven", "Proven uptime", text=lambda row: span(row.proven_seconds) if row.proven_seconds else "", extra=True),
+    Column("reason", "Reason", "reasons"),
 )  # fmt: skip
-OFF = (
-    "The registration page is off, so nobody can register a node. It is switched on in the table [portal] of "
-    "nodegate.toml."
-)
+OFF = "The registration page is disabled. Enable it under [portal] in nodegate.toml."
 
 
 async def build(frame: Frame) -> None:
     if frame.context.registrations is None:
-        with card("Waiting for you"):
+        with card("Pending approval"):
             tag("p", OFF)
         return
     sees_owners = frame.role.may(Right.OWNERS)
@@ -42,21 +39,21 @@ async def build(frame: Frame) -> None:
     def act(row: RegistrationRow) -> RowAction | None:
         if row.ended_at is not None:
             return None
-        word, about = ("Decide", "Decide about") if row.state == WAITING else ("End", "End")
-        return RowAction(word, f"{about} the registration of {row.url}", partial(ask_reject, frame, row))
+        word = "Review" if row.state == WAITING else "End"
+        return RowAction(word, f"{word} the registration of {row.url}", partial(ask_reject, frame, row))
 
     columns = tuple(column for column in COLUMNS if sees_owners or column.name != "email")
     error = error_line()
-    with card("Waiting for you"):
+    with card("Pending approval"):
         waiting = Grid(
             frame, "Waiting registrations", "registration", columns, key="id", sort=("created", False), act=act,
-            empty="None pending.",
+            empty="No pending registrations.",
         )  # fmt: skip
-    with card("All others"):
+    with card("Other registrations"):
         others = Grid(
             frame, "Registrations", "registration", (*columns, *OUTCOME_COLUMNS), key="id", sort=("created", True),
             act=act, search_text=lambda row: f"{row.url} {row.email} {row.state} {row.address}",
-            empty="None.",
+            empty="No other registrations.",
         )  # fmt: skip
 
     def show(data: LiveData) -> None:
@@ -76,7 +73,7 @@ async def build(frame: Frame) -> None:
 def _mails(mails: MailsView) -> str:
     sentences = list(mails.given_up)
     if mails.error:
-        waits = f"; {mails.waiting} wait" if mails.waiting else ""
+        waits = f"; {mails.waiting} queued" if mails.waiting else ""
         old = f", the oldest for {span(mails.oldest_seconds)}" if mails.oldest_seconds is not None else ""
-        sentences.insert(0, f"mails cannot be sent: {mails.error}{waits}{old}")
+        sentences.insert(0, f"e-mail cannot be sent: {mails.error}{waits}{old}")
     return " · ".join(sentences)

@@ -52,7 +52,7 @@ async def build(frame: Frame) -> None:
     errors_card(
         frame,
         f"Latest errors of {query}" if known else "Latest errors",
-        "Nothing was refused, and nothing failed, as far back as the access log goes.",
+        "The access log has no refused or failed requests.",
         query if known else None,
     )
 
@@ -64,7 +64,7 @@ async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
     except NodegateError as error:
         if alone:
             with card("Nothing found"):
-                tag("p", f"No node, no method and no client is called {query!r}.")
+                tag("p", f"No node, method or client matches {query!r}.")
                 note(f"{error}.")
         return False
     line = found.line
@@ -81,9 +81,9 @@ async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
             link(f"All errors of {client}", search_page(client))
             if found.node is not None:
                 tag("span", " · ")
-                link(f"The node {found.node}", node_page(found.node))
+                link(f"Node {found.node}", node_page(found.node))
     if found.batch:
-        with card("The other calls of its batch or WebSocket"), ui.element("ul"):
+        with card("Other calls in the same batch or WebSocket"), ui.element("ul"):
             for text in found.batch:
                 tag("li", text)
     return True
@@ -92,14 +92,14 @@ async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
 def _explained(found: Explanation) -> dict[str, str]:
     spent = ", ".join(f"{stretch.name} {stretch.ms} ms" for stretch in found.times)
     return {
-        "Requested": found.asked,
+        "Request": found.asked,
         "Outcome": found.outcome,
         "Rule": found.limit or found.rule or "",
         "What to do": "; ".join(found.advice),
         "Time": f"{found.total_ms} ms" + (f": {spent}" if spent else "") if found.total_ms else "",
-        "Tries": str(found.retries + 1) if found.retries else "",
-        "How it ended": "" if found.termination is None else found.termination.text,
-        "Request": found.id,
+        "Attempts": str(found.retries + 1) if found.retries else "",
+        "Termination": "" if found.termination is None else found.termination.text,
+        "Request ID": found.id,
     }
 
 
@@ -115,9 +115,8 @@ def _nodes(frame: Frame, data: LiveData, query: str) -> bool | None:
     with card("Nodes"), ui.element("ul").classes("found"):
         for row in found[:MAX_NODES]:
             with ui.element("li").classes("row-of"):
-                word = state(row["status"], row["intent"], row["serving"])
                 link(row["id"], node_page(row["id"]))
-                status_label(word)
+                status_label(state(row))
                 ui.label("; ".join(row["reasons"])).classes("soft")
                 if frame.may_write and exact is not None:
                     button("Change", partial(ask_change, frame, row), label=f"Change {row['id']}")
@@ -132,7 +131,7 @@ def _methods(frame: Frame, query: str) -> bool:
     found = {kind: policy for kind, policy in known.items() if query in policy.methods}
     if not found:
         return False
-    with card(f"The method {query}"), ui.element("ul").classes("found"):
+    with card(f"Method {query}"), ui.element("ul").classes("found"):
         for kind, policy in found.items():
             with ui.element("li").classes("row-of"):
                 word = "open" if is_open(policy, query) else "closed"
@@ -152,7 +151,7 @@ def _clients(frame: Frame, data: LiveData, query: str) -> bool:
     ban = next((ban for ban in document.bans if ban.client == account), None)
     if not rows and ban is None:
         return False
-    with card(f"The client {account}"):
+    with card(f"Client {account}"):
         with ui.element("div").classes("row-of"):
             status_label("banned" if ban else "not banned", "banned" if ban else "up")
             if ban is not None:

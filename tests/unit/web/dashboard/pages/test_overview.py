@@ -5,10 +5,9 @@ import pytest
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
 from nodegate.common.model import Instant
-from nodegate.core.views.models import PoolRow
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.history import REFUSALS, History
-from nodegate.web.dashboard.pages.overview import MAX_RULES, _rules, pool_text, problem_page
+from nodegate.web.dashboard.pages.overview import MAX_RULES, _rules, problem_page
 
 
 @pytest.mark.parametrize(
@@ -25,25 +24,6 @@ from nodegate.web.dashboard.pages.overview import MAX_RULES, _rules, pool_text, 
 )
 def test_a_problem_leads_to_where_it_can_be_ended(signal: str, subject: str, page: str) -> None:
     assert problem_page(Fault("a text", "a summary", signal, subject)) == page
-
-
-@pytest.mark.parametrize(
-    ("height", "age", "text"),
-    [
-        (None, None, "1 of 2 nodes serve"),
-        (1234, None, "1 of 2 nodes serve, height 1,234"),
-        (1234, 9.9, "1 of 2 nodes serve, height 1,234, reached just now"),
-        (1234, 19.0, "1 of 2 nodes serve, height 1,234, reached 10 s ago"),
-    ],
-)
-def test_a_pool_tells_its_height_and_since_when_it_stands_there(
-    height: int | None, age: float | None, text: str
-) -> None:
-    pool = PoolRow(
-        name="main", kinds=("iri",), nodes=2, serving=1, up=1, degraded=0, down=1, unknown=0, height=height,
-        height_age_seconds=age, step_seconds=None, voters=1, chain=None,
-    )  # fmt: skip
-    assert pool_text(pool) == text
 
 
 def test_the_chart_of_refusals_has_lines_for_the_rules_that_refused_most() -> None:

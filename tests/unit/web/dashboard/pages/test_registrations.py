@@ -11,8 +11,8 @@ from nodegate.web.dashboard.pages.registrations import _mails
 @pytest.mark.parametrize(
     ("waiting", "oldest", "words"),
     [
-        (0, None, "mails cannot be sent: refused"),
-        (3, 600.0, "mails cannot be sent: refused; 3 wait, the oldest for 10 min"),
+        (0, None, "e-mail cannot be sent: refused"),
+        (3, 600.0, "e-mail cannot be sent: refused; 3 queued, the oldest for 10 min"),
     ],
 )
 def test_a_mail_server_that_refuses_is_named_with_what_waits_for_it(
