@@ -87,7 +87,7 @@ jobs:
         run: |
           python3 -m venv venv
           venv/bin/pip install dist/*_"$(uname -m)".whl
-          venv/bin/nodegate demo
+          venv/bin/nodegate demo --once
 
   registry:
     name: Push the image and the chart

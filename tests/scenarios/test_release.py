@@ -21,10 +21,10 @@ import yaml
 from nodegate import __version__
 from nodegate.haproxy.guard import library
 from nodegate.tools.host.provision.wheel import own_wheel
-from support import until
+from support import PATIENCE, until
 from support.checkout import ROOT, copy_checkout
 from support.conda import conda_program
-from support.gateway import Gateway, ids, quick_lab
+from support.gateway import QUICK, Gateway, ids, quick_lab
 from support.manual import Page
 from support.wayout import uv_environment
 
@@ -92,9 +92,14 @@ def test_provisioning_takes_the_guards_for_a_mixed_fleet_from_these_wheels(
     assert guards == [f"libguard-{machine}.so" for machine in MACHINES]
 
 
-async def test_a_gateway_works_when_installed_from_a_wheel(dist: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("python", ["default", "portable"])
+async def test_a_gateway_works_when_installed_from_a_wheel(dist: Path, tmp_path: Path, python: str) -> None:
+    """conda-forge's Python stands in for those that uv downloads: it is new, and built against an old C library."""
     shutil.copy(dist / wheel_name(platform.machine()), tmp_path)
-    await serves_and_refuses(install(install_command(".whl"), tmp_path))
+    command = install_command(".whl")
+    if python == "portable":
+        command += f" --python '{conda_program('python', 'python-3.14', 'python=3.14')}'"
+    await serves_and_refuses(install(command, tmp_path))
 
 
 async def test_a_gateway_works_when_installed_from_a_git_url(repository: Path, tmp_path: Path) -> None:
@@ -120,10 +125,12 @@ def install(command: str, folder: Path) -> Path:
 
 
 async def serves_and_refuses(program: Path) -> None:
-    """The main job: a gateway in front of two nodes serves a request, refuses a forbidden one, and shows its dashboard."""
+    """The main job: a gateway in front of two nodes serves a request, refuses a forbidden one, shows its dashboard, and
+    runs a command for an alert."""
+    toml = f'{QUICK}\n[alerts.channels.command]\nkind = "command"\ncommand = ["true"]\ntimeout = {PATIENCE}\n'
     async with quick_lab() as lab:
         nodes = await lab.start(2, kind="evm")
-        async with Gateway(nodes, start=False) as gateway, aiohttp.ClientSession() as client:
+        async with Gateway(nodes, toml=toml, start=False) as gateway, aiohttp.ClientSession() as client:
 
             async def is_ready_or_ended() -> bool:
                 return not gateway.alive or await gateway.readyz() == 200
@@ -152,6 +159,8 @@ async def serves_and_refuses(program: Path) -> None:
             assert "(rule method-unknown)" in body["error"]["message"]
             async with client.get(f"http://{gateway.admin}/ui/login") as response:
                 assert response.status == 200
+            (delivery,) = (await gateway.api("POST", "/api/v1/alerts/test", {"channel": None}))["results"]
+            assert delivery["ok"], delivery
             assert await gateway.interrupt() == 0
 
 

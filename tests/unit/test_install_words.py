@@ -31,6 +31,8 @@ def test_nobody_is_told_to_take_nodegate_from_an_index() -> None:
 def test_the_packages_that_are_named_are_those_of_the_extras() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     known = {requirement for group in extras.values() for requirement in group}
-    named = {match for words in commands() for match in re.findall(r"[\w-]+>=[\d.]+(?:,<\d+)?", words)}
+    sources = "".join(path.read_text("utf-8") for path in PLACES)
+    advice = [*commands(), *re.findall(r"install_command\('(.+?)'\)", sources)]
+    named = {match for words in advice for match in re.findall(r"[\w-]+>=[\d.]+(?:,<\d+)?", words)}
     assert named
     assert named <= known

@@ -7,16 +7,16 @@ and its background children may keep the descriptors open.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import signal
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.systemfile.memory import memory_file
 
 MAX_OUTPUT_BYTES = 64 * 1024 * 1024
 """Limit per output stream; writes beyond it fail."""
@@ -41,7 +41,11 @@ async def run(
 ) -> ProgramResult:  # fmt: skip
     """Run `command` and keep at most `limit` bytes of its output. After `timeout` seconds or on cancellation, its
     process group gets the `end_by` signals in turn. Raises Unavailable if it cannot be started."""
-    with _input_file(stdin) as source, _output_file() as output, _output_file() as errors:
+    with (
+        memory_file(stdin) as source,
+        memory_file(max_bytes=MAX_OUTPUT_BYTES) as output,
+        memory_file(max_bytes=MAX_OUTPUT_BYTES) as errors,
+    ):
         try:
             process = await asyncio.create_subprocess_exec(
                 *command, env=environ, cwd=directory, start_new_session=True, stdin=source, stdout=output, stderr=errors
@@ -91,32 +95,7 @@ async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[sign
                 return
 
 
-@contextmanager
-def _input_file(data: bytes) -> Iterator[int]:
-    with _memory_file() as handle:
-        os.write(handle, data)
-        os.lseek(handle, 0, os.SEEK_SET)
-        yield handle
-
-
-@contextmanager
-def _output_file() -> Iterator[int]:
-    with _memory_file() as handle:
-        os.ftruncate(handle, MAX_OUTPUT_BYTES)
-        fcntl.fcntl(handle, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
-        yield handle
-
-
 def _read_output(handle: int, count: int, *, from_end: bool = False) -> bytes:
     """Read at most `count` bytes of the program's output; it shares the file offset with this process."""
     end = os.lseek(handle, 0, os.SEEK_CUR)
     return os.pread(handle, min(count, end), max(0, end - count) if from_end else 0)
-
-
-@contextmanager
-def _memory_file() -> Iterator[int]:
-    handle = os.memfd_create("nodegate", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-    try:
-        yield handle
-    finally:
-        os.close(handle)

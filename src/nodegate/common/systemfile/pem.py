@@ -6,7 +6,6 @@ blocks and passes clean text to libraries.
 
 from __future__ import annotations
 
-import os
 import re
 import ssl
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
+from nodegate.common.systemfile.memory import memory_file
 from nodegate.common.systemfile.text import UnusableFile, decoded, read_bytes
 
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----.*?-----END \1-----", re.DOTALL)
@@ -103,9 +103,5 @@ def read_ca_bundle(path: Path) -> str:
 @contextmanager
 def _as_file(text: str) -> Iterator[str]:
     """A path for libraries that only accept files. It is in memory, so that no private key is copied to disk."""
-    handle = os.memfd_create("pem")
-    try:
-        os.write(handle, text.encode())
+    with memory_file(text.encode()) as handle:
         yield f"/proc/self/fd/{handle}"
-    finally:
-        os.close(handle)

@@ -59,7 +59,7 @@ async def test_without_nicegui_the_page_says_how_to_get_it(
     async with browser(daemon) as client:
         answer = await client.get("/ui/")
         assert answer.status_code == 501
-        assert "pip install &#39;nicegui" in answer.text or "pip install 'nicegui" in answer.text
+        assert "uv tool install --reinstall '.[dashboard,top]'" in answer.text
         assert "default-src 'none'" in answer.headers["content-security-policy"]
 
 

@@ -93,7 +93,7 @@ def playbook_program() -> str:
     beside = Path(sys.executable).with_name("ansible-playbook")
     program = str(beside) if beside.exists() else shutil.which("ansible-playbook")
     if program is None or (beside.exists() and find_spec("ansible") is None):
-        raise Unavailable(f"provisioning needs Ansible: {install_command('ansible-core>=2.16')}")
+        raise Unavailable(f"provisioning needs Ansible: {install_command('ansible-core>=2.19')}")
     if shutil.which("ssh") is None:
         raise Unavailable("provisioning needs ssh: install openssh-client")
     return program
