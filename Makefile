@@ -11,7 +11,7 @@ SOURCES := scripts/build_guard.py $(wildcard src/nodegate/haproxy/guard/*.zig sr
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo test test-extended test-all check bench dist fuzz image clean format
+.PHONY: help demo test test-extended test-all check docs bench dist fuzz image clean format
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -22,7 +22,10 @@ help: ## show this list
 .venv/.ready-check: $(INPUTS)
 	@scripts/setup check
 
-.venv/.ready-dev: $(INPUTS) .venv/.ready-check
+.venv/.ready-docs: $(INPUTS)
+	@scripts/setup docs
+
+.venv/.ready-dev: $(INPUTS) .venv/.ready-check .venv/.ready-docs
 	@scripts/setup dev
 
 # The set-up has made it already, but where the sources have changed since.
@@ -56,6 +59,9 @@ format: .venv/.ready-check ## put the code into its form, the references into th
 	@$(VENV)/ruff check --fix .
 	@$(VENV)/python scripts/reference.py
 	@$(VENV)/nodegate render grafana --output deploy/chart > /dev/null 2>&1 && rm -r deploy/chart/provisioning
+
+docs: .venv/.ready-docs ## the manual as a site with search, in build/site
+	@$(VENV)/python scripts/site/build.py && echo "Open $(CURDIR)/build/site/index.html"
 
 bench: .venv/.ready-bench $(LIBRARY) ## figures, as a table and in bench/results/
 	@$(VENV)/python -m bench $(ARGS)

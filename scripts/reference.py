@@ -212,17 +212,12 @@ def _with_subcommands(path: str, command: Any) -> Iterator[tuple[str, Any]]:
             yield from _with_subcommands(f"{path} {name}", inner)
 
 
-def _argument_name(parameter: Any) -> str:
-    name = parameter.metavar or parameter.name.upper()
-    return name if parameter.nargs == 1 or "..." in name else f"{name}..."
-
-
 def _parameter(parameter: Any) -> tuple[str, str, str]:
     """The name, default and description of an argument or option."""
     if parameter.param_type_name == "argument":
-        name = f"`{_argument_name(parameter)}`"
+        name = f"`{parameter.metavar}`"
     else:
-        value = "" if parameter.is_flag else f" {parameter.metavar or 'VALUE'}"
+        value = "" if parameter.is_flag else f" {parameter.metavar}"
         *others, last = sorted((*parameter.opts, *parameter.secondary_opts), key=lambda each: each[1] == "-")
         name = code([*others, last + ("" if "|" in value else value)])
     text = escaped(parameter.help or "")
@@ -258,10 +253,7 @@ def _command(path: str, command: Any, common: Sequence[tuple[str, str, str]]) ->
     rows = _parameters(command)
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     usage = [path, *(["[OPTIONS]"] if len(rows) > len(arguments) else [])]
-    usage += [
-        _argument_name(each) if each.required else f"[{_argument_name(each).strip('[]')}]"
-        for each in arguments
-    ]
+    usage += [each.metavar for each in arguments]
     if hasattr(command, "commands"):
         usage.append("[COMMAND]" if command.invoke_without_command else "COMMAND")
     yield f"```text\n{' '.join(usage)}\n```"
@@ -269,9 +261,9 @@ def _command(path: str, command: Any, common: Sequence[tuple[str, str, str]]) ->
         yield table(("Parameter", "Default", "Description"), own)
     if shared := [re.search(r"--[\w-]+", name)[0] for name, *rest in rows if (name, *rest) in common]:
         yield f"[Common options](#common-options): {code(shared)}."
-    lines = (line.strip() for line in (command.epilog or "").splitlines())
-    if examples := [line for line in lines if line.startswith(("$ ", "# "))]:
-        yield "\n".join(["```console", *examples, "```"])
+    subcommands = getattr(command, "commands", {}).values()
+    if command.epilog and not any(each.epilog for each in subcommands):  # a group repeats their examples
+        yield f"```console\n{command.epilog.strip()}\n```"
 
 
 def commands() -> Blocks:

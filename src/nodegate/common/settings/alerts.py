@@ -169,7 +169,7 @@ class RuleSettings(Section):
     def _is_known(cls, names: tuple[str, ...]) -> tuple[str, ...]:
         for name in names:
             if name not in SIGNALS and name not in ALERT_EVENTS:
-                raise ValueError(f"{name!r} is not a signal or event; docs/guides/alerts.md lists them")
+                raise ValueError(f"{name!r} is not a signal or event; docs/reference/alerts.md lists them")
         return names
 
 
