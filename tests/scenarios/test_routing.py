@@ -10,8 +10,8 @@ import pytest
 from aiohttp import web
 
 from nodegate.common.model import Seconds
-from nodegate.nodes.kinds.protobuf import field, number
-from nodegate.relay.grpc.server import PREFIX_BYTES, count_not_found
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, field, number
+from nodegate.relay.grpc.server import count_not_found
 from nodegate.tools.lab.beacon import EVENTS_PATH
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.loopback import LoopbackServer
@@ -263,11 +263,13 @@ async def test_pruned_iota_objects_are_looked_up_at_the_node_that_keeps_them_lon
             message = field(1, field(1, field(1, number(2, version))))
             url = f"{gateway.url}/iota.grpc.v1.ledger_service.LedgerService/GetObjects"
             body, headers = (
-                len(message).to_bytes(PREFIX_BYTES) + message,
+                len(message).to_bytes(GRPC_PREFIX_BYTES) + message,
                 {"content-type": "application/grpc-web"},
             )
             for client in CLIENTS:
                 async with session(client) as own, own.post(url, data=body, headers=headers) as response:
                     frames = await response.read()
-                    result = frames[PREFIX_BYTES : PREFIX_BYTES + int.from_bytes(frames[:PREFIX_BYTES])]
+                    result = frames[
+                        GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + int.from_bytes(frames[:GRPC_PREFIX_BYTES])
+                    ]
                     assert (response.headers["X-Nodegate-Node"], count_not_found(result)) == (longest.id, 0)

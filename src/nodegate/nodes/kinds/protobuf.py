@@ -6,6 +6,9 @@ from collections.abc import Iterator, Mapping
 
 from nodegate.common.errors import Malformed
 
+GRPC_PREFIX_BYTES = 5
+"""gRPC sends a compression flag and four bytes of length before each message."""
+
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 
 

@@ -12,13 +12,12 @@ from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 from nodegate.nodes.kinds.rebased import PEERS
 
 _LEDGER: Final = "/iota.grpc.v1.ledger_service.LedgerService"
 _SERVICE_INFO: Final = f"{_LEDGER}/GetServiceInfo"
 _HEADERS: Final = {"content-type": "application/grpc", "te": "trailers"}
-_PREFIX_BYTES: Final = 5
-"""Bytes before each message: whether it is compressed, and its length."""
 
 # Field numbers in the response, and their names in the read mask.
 _CHAIN, _EPOCH, _HEIGHT, _TIME, _LOWEST, _LOWEST_OBJECTS, _SERVER = 1, 3, 4, 5, 6, 7, 8
@@ -54,7 +53,7 @@ class RebasedGrpc(KindAdapter):
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         mask = b"".join(protobuf.field(1, name.encode()) for name in _MASK)
         message = protobuf.field(1, mask)
-        body = b"\0" + len(message).to_bytes(_PREFIX_BYTES - 1) + message
+        body = b"\0" + len(message).to_bytes(GRPC_PREFIX_BYTES - 1) + message
         (response,) = yield (Question(path=_SERVICE_INFO, headers=_HEADERS, body=body, http2=True),)
         info = protobuf.fields(_message(response))
         epoch, lowest, server = info.get(_EPOCH), info.get(_LOWEST), info.get(_SERVER)
@@ -81,8 +80,8 @@ def _message(response: Answer) -> bytes:
         raise Malformed(
             f"gRPC status {quote(code)}: {quote(unquote(response.headers.get('grpc-message', '')))}"
         )
-    prefix, message = response.body[:_PREFIX_BYTES], response.body[_PREFIX_BYTES:]
-    if len(prefix) < _PREFIX_BYTES or prefix[0] or int.from_bytes(prefix[1:]) != len(message):
+    prefix, message = response.body[:GRPC_PREFIX_BYTES], response.body[GRPC_PREFIX_BYTES:]
+    if len(prefix) < GRPC_PREFIX_BYTES or prefix[0] or int.from_bytes(prefix[1:]) != len(message):
         raise Malformed(f"one whole gRPC message was expected, the response begins {quote(response.body)}")
     return message
 

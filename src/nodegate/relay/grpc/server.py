@@ -25,12 +25,9 @@ from nodegate.haproxy.config.relay.headers import (
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
-from nodegate.nodes.kinds.protobuf import fields, repeated
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
-
-PREFIX_BYTES = 5
-"""Before each message: the compression flag and the length."""
 
 MAX_MESSAGE_BYTES = 4_194_304
 """The largest message that nodes accept."""
@@ -118,10 +115,10 @@ class Upstream:
     async def advance(self) -> None:
         self.part = bytearray()
         self._reservation.release()
-        size = PREFIX_BYTES
-        if not self.remaining and await self._fill(PREFIX_BYTES):
-            size += int.from_bytes(self._buffer[1:PREFIX_BYTES])
-            if size > PREFIX_BYTES + MAX_MESSAGE_BYTES or not self._reservation.try_grow(size):
+        size = GRPC_PREFIX_BYTES
+        if not self.remaining and await self._fill(GRPC_PREFIX_BYTES):
+            size += int.from_bytes(self._buffer[1:GRPC_PREFIX_BYTES])
+            if size > GRPC_PREFIX_BYTES + MAX_MESSAGE_BYTES or not self._reservation.try_grow(size):
                 self.remaining = size
         if self.remaining and await self._fill(1):
             size = min(self.remaining, len(self._buffer))
@@ -275,7 +272,7 @@ class GrpcProxy:
             return sum(upstream.status == b"%d" % code for code in MISSING)
         if upstream.socket_path != self._socket_paths[CALL] or upstream.remaining:
             return 0
-        return count_not_found(bytes(upstream.part[PREFIX_BYTES:]))
+        return count_not_found(bytes(upstream.part[GRPC_PREFIX_BYTES:]))
 
     def _has_too_many(self, new: Upstream) -> bool:
         """True if a new stream takes its client over the limit."""
@@ -294,7 +291,7 @@ class GrpcProxy:
 
 def trailer_frame(trailers: Pairs) -> bytes:
     text = b"".join(b"%b: %b\r\n" % (name.lower(), value) for name, value in trailers)
-    return b"\x80" + len(text).to_bytes(PREFIX_BYTES - 1) + text
+    return b"\x80" + len(text).to_bytes(GRPC_PREFIX_BYTES - 1) + text
 
 
 def decode_base64(text: bytes) -> bytes:
@@ -322,9 +319,9 @@ def count_not_found(message: bytes) -> int:
 def check_call(body: bytes) -> None:
     """Check that the body is exactly one complete message. Raises Malformed."""
     if (
-        len(body) < PREFIX_BYTES
+        len(body) < GRPC_PREFIX_BYTES
         or body[0] > 1
-        or int.from_bytes(body[1:PREFIX_BYTES]) != len(body) - PREFIX_BYTES
+        or int.from_bytes(body[1:GRPC_PREFIX_BYTES]) != len(body) - GRPC_PREFIX_BYTES
     ):
         raise Malformed("the body is not one whole message")
 
@@ -332,7 +329,7 @@ def check_call(body: bytes) -> None:
 async def _message(request: web.BaseRequest, reservation: Reservation) -> bytes:
     """The call's one message with its prefix. Raises Malformed, OverBudget, and TimeoutError for an upload that stalls."""
     text = request.content_type.startswith(TEXT)
-    max_bytes = (MAX_MESSAGE_BYTES + PREFIX_BYTES) * (4 if text else 3) // 3 + 4
+    max_bytes = (MAX_MESSAGE_BYTES + GRPC_PREFIX_BYTES) * (4 if text else 3) // 3 + 4
     body = await read_body(request, reservation, max_bytes)
     if len(body) > max_bytes:
         raise Malformed(f"the message is longer than {MAX_MESSAGE_BYTES} bytes")

@@ -12,13 +12,12 @@ import h2.events
 import h2.exceptions
 
 from nodegate.common.errors import Malformed
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.rebased_grpc import INVALID_ARGUMENT, RebasedGrpcNode, Status
 from nodegate.tools.lab.server import GARBAGE, BaseConnection, NodeServer
 
 MAX_MESSAGE_BYTES: Final = 4 * 1024 * 1024
-_PREFIX_BYTES: Final = 5
-"""Size of a message's prefix: the compression flag and the length."""
 _CONTENT_TYPE: Final = ("content-type", "application/grpc")
 _POLL_INTERVAL: Final = 0.05
 """Seconds between polls of a call for more messages."""
@@ -91,11 +90,11 @@ class GrpcConnection(BaseConnection):
     async def _respond(self, node: NodeServer, stream: int, path: str, body: bytes) -> None:
         simulated = node.simulated
         assert isinstance(simulated, RebasedGrpcNode)
-        message = body[_PREFIX_BYTES:]
+        message = body[GRPC_PREFIX_BYTES:]
         complete = (
-            len(body) >= _PREFIX_BYTES
+            len(body) >= GRPC_PREFIX_BYTES
             and not body[0]
-            and int.from_bytes(body[1:_PREFIX_BYTES]) == len(message)
+            and int.from_bytes(body[1:GRPC_PREFIX_BYTES]) == len(message)
         )
         name, call = simulated.begin(path, message if complete else b"", node.now())
         node.requests[name] += 1
@@ -113,7 +112,7 @@ class GrpcConnection(BaseConnection):
             messages = next(call)
             while True:
                 for each in messages:
-                    await self._send(stream, b"\0" + len(each).to_bytes(_PREFIX_BYTES - 1) + each)
+                    await self._send(stream, b"\0" + len(each).to_bytes(GRPC_PREFIX_BYTES - 1) + each)
                 if not messages:
                     self._flush()
                     await asyncio.sleep(_POLL_INTERVAL)

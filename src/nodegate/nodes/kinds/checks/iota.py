@@ -14,10 +14,10 @@ from nodegate.nodes.kinds.checks.documents import dig, document_of, get
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.nodes.kinds.iri import Iri
 from nodegate.nodes.kinds.jsonrpc import HEADERS, Call, parse_single, single
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 
 _GET_CHECKPOINT: Final = "/iota.grpc.v1.ledger_service.LedgerService/GetCheckpoint"
 _GRPC_HEADERS: Final = {"content-type": "application/grpc", "te": "trailers"}
-_GRPC_PREFIX_BYTES: Final = 5
 
 
 def _report(found: Iterable[tuple[Any, Any]]) -> BlockReport:
@@ -48,7 +48,7 @@ def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockRe
     del node
     mask = protobuf.field(4, protobuf.field(1, b"checkpoint.summary.digest"))
     messages = (protobuf.number(2, height) + mask for height in heights)
-    bodies = (len(message).to_bytes(_GRPC_PREFIX_BYTES) + message for message in messages)
+    bodies = (len(message).to_bytes(GRPC_PREFIX_BYTES) + message for message in messages)
     responses = yield tuple(
         Question(path=_GET_CHECKPOINT, headers=_GRPC_HEADERS, body=body, http2=True, parallel=True)
         for body in bodies
@@ -58,8 +58,8 @@ def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockRe
 
 def _grpc_digest(response: Answer) -> str | None:
     """The bytes at `checkpoint.summary.digest.digest` in the stream's first message."""
-    length = int.from_bytes(response.body[1:_GRPC_PREFIX_BYTES])
-    value: int | bytes | None = response.body[_GRPC_PREFIX_BYTES : _GRPC_PREFIX_BYTES + length]
+    length = int.from_bytes(response.body[1:GRPC_PREFIX_BYTES])
+    value: int | bytes | None = response.body[GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + length]
     try:
         for number in (1, 2, 1, 1):
             value = protobuf.fields(value).get(number) if isinstance(value, bytes) else None
