@@ -199,13 +199,14 @@ class Gateway:
             policies.mkdir(parents=True, mode=0o700)
             for kind in ("iri", "evm", "hornet", "rebased"):
                 (policies / f"{kind}.toml").write_text(TRUSTING.format(kind=kind))
+        command = (*self.command, "--verbose")  # tests look for changes to HAProxy in the log
         with self._log.open("ab") as log:
             if self.prefix:
                 self.process = await asyncio.create_subprocess_exec(
-                    *self.prefix, *NODEGATE, *self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                    *self.prefix, *NODEGATE, *command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
                 )
             else:
-                self.process = await start(*self.command, stdout=log, stderr=log)
+                self.process = await start(*command, stdout=log, stderr=log)
         if ready:
             await until(self._ready_or_ended, what="the gateway is ready")
             assert self.alive, self.log

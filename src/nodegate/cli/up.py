@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import shlex
 import signal
@@ -69,6 +70,9 @@ def up(
     admin: AdminAddress = None,
     state: State = None,
     log_json: JsonLog = False,
+    verbose: Annotated[
+        bool, Option("--verbose", "-v", help="Log at debug level, which includes every change to HAProxy.")
+    ] = False,
 ) -> None:
     """Run the gateway in the foreground.
 
@@ -86,7 +90,7 @@ def up(
     if any(without_secrets(text) != text for text in node or []):
         note(
             "a key in --node was briefly visible in the list of processes, which all users of this machine can read. Keep it in "
-            'a file: in nodegate.toml, url = "https://HOST/{key}" and key = "file:/etc/nodegate/keys/NAME"'
+            'a file instead: in nodegate.toml, set url = "https://HOST/{key}" and key = "file:/etc/nodegate/keys/NAME"'
         )
     found = with_kinds(node or [])
     if chains := mixed_chains(found):
@@ -101,13 +105,13 @@ def up(
     settings = read()
     file = config.expanduser().absolute() if config else None
     reloadable = ConfigSource(file, read) if file and file.is_file() else None  # a pipe can be read only once
-    configure_logging(as_json=log_json)
+    configure_logging(as_json=log_json, level=logging.DEBUG if verbose else logging.INFO)
     directory = state or default_state_dir(os.environ)
     try:
         run(settings, directory, announce=lambda lines: note("\n".join(lines)), source=reloadable)
     except Conflict as error:
         if options := _second_gateway_options(settings, directory):
-            raise Conflict(f"{error}\nfor a gateway beside the one that runs, add: {options}") from error
+            raise Conflict(f"{error}\nto run a second gateway, add: {options}") from error
         raise
 
 

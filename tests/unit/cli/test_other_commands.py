@@ -359,7 +359,7 @@ def test_a_token_that_is_gone_is_not_taken_for_a_nodegate_that_is(state: Path, c
     done = command("nodes", "list")
     assert done.code == 4
     assert "/token is gone" in done.err
-    assert "no nodegate runs" not in done.err
+    assert "no gateway is running" not in done.err
 
 
 @pytest.mark.parametrize(

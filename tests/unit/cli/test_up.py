@@ -80,5 +80,5 @@ def test_a_gateway_that_runs_already_is_said_with_what_to_add_for_another(
     host, port = place.split(":")
     with socket.create_server((host, int(port))):
         done = command(*arguments, "--node", "evm=http://192.0.2.1/v3/5150a3c0e75150a3c0e75150a3c0e751")
-    assert "for a gateway beside the one that runs, add: --admin 127.0.0.1:" in done.err
+    assert "to run a second gateway, add: --admin 127.0.0.1:" in done.err
     assert "visible in the list of processes" in done.err

@@ -105,7 +105,7 @@ class AdminClient:
         except httpx.TimeoutException as error:
             raise Unavailable(f"nodegate at {self.url} did not respond within {timeout:g} s") from error
         except httpx.ConnectError as error:
-            advice = "start it with `nodegate up`, or name another with --state DIR or --admin URL"
+            advice = "start it with `nodegate up`, or select another gateway with --state DIR or --admin URL"
             if SERVICE_STATE.is_dir():
                 advice = "if it is this host's service, see `sudo systemctl status nodegate`"
             if urlsplit(self.url).port is None:

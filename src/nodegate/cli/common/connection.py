@@ -72,11 +72,11 @@ def read_state_file(path: Path, directory: StateDir) -> str:
         raise Unavailable(f"{path} cannot be read: {error}") from error
     if not text and path in (directory.token, directory.metrics_token) and directory.admin.exists():
         option = "--metrics --new" if path == directory.metrics_token else "--new"
-        raise Unavailable(f"{path} is gone; `nodegate token {option}` makes a new one")
+        raise Unavailable(f"{path} is gone; `nodegate token {option}` creates a new one")
     if not text:
         advice = (
             directory.service_advice()
-            or "start one with `nodegate up`, or name another with --state DIR or --admin URL"
+            or "start one with `nodegate up`, or select another gateway with --state DIR or --admin URL"
         )
-        raise Unavailable(f"no nodegate runs with the state directory {directory.path}; {advice}")
+        raise Unavailable(f"no gateway is running with the state directory {directory.path}; {advice}")
     return text

@@ -78,13 +78,15 @@ def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
 
 
 def pools_listing(rows: Sequence[PoolRow]) -> Listing:
-    counts = ("NODES", "UP", "DEGRADED", "DOWN", "UNKNOWN", "SERVING", "HEIGHT", "STEP")
+    """One row per pool. The standby column appears only if it is used."""
+    standby = ("standby",) if any(row.standby for row in rows) else ()
+    fields = ("nodes", "up", "degraded", "down", "unknown", "serving", *standby, "height")
+    counts = (*map(str.upper, fields), "STEP")
     return Listing(
         ("POOL", "KIND", *counts),
         (
             (
-                row.name, ", ".join(row.kinds),
-                *map(number, (row.nodes, row.up, row.degraded, row.down, row.unknown, row.serving, row.height)),
+                row.name, ", ".join(row.kinds), *(number(getattr(row, name)) for name in fields),
                 None if row.step_seconds is None else span(row.step_seconds),
             )
             for row in rows

@@ -207,7 +207,7 @@ def _key_note(node: NodeDetail) -> str:
     if node.key is not None:
         return f"; its key is stored in {node.key}, and lists show {{key}} instead"
     if any(len(part) >= MIN_SUSPECTED_KEY_CHARS for part in urlsplit(node.url).path.split("/")):
-        return "; no key was found in its URL: if a part of it is one, write {key} there, and say with --key where it is"
+        return "; no key was found in its URL: if it contains one, replace it with {key} and give its source with --key"
     return ""
 
 

@@ -58,7 +58,7 @@ def remove_nodes(
         _each(ids, lambda node_id: daemon.send("DELETE", "nodes", node_id, now=now or None))
         if wait:
             with note_on_interrupt(
-                f"{names}: removed when the last requests are over; `nodegate nodes serve ID` keeps one"
+                f"{names}: will be removed when the last requests finish; `nodegate nodes serve ID` cancels that"
             ):
                 for node_id in ids:
                     until_gone(daemon, node_id, timeout)
@@ -137,7 +137,7 @@ def set_nodes(
     changes: dict[str, Any] = {name: value for name, value in wanted.items() if value is not None}
     limits = provider.given()
     if not changes and not limits:
-        message = "say what to change: --weight, --maxconn, --pool, --tier, --label, --key or --header, or a provider limit"
+        message = "nothing to change: give --weight, --maxconn, --pool, --tier, --label, --key or --header, or a provider limit"
         raise BadDocument.at("command line", message)
     summary = ", ".join(
         f"{name.replace('_', ' ')} {format_value(name, value)}" for name, value in (changes | limits).items()

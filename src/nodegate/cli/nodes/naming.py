@@ -45,7 +45,7 @@ def duplicate_address_warnings(new: Collection[str], nodes: Iterable[Node]) -> t
 
     known = {node.id: node for node in nodes}
     return tuple(
-        f"{' and '.join(names)} are one address in pool {known[names[0]].pool}: it gets the requests of {len(names)} nodes"
+        f"{' and '.join(names)} have the same address in pool {known[names[0]].pool}: it gets the requests of {len(names)} nodes"
         for names in ids_by_endpoint(known.values()).values()
         if len(names) > 1 and not set(names).isdisjoint(new)
     )

@@ -67,11 +67,13 @@ def roll_nodes(
     pool cannot spare a node, the command fails, a node does not recover, or another node goes down.
     """
     if bool(node_ids) == (pool is not None):
-        raise BadDocument.at("command line", "name either nodes or a --pool")
+        raise BadDocument.at("command line", "give either node IDs or --pool")
     with options.client() as daemon:
         selection = roll_rules.select(daemon.nodes().nodes, pool=pool, node_ids=node_ids or ())
         if selection.skipped and not options.as_json:
-            output.note(f"left alone, because drained or removed before: {', '.join(selection.skipped)}")
+            output.note(
+                f"skipped, because they are already drained or removed: {', '.join(selection.skipped)}"
+            )
         roll = _Roll(daemon, selection, command, timeout)
         error, code = None, 0
         try:
@@ -117,10 +119,10 @@ class _Roll:
             node = next((row for row in self._daemon.nodes().nodes if row.id == selected.id), None)
             if node is None or node.intent is not Intent.SERVE:
                 self.skipped.append(selected.id)
-                output.note(f"{selected.id} is left alone: somebody has drained or removed it meanwhile")
+                output.note(f"{selected.id} is skipped: it was drained or removed in the meantime")
                 continue
             self._drain(node)
-            output.note(f"{node.id} is drained; the command runs")
+            output.note(f"{node.id} is drained; running the command")
             _run_command(self._command, node)
             self.done.append(node.id)
             self._restore(node)
@@ -216,11 +218,11 @@ def _print_summary(roll: _Roll, error: str | None, *, dry_run: bool) -> None:
     if error:
         output.note(f"nodegate: {error}")
     if dry_run:
-        output.note(f"would go one after the other: {', '.join(roll.left) or 'none'}")
+        output.note(f"would restart in this order: {', '.join(roll.left) or 'none'}")
         return
     output.note(f"done: {', '.join(roll.done) or 'none'}")
     if roll.drained:
         output.note(f"{roll.drained} stays drained; when it is healthy: nodegate nodes serve {roll.drained}")
     if roll.left:
         output.note(f"not done: {', '.join(roll.left)}")
-        output.note(f"to go on, give the same command these nodes: {' '.join(roll.left)}")
+        output.note(f"to continue, repeat the command with these nodes: {' '.join(roll.left)}")

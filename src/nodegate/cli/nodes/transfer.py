@@ -155,11 +155,11 @@ def import_nodes(
     elif file is not None and source is None:
         nodes, left, document = _read_file(file, form, kind, pool)
     else:
-        raise BadDocument.at("FILE", "name a file or --from consul://HOST:PORT, one of them")
+        raise BadDocument.at("FILE", "give either a file or --from consul://HOST:PORT")
     known: Sequence[NodeRow] = ()
     if dry_run and options.no_daemon():
         outcome = _all_new(nodes)
-        left = [*left, "no nodegate runs here, so nothing was compared"]
+        left = [*left, "no gateway is running here, so nothing was compared"]
     else:
         documents = [node.model_dump(mode="json", exclude_unset=True) for node in nodes]
         try:
@@ -200,9 +200,11 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
 
         text = with_kinds_in(text, name)
     found = read_list(text, name, form=form, kind=kind, pool=pool)
-    left = [f"left out, as no field of a node fits: {', '.join(found.ignored)}"] if found.ignored else []
+    left = (
+        [f"ignored, because nodes have no such fields: {', '.join(found.ignored)}"] if found.ignored else []
+    )
     if found.unusable:
-        left.append(f"left out, as they are not complete http or https URLs: {', '.join(found.unusable)}")
+        left.append(f"ignored, because they are not complete http or https URLs: {', '.join(found.unusable)}")
     return found.nodes, left, found.document
 
 
@@ -274,4 +276,4 @@ def _print_outcome(
         output.note(sentence)
     output.note(", ".join(f"{counts[word]} {word}" for word in OUTCOMES if counts[word]) or "no nodes in it")
     if counts["differs"]:
-        output.note("nodes that differ were left alone; --update changes them")
+        output.note("existing nodes with other settings were not changed; use --update to change them")

@@ -17,9 +17,22 @@ from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.output import clean
 from nodegate.cli.top.dialogs import Action, Confirm, Help, action_for
 from nodegate.cli.top.feed import Feed, TopData
-from nodegate.cli.top.rows import DEFAULT_SORT, PANES, Pane, VisibleRows, detail, head, sortable, visible_rows
+from nodegate.cli.top.rows import (
+    DEFAULT_SORT,
+    PANES,
+    FittedRows,
+    Pane,
+    VisibleRows,
+    detail,
+    fit_rows,
+    head,
+    sortable,
+    visible_rows,
+)
 from nodegate.common.errors import NodegateError
 from nodegate.core.views.formats import span
+
+SCROLLBAR_WIDTH = 2
 
 
 class Rows(DataTable[Text]):
@@ -75,6 +88,7 @@ class Top(App[None]):
         self._sort = dict(DEFAULT_SORT)
         self._reversed = dict.fromkeys(DEFAULT_SORT, False)
         self._on_screen: dict[str, VisibleRows] = {}
+        self._fitted: dict[str, FittedRows] = {}
         self._refresh_now = asyncio.Event()
 
     # --- the screen ---
@@ -91,11 +105,13 @@ class Top(App[None]):
         yield Footer(compact=True)
 
     def on_mount(self) -> None:
-        for pane in PANES:
-            self._table(pane.id).add_columns(*(column.title for column in pane.columns))
         self._show_data()
         self._table().focus()
         self._poll()
+
+    def on_resize(self) -> None:
+        if self._fitted:
+            self.call_after_refresh(self._show_data)
 
     @work(exclusive=True, group="feed")
     async def _poll(self) -> None:
@@ -133,23 +149,23 @@ class Top(App[None]):
     def _fill_table(self, pane: Pane) -> None:
         """Update a table, cell by cell where its rows stay the same, so that nothing flickers."""
         table = self._table(pane.id)
-        before, selected = self._on_screen.get(pane.id), self._selected_key(pane)
+        before, selected = self._fitted.get(pane.id), self._selected_key(pane)
         sort, reverse = self._sort[pane.id], self._reversed[pane.id]
-        now = visible_rows(
+        self._on_screen[pane.id] = rows = visible_rows(
             pane, self._data, sort=sort, reverse=reverse, filter_text=self._filter_texts[pane.id]
         )
-        self._on_screen[pane.id] = now
-        if before is not None and before.keys == now.keys:
+        self._fitted[pane.id] = now = fit_rows(pane, rows, width=self.size.width - SCROLLBAR_WIDTH, sort=sort)
+        if before and (before.keys, before.widths, before.heights) == (now.keys, now.widths, now.heights):
             for index, (old, new) in enumerate(zip(before.cells, now.cells, strict=True)):
                 for column, (was, cell) in enumerate(zip(old, new, strict=True)):
                     if was != cell:
-                        # Re-measuring the column for every cell would dominate the cost.
-                        grows = cell.cell_len > table.ordered_columns[column].content_width
-                        table.update_cell_at(Coordinate(index, column), cell, update_width=grows)
+                        table.update_cell_at(Coordinate(index, column), cell)
             return
-        table.clear()
-        for key, cells in zip(now.keys, now.cells, strict=True):
-            table.add_row(*cells, key=key)
+        table.clear(columns=True)
+        for title, width in now.widths.items():
+            table.add_column(title, width=width)
+        for key, cells, height in zip(now.keys, now.cells, now.heights, strict=True):
+            table.add_row(*cells, key=key, height=height)
         if selected in now.keys:
             table.move_cursor(row=now.keys.index(selected), animate=False)
 
@@ -175,11 +191,9 @@ class Top(App[None]):
 
     def _show_detail(self) -> None:
         pane, table = self._pane(), self._table()
-        text = (
-            detail(pane, self._data, self._selected_key(pane))
-            if table.virtual_size.width > table.size.width
-            else ""
-        )
+        key = self._selected_key(pane)
+        is_cut_off = key in self._fitted[pane.id].truncated or table.virtual_size.width > table.size.width
+        text = detail(pane, self._data, key) if is_cut_off else ""
         line = self.query_one("#detail", Static)
         line.update(Text(text))
         line.display = bool(text)

@@ -21,7 +21,7 @@ from nodegate.core.views.models import NodeRow
 from nodegate.core.views.policy import ClientRow
 
 HELP = """\
-Tab, 1-4      next pane; nodes, methods, clients, events
+Tab, 1-5      switch between nodes, methods, clients, events, pools
 Up, Down      choose a row; PgUp, PgDn, Home, End too
 d             drain the node: no new requests, those in flight finish
 s             let the node serve again

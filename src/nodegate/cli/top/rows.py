@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
@@ -19,6 +20,10 @@ from nodegate.core.views.models import StatusDocument
 
 MAX_ROWS = 200
 """Row limit per pane; sort or filter to see the others. A table of thousands takes seconds to update."""
+CELL_PADDING = 2
+MIN_TEXT_WIDTH, PREFERRED_TEXT_WIDTH = 16, 36
+"""Width of a pane's free text, such as a node's reasons. Other columns are dropped to reach the preferred one."""
+MAX_TEXT_LINES = 2
 _WORST = {Status.DOWN: 0, Status.UNKNOWN: 1, Status.DEGRADED: 2, Status.UP: 3}
 
 
@@ -34,7 +39,9 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pane:
-    """One table. `key` identifies a row, filters match `search_text`, and `detail` is shown on narrow screens."""
+    """One table. `key` identifies a row, and filters match `search_text`. If the screen is too narrow, the columns
+    in `spare` are dropped, in order. With a `detail`, the last column is free text that wraps; the detail is shown
+    below the table if the selected row's text is cut off."""
 
     id: str
     title: str
@@ -43,7 +50,8 @@ class Pane:
     search_text: Callable[[Any], str]
     columns: tuple[Column, ...]
     empty: str
-    detail: Callable[[Any], str] = lambda row: ""
+    detail: Callable[[Any], str] | None = None
+    spare: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +62,17 @@ class VisibleRows:
     cells: tuple[tuple[Text, ...], ...]
     hidden: int
     more: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FittedRows:
+    """Rows fitted to the screen: column widths by title, cells, heights in lines, and the keys of truncated rows."""
+
+    keys: tuple[str, ...]
+    widths: Mapping[str, int]
+    cells: tuple[tuple[Text, ...], ...]
+    heights: tuple[int, ...]
+    truncated: frozenset[str]
 
 
 def sortable(pane: Pane) -> tuple[int, ...]:
@@ -86,10 +105,49 @@ def visible_rows(pane: Pane, data: TopData, *, sort: int, reverse: bool, filter_
     )
 
 
+def fit_rows(pane: Pane, rows: VisibleRows, *, width: int, sort: int) -> FittedRows:
+    """Fit the rows into `width` terminal columns. The column `sort` is never dropped."""
+    titles = [column.title for column in pane.columns]
+    columns = {title: [cells[index] for cells in rows.cells] for index, title in enumerate(titles)}
+    widths = {
+        title: max([len(title), *(cell.cell_len for cell in cells)]) for title, cells in columns.items()
+    }
+    last = titles[-1]
+    text_width = widths[last]
+    if pane.detail is not None:
+        widths[last] = min(text_width, PREFERRED_TEXT_WIDTH)
+
+    def unused() -> int:
+        return width - sum(widths.values()) - CELL_PADDING * len(widths)
+
+    for title in pane.spare:
+        if unused() < 0 and title != titles[sort]:
+            del widths[title], columns[title]
+    if pane.detail is not None:
+        widths[last] = min(text_width, max(MIN_TEXT_WIDTH, widths[last] + unused()))
+        columns[last] = [_wrapped(cell, widths[last]) for cell in columns[last]]
+    texts = [cell.plain for cell in columns[last]]
+    return FittedRows(
+        keys=rows.keys,
+        widths=widths,
+        cells=tuple(zip(*columns.values(), strict=True)),
+        heights=tuple(text.count("\n") + 1 for text in texts),
+        truncated=frozenset(key for key, text in zip(rows.keys, texts, strict=True) if text.endswith("…")),
+    )
+
+
+def _wrapped(cell: Text, width: int) -> Text:
+    if cell.cell_len <= width:
+        return cell
+    return Text(
+        "\n".join(textwrap.wrap(cell.plain, width, max_lines=MAX_TEXT_LINES, placeholder="…")), cell.style
+    )
+
+
 def detail(pane: Pane, data: TopData, key: str | None) -> str:
     """The detail text of the row `key`; empty if the row is gone or has none."""
     row = next((row for row in pane.rows(data) if pane.key(row) == key), None)
-    return "" if row is None else clean(pane.detail(row)).replace("\n", " ")
+    return "" if row is None or pane.detail is None else clean(pane.detail(row)).replace("\n", " ")
 
 
 def head(data: TopData, url: str) -> Text:
@@ -181,6 +239,7 @@ NODES = Pane(
     search_text=lambda row: " ".join((row.id, row.alias or "", row.pool, row.kind, row.status, row.intent, *row.reasons)),
     empty="no nodes; add one with `nodegate nodes add URL`",
     detail=lambda row: f"{row.id}: {'; '.join(row.reasons)}" if row.reasons else "",
+    spare=("TIER", "SINCE", "HEIGHT", "POOL", "ERRORS", "MS", "REQ/S", "LAG"),
     columns=(
         _text_column("NODE", "id"),
         Column(
@@ -258,10 +317,12 @@ POOLS = Pane(
     key=lambda row: row.name,
     search_text=lambda row: f"{row.name} {' '.join(row.kinds)}",
     empty="there is no pool yet",
+    spare=("KIND", "UNKNOWN", "HEIGHT"),
     columns=(
         _text_column("POOL", "name"),
         Column(title="KIND", show=lambda row, data: _plain(", ".join(row.kinds))),
         _number_column("SERVING", "serving", descending=False),
+        _number_column("STANDBY", "standby"),
         _number_column("NODES", "nodes"),
         _number_column("DEGRADED", "degraded", "yellow"),
         _number_column("DOWN", "down", "red"),

@@ -276,7 +276,8 @@ class PoolRow(View):
     degraded: int
     down: int
     unknown: int
-    serving: int | None = Field(description="nodes that get new requests now")
+    serving: int | None = Field(description="nodes that get new requests now; those on standby do not count")
+    standby: int = Field(0, description="healthy backup nodes that get requests only if better tiers fail")
     height: int | None
     height_age_seconds: float | None = Field(description="time since the height was first reached")
     step_seconds: float | None = Field(description="block time (seconds per height), once learned")

@@ -59,6 +59,12 @@ def status_of(snapshot: Snapshot, node_id: str) -> Status:
     return Status.UNKNOWN if health is None else health.status
 
 
+def is_on_standby(snapshot: Snapshot, node_id: str) -> bool:
+    """True if the node is a healthy backup that gets no requests, because a better tier serves."""
+    health = snapshot.judgement.verdicts.get(node_id)
+    return health is not None and health.standing in {Standing.STANDBY, Standing.WAITS}
+
+
 def node_rows(
     snapshot: Snapshot,
     *,
@@ -181,7 +187,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
     )
     known = snapshot.running is not None
     entry = by_node[node.id]
-    standby = health.standing in {Standing.STANDBY, Standing.WAITS}
+    standby = is_on_standby(snapshot, node.id)
     is_gone = health.latency is None and not health.status.is_healthy  # its last lag is outdated
     reading = _reading(snapshot.observations.get(node.id))
     return {
@@ -220,7 +226,7 @@ _DECLARED = _IN_ORDER.keys() & {each.name for each in fields(Node)} - {"address"
 
 
 def gets_requests(servers: Collection[Server], status: Status) -> bool:
-    """True if HAProxy sends new requests to at least one of a node's servers.
+    """True if HAProxy sends new requests to at least one of a node's servers, or would if it were not on standby.
 
     A node has one server per lane. In a lane with little traffic, HAProxy may take minutes to notice refused connections.
     """

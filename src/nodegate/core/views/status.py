@@ -20,7 +20,7 @@ from nodegate.core.views.models import (
     SubscriptionsView,
     View,
 )
-from nodegate.core.views.nodes import NodeServers, gets_requests, servers_by_node, status_of
+from nodegate.core.views.nodes import NodeServers, gets_requests, is_on_standby, servers_by_node, status_of
 
 
 def status_document(
@@ -82,7 +82,8 @@ def _pool_row(
 ) -> PoolRow:
     counts = Counter(status_of(snapshot, node.id) for node in nodes)
     view = snapshot.judgement.pools.get(name) or PoolView(pool=name)
-    serving = sum(gets_requests(by_node[node.id].servers, status_of(snapshot, node.id)) for node in nodes)
+    active = [node for node in nodes if not is_on_standby(snapshot, node.id)]
+    serving = sum(gets_requests(by_node[node.id].servers, status_of(snapshot, node.id)) for node in active)
     return PoolRow(
         name=name,
         kinds=tuple(sorted({node.kind for node in nodes})),
@@ -92,6 +93,7 @@ def _pool_row(
         down=counts[Status.DOWN],
         unknown=counts[Status.UNKNOWN],
         serving=None if snapshot.running is None else serving,
+        standby=len(nodes) - len(active),
         height=view.height,
         height_age_seconds=None if view.height_at is None else age(view.height_at, now),
         step_seconds=None if view.step is None else round(view.step, 3),

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from nodegate.common.model import Instant, Intent, Node, NodeHealth, Server, Snapshot, Status
 from nodegate.core.planner.diff import applied
-from nodegate.core.views.nodes import gets_requests, status_of
+from nodegate.core.views.nodes import gets_requests, is_on_standby, status_of
 from nodegate.haproxy.runtime.tables import Ban
 
 FIRST_PROBE_GRACE = 60.0
@@ -39,10 +39,12 @@ def nodes_with_health(snapshot: Snapshot) -> Iterator[tuple[Node, NodeHealth]]:
 def serving(snapshot: Snapshot, *, with_down: bool = True) -> dict[str, int] | None:
     """The number of serving nodes per pool once the latest plan is applied; None while HAProxy is unreachable.
     An empty pool is omitted if that is expected: all its nodes are drained, or its first ones are not probed yet.
-    Without `with_down`, nodes that are down do not count, even if a safety check keeps them in service."""
+    Without `with_down`, nodes that are down do not count, even if a safety check keeps them in service. Nodes on
+    standby count only in a pool without other serving nodes, where HAProxy fails over to them by itself."""
     if snapshot.inventory is None or snapshot.running is None or snapshot.haproxy_error is not None:
         return None
-    counts = dict.fromkeys((node.pool for node in snapshot.nodes), 0)
+    active = dict.fromkeys((node.pool for node in snapshot.nodes), 0)
+    standby = dict(active)
     routing = snapshot.running.routing
     if snapshot.plan.changes:
         routing = applied(routing, snapshot.plan.changes)
@@ -52,7 +54,9 @@ def serving(snapshot: Snapshot, *, with_down: bool = True) -> dict[str, int] | N
     for node in snapshot.nodes:
         status = status_of(snapshot, node.id)
         if with_down or status is not Status.DOWN:
-            counts[node.pool] += gets_requests(servers.get(node.id, ()), status)
+            group = standby if is_on_standby(snapshot, node.id) else active
+            group[node.pool] += gets_requests(servers.get(node.id, ()), status)
+    counts = {pool: count or standby[pool] for pool, count in active.items()}
     expected = {
         node.pool
         for node, health in nodes_with_health(snapshot)

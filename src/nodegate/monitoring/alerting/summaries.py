@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from nodegate.common.model import Instant, Seconds, Snapshot
 from nodegate.core.views.formats import span
+from nodegate.core.views.nodes import is_on_standby
 from nodegate.monitoring.alerting.facts import serving
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.signals import NODE_STATES
@@ -62,6 +63,7 @@ class PoolState:
 
     nodes: int
     serving: int | None = None
+    standby: int = 0
     outcome: RequestCount | None = None
 
 
@@ -69,9 +71,12 @@ def pool_states(snapshot: Snapshot, outcomes: RequestCounts, began: Instant) -> 
     """The current state of all pools, with their request outcomes since `began`."""
     counts = serving(snapshot, with_down=False) or {}
     totals = Counter(node.pool for node in snapshot.nodes)
+    standby = Counter(node.pool for node in snapshot.nodes if is_on_standby(snapshot, node.id))
     by_pool = outcomes.since(began, totals)
     return {
-        pool: PoolState(nodes=total, serving=counts.get(pool), outcome=by_pool.get(pool))
+        pool: PoolState(
+            nodes=total, serving=counts.get(pool), standby=standby[pool], outcome=by_pool.get(pool)
+        )
         for pool, total in totals.items()
     }
 
@@ -111,6 +116,8 @@ def _effects(pool: str, state: PoolState, *, alone: bool) -> list[str]:
     found = []
     if state.serving is not None:
         found.append(f"{state.serving} of {state.nodes}{'' if alone else f' in {pool}'} serve")
+    if state.standby:
+        found.append(f"{state.standby} on standby")
     # A dead pool without requests so far must not be reported as harmless.
     if state.outcome is not None and (state.outcome.ended or state.serving != 0):
         found.append(_client_impact(state.outcome))

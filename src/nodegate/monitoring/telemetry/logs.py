@@ -6,17 +6,26 @@ import json
 import logging
 import re
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, TextIO
 
-from nodegate.common.model import Change, NodeHealth, Plan, Snapshot, Status, Withheld
+from nodegate.common.model import Change, ChangeKind, NodeHealth, Plan, Snapshot, Status, Withheld
+from nodegate.common.model.lanes import pool_and_lane
 from nodegate.core.views.formats import readable
+from nodegate.core.views.models import PoolRow
 from nodegate.core.views.nodes import describe_change
+from nodegate.core.views.status import pool_rows
 
 ROOT = "nodegate"
 _PLAIN = re.compile(r"[A-Za-z0-9._:/@+%-]+")
+
+MAX_SMALL_POOL_NODES = 20
+"""In larger pools, the first result of each node is logged only at debug level: the pool's summary has the counts."""
+MAX_FIRST_FAILURES = 3
+"""Per reconciliation, this many unhealthy first results in a large pool are still logged, to show their reasons."""
 
 
 log = logging.getLogger("nodegate.daemon")
@@ -26,7 +35,8 @@ class LogEvent(StrEnum):
     """Every event that nodegate records with fields; other log lines are plain sentences."""
 
     VERDICT = "verdict"  # a node's status changed: node, pool, was, now, reasons
-    CHANGE = "change"  # a change was handed to HAProxy: what, why
+    POOL = "pool"  # a summary at startup, and after a pool's nodes have changed: pool
+    CHANGE = "change"  # a change was handed to HAProxy, at debug level: what, why
     WITHHELD = "withheld"  # a safety check withholds changes to a backend: the first one, count, rule, why
     REFUSED = "refused"  # HAProxy rejected a change
     REGISTRY = "registry"  # the registry was lost or came back
@@ -124,24 +134,71 @@ def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Sta
 def log_reconciliation(before: Snapshot, after: Snapshot) -> None:
     """Log the differences in `after`: node health, changes, withheld changes, and connections lost or restored.
     A continuing state is logged once, not at every reconciliation."""
-    for pool, was, health in status_changes(before, after):
-        level = logging.INFO if health.status is Status.UP else logging.WARNING
-        record(
-            log, level, LogEvent.VERDICT, f"{health.node_id} is {health.status.value}",
-            node=health.node_id, pool=pool, was=was.value, reasons="; ".join(health.reasons) or None,
-        )  # fmt: skip
+    changed = list(status_changes(before, after))
+    _log_statuses(changed, after)
     # A change that HAProxy refused is planned again in every reconciliation.
     tried = set(map(_describe, before.plan.changes)) if before.refused else ()
     for change in after.plan.changes:
         text, why = _describe(change)
         if (text, why) not in tried:
-            record(log, logging.INFO, LogEvent.CHANGE, text, why=why)
+            record(log, logging.DEBUG, LogEvent.CHANGE, text, why=why)
+    _log_pools(before, after, {pool for pool, _, _ in changed})
     for text in after.refused:
         if text not in before.refused:
             record(log, logging.WARNING, LogEvent.REFUSED, text)
     _log_withheld(before, after)
     _log_connection(LogEvent.REGISTRY, before.registry_error, after.registry_error)
     _log_connection(LogEvent.HAPROXY, before.haproxy_error, after.haproxy_error)
+
+
+def _log_statuses(changed: list[tuple[str, Status, NodeHealth]], after: Snapshot) -> None:
+    sizes = Counter(node.pool for node in after.nodes) if changed else Counter()
+    failures: Counter[str] = Counter()
+    for pool, was, health in changed:
+        is_up = health.status is Status.UP
+        level = logging.INFO if is_up else logging.WARNING
+        if was is Status.UNKNOWN and sizes[pool] > MAX_SMALL_POOL_NODES:
+            failures[pool] += not is_up
+            if is_up or failures[pool] > MAX_FIRST_FAILURES:
+                level = logging.DEBUG
+        record(
+            log, level, LogEvent.VERDICT, f"{health.node_id} is {health.status.value}",
+            node=health.node_id, pool=pool, was=was.value, reasons="; ".join(health.reasons) or None,
+        )  # fmt: skip
+
+
+def _log_pools(before: Snapshot, after: Snapshot, with_new_statuses: set[str]) -> None:
+    """Summarise each pool after startup, and after its nodes have changed, once HAProxy has caught up."""
+    if not after.ready or after.running is None or after.refused:
+        return
+    changed = with_new_statuses | _pools_changed_by(before.plan)
+    if not before.ready:
+        changed |= {node.pool for node in after.nodes}
+    if settled := changed - _pools_changed_by(after.plan):
+        for row in pool_rows(after, now=after.at):
+            if row.name in settled:
+                record(log, logging.INFO, LogEvent.POOL, _summarise(row), pool=row.name)
+
+
+def _pools_changed_by(plan: Plan) -> set[str]:
+    """The pools in which the plan puts nodes into service or takes them out."""
+    kinds = {ChangeKind.ADD, ChangeKind.DELETE, ChangeKind.SET_STATE}
+    backends = {
+        each.server.backend for each in plan.changes if each.server is not None and each.kind in kinds
+    }
+    return {pool_and_lane(backend)[0] for backend in backends}
+
+
+def _summarise(row: PoolRow) -> str:
+    """`pool main (evm): 3 of 5 nodes serve, 1 on standby, 1 down, at height 1,234`."""
+    counts = {"on standby": row.standby, "degraded": row.degraded, "down": row.down, "unknown": row.unknown}
+    parts = [
+        f"{row.serving:,} of {row.nodes:,} nodes serve",
+        *(f"{count:,} {state}" for state, count in counts.items() if count),
+        *([] if row.height is None else [f"at height {row.height:,}"]),
+    ]
+    kinds = f" ({', '.join(row.kinds)})" if row.kinds else ""
+    return f"pool {row.name}{kinds}: {', '.join(parts)}"
 
 
 def _log_withheld(before: Snapshot, after: Snapshot) -> None:

@@ -198,7 +198,7 @@ def test_whoever_gives_an_address_a_second_name_in_its_pool_is_told(
     daemon: DaemonDouble, command: Command, tmp_path: Path
 ):
     daemon.add(an_iri("a", url="http://192.0.2.9:80"))
-    told = "a and b are one address in pool main: it gets the requests of 2 nodes\n"
+    told = "a and b have the same address in pool main: it gets the requests of 2 nodes\n"
     done = command("nodes", "add", "http://192.0.2.9/", "--kind", "iri", "--id", "b")
     assert (done.code, done.out, done.err) == (0, "", told + "b is added\n")
     done = command("nodes", "add", "http://192.0.2.9", "--kind", "iri", "--id", "c", "--pool", "old")
@@ -535,7 +535,7 @@ def test_a_dry_run_says_what_would_come_and_what_is_left_out(
         ["eu-1", "http://192.0.2.1:14265", "main", "iri", "updated", "weight"],
         ["eu-2", "http://192.0.2.2:14265", "main", "iri", "added", "-"],
     ]
-    assert done.err == "left out, as no field of a node fits: Stadt\n1 added, 1 updated\n"
+    assert done.err == "ignored, because nodes have no such fields: Stadt\n1 added, 1 updated\n"
     shown = json.loads(command("nodes", "import", str(file), "--kind", "iri", "--dry-run", "--json").out)
     assert [row["outcome"] for row in shown["nodes"]] == ["differs", "added"]
     assert daemon.registry.nodes["eu-1"].weight == 5

@@ -62,7 +62,7 @@ def test_a_command_that_fails_stops_the_roll_and_its_node_stays_drained(
         "done: a\n"
         "b stays drained; when it is healthy: nodegate nodes serve b\n"
         "not done: b, c\n"
-        "to go on, give the same command these nodes: b c\n"
+        "to continue, repeat the command with these nodes: b c\n"
     )
     again = command("nodes", "roll", "b", "c", "--run", "true", "--json")
     assert json.loads(again.out) == {
@@ -149,4 +149,4 @@ def test_a_pool_that_cannot_spare_a_node_loses_none(daemon: DaemonDouble, comman
 def test_nodes_or_a_pool_must_be_named(command: Command) -> None:
     for names in ((), ("a", "--pool", "main")):
         done = command("nodes", "roll", *names, "--run", "true")
-        assert (done.code, "name either nodes or a --pool" in done.err) == (3, True)
+        assert (done.code, "give either node IDs or --pool" in done.err) == (3, True)

@@ -89,20 +89,38 @@ def chosen(app: Top, pane: str = "nodes") -> str:
     return column(app, pane)[app.query_one(f"#{pane}-table", DataTable).cursor_row]
 
 
+async def test_columns_give_way_to_the_reasons_and_return_in_a_wider_terminal(
+    client: Flaky, daemon: DaemonDouble
+) -> None:
+    reason = "1,000,000 milestones ahead of the pool's tip 1,500,012"
+    daemon.add(an_iri("192.0.2.101-14265"), a_verdict("192.0.2.101-14265", Status.DOWN, reasons=(reason,)))
+    async with running(client) as (app, pilot):
+        table = app.query_one("#nodes-table", DataTable)
+
+        def lines(*numbers: int) -> str:
+            return " ".join(word for number in numbers for word in table.render_line(number).text.split())
+
+        await until(lambda: reason in lines(2, 3), what="the whole reason is visible, on two lines")
+        assert "HEIGHT" not in lines(0)
+        await pilot.resize_terminal(160, 24)
+        await until(lambda: "TIER HEIGHT" in lines(0) and reason in lines(2), what="all columns are back")
+
+
 async def test_keys_lead_through_panes_rows_and_orders_as_the_help_says(
     client: Flaky, daemon: DaemonDouble
 ) -> None:
     daemon.add(
         an_iri("iri-4"),
-        a_verdict("iri-4", Status.DOWN, reasons=(f"[bold]\x1b[2J boo{'!' * 40}",)),
+        a_verdict("iri-4", Status.DOWN, reasons=(f"[bold]\x1b[2J boo{'!' * 100}",)),
         a_server("iri-4"),
     )
     async with running(client) as (app, pilot):
         assert column(app, "nodes") == ["iri-2", "iri-4", "iri-1", "iri-3"]  # sick ones first
         assert column(app, "nodes", 1) == ["down", "down", "up", "up"]
         assert "4 nodes: 2 up" in text_of(app, "head")
-        # 80 columns have no room for the reasons beside all numbers: those of the chosen node stand below.
-        await until(lambda: text_of(app, "detail") == "iri-2: refuses", what="why it is down")
+        # At 80 columns the reasons stay in the table; a text that is cut off there is repeated below it.
+        table = app.query_one("#nodes-table", DataTable)
+        await until(lambda: "refuses" in table.render_line(1).text, what="why it is down")
         await pilot.press("down")
         await until(lambda: "iri-4: [bold]" in text_of(app, "detail"), what="why the next one is down")
         assert "\x1b" not in text_of(app, "detail")

@@ -153,7 +153,7 @@ def test_every_pool_and_client_has_the_numbers_that_the_dashboard_shows() -> Non
     pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
     from nodegate.web.dashboard.formats import UTC_ZONE
     from nodegate.web.dashboard.pages.clients import columns
-    from nodegate.web.dashboard.pages.overview import pool_text
+    from nodegate.web.dashboard.pools import pool_text
 
     pools = tuple(
         PoolRow(
@@ -175,8 +175,11 @@ def test_every_pool_and_client_has_the_numbers_that_the_dashboard_shows() -> Non
         titles = [column.title for column in pane.columns]
         return [dict(zip(titles, map(str, cells), strict=True)) for cells in rows]
 
-    top = [f"{row['SERVING']} of {row['NODES']} nodes serve, height {row['HEIGHT']}" for row in shown(POOLS)]
-    assert sorted(top) == sorted(map(pool_text, pools))
+    top = [
+        ("iri", f"{row['SERVING']} of {row['NODES']} nodes serving", f"height {row['HEIGHT']}")
+        for row in shown(POOLS)
+    ]
+    assert sorted(top) == sorted(tuple(pool_text(pool, None).split(" · ")) for pool in pools)
     [row] = shown(CLIENTS)
     page = {column.name: column.cells(client, UTC_ZONE)[column.name] for column in columns(UTC_ZONE)}
     assert [row[title] for title in ("REFUSED", "IN 10 S", "COST/MIN")] == [
