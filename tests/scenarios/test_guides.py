@@ -61,7 +61,8 @@ async def test_multiple_chains() -> None:
         assert (await operator.call("eth_chainId", path="/other"))[0] == 404
 
 
-async def test_fallback_provider() -> None:
+@pytest.mark.parametrize("outage", ["stopped", "drained"])
+async def test_fallback_provider(outage: str) -> None:
     terms = Terms(requests_per_second=25)
     async with quick_lab() as lab:
         own, remote = await lab.start(2, "evm")
@@ -77,7 +78,10 @@ async def test_fallback_provider() -> None:
             await operator.gateway.until_node("provider", lambda row: row["status"] == "up", "is up")
             await operator.until_output(request, f"x-nodegate-node: {own.id}")
 
-            await lab.fault(own.id, "refuse")
+            if outage == "stopped":
+                await lab.fault(own.id, "refuse")
+            else:
+                await operator.run(f"nodegate nodes drain {own.id} --yes")
             await operator.until_output(request, "x-nodegate-node: provider")
             costs = await operator.run(*page.section("Costs").commands())
             assert "EUR" in costs
