@@ -87,7 +87,7 @@ def sections(model: type[Section] = Settings, above: str = "") -> dict[str, type
     """The model of each TOML table below `model`, by its header: `[pools.NAME]`, `[[nodes]]`."""
     found: dict[str, type[Section]] = {}
     for name, field in model.model_fields.items():
-        # A table that is described as a key needs no section: rates are written as strings, `unlisted` is a method.
+        # These need no section: a rate is written as a string, and `unlisted` has the keys of a method.
         if (inner := section_in(field)) and inner is not Rate and name != "unlisted":
             form = get_origin(field.annotation)
             path = f"{above}{name}.NAME" if form is Mapping else f"{above}{name}"
@@ -219,13 +219,15 @@ def _parameter(parameter: Any) -> tuple[str, str, str]:
     else:
         value = "" if parameter.is_flag else f" {parameter.metavar}"
         *others, last = sorted((*parameter.opts, *parameter.secondary_opts), key=lambda each: each[1] == "-")
-        name = code([*others, last + ("" if "|" in value else value)])
-    text = escaped(parameter.help or "")
+        name = code([*others, last + (" VALUE" if "|" in value else value)])
+    text, default = escaped(parameter.help or ""), _parameter_default(parameter)
+    if not default and (described := re.search(r" \(default: ([^()]+)\)", text)):
+        text, default = text.replace(described[0], ""), described[1]
     if text and (choices := parameter.type_descriptor.choices):
         text += f" Values: {code(getattr(choice, 'value', choice) for choice in choices)}."
     if text and parameter.envvar:
         text += f" Environment variable: `{parameter.envvar}`."
-    return name, _parameter_default(parameter), text
+    return name, default, text
 
 
 def _parameter_default(parameter: Any) -> str:
@@ -282,7 +284,7 @@ def commands() -> Blocks:
     )
     yield "## Common options"
     yield "Many commands take these options:"
-    yield table(("Option", "Description"), (row[::2] for row in common))
+    yield table(("Parameter", "Default", "Description"), common)
     yield "`nodegate` itself takes these, without a command:"
     yield table(("Option", "Description"), (row[::2] for row in _parameters(root)))
     for group, members in groups.items():
@@ -304,7 +306,9 @@ def metrics() -> Blocks:
         "`unlisted` if it allows them. No metric has clients as a label: `/api/v1/clients` lists them.\n"
         "- The counters of methods and rules are HAProxy's. They survive a reload, restart at zero with HAProxy, and are "
         "absent while it does not respond.\n"
-        "- The metrics of a feature that is not in use are absent, as are those of WebSockets while the relay hangs."
+        "- The metrics of a feature that is not in use are absent, as are those of WebSockets while the relay hangs.\n"
+        "- [`nodegate sockets`](../tools/sockets.md#prometheus-metrics) and "
+        "[`nodegate neighbours`](../tools/neighbours.md#prometheus-metrics) export metrics of their own."
     )
     for group, definitions in catalog.GROUPS.items():
         yield f"## {group}"

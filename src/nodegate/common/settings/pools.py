@@ -115,7 +115,8 @@ class PoolSettings(Section):
     """Seconds that a node may stay silent before the request fails with status 504. In a pool with a policy, each
     method's `timeout` applies instead."""
     queue_timeout: float = Field(5.0, gt=0, le=600)
-    """Seconds that a request may wait for a node with free capacity."""
+    """Seconds that a request may wait for a node with free capacity. In a pool with a policy, the `queue_timeout` of
+    each method's class applies instead."""
     tunnel_timeout: float = Field(3600.0, gt=0, le=2_000_000)
     """Seconds that a WebSocket may be idle. The upper bound comes from HAProxy's timers, which end at 24 days."""
     drain_timeout: float = Field(30.0, ge=0, le=2_000_000)
