@@ -92,7 +92,7 @@ async def test_an_open_page_turns_grey_without_its_gateway_and_goes_to_the_login
         await page.get_by_label("Password or admin token").fill(token)
         await page.get_by_role("button", name="Log in").click()
         state = page.locator(".state")
-        await expect(state).to_have_text("All is well")
+        await expect(state).to_have_text("Healthy")
         await expect(page.get_by_role("link", name="Add the first node")).to_be_visible()
         await window.screenshot("dashboard-empty-dark-1360")
         await page.wait_for_load_state("networkidle")  # its scripts, too

@@ -81,6 +81,7 @@ def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
     def draw(first: date, last: date, values: Mapping[date, int]) -> None:
         days, options = [first + timedelta(number) for number in range((last - first).days + 1)], _options()
         options["xAxis"] |= {"type": "category", "data": [day.isoformat() for day in days]}
+        options["xAxis"]["axisLabel"]["alignMinLabel"] = "left"  # a centred date would be cut off
         options["yAxis"]["minInterval"] = 1
         options["series"] = [
             _line(label, [], COLOURS[0])

@@ -212,7 +212,7 @@ class Frame:
             times.set_text(f"Time zone: {self.zone.abbreviation(data.at)}")
             alerts.set_text(plural(len(data.firing), "alert"))
             alerts.set_visibility(bool(data.firing))
-            critical = any(alert.severity == Severity.CRITICAL for alert in data.firing)
+            critical = any(alert.severity == "critical" for alert in data.firing)
             worst, other = ("s-down", "s-degraded") if critical else ("s-degraded", "s-down")
             alerts.classes(add=worst, remove=other)
 

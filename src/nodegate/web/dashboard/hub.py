@@ -20,7 +20,7 @@ from nodegate.core.views.registrations import RegistrationsDocument
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.alerting.defaults import rules_of
-from nodegate.monitoring.telemetry.events import Event, Severity
+from nodegate.monitoring.telemetry.events import Event
 from nodegate.web.api.cache import read_summary
 from nodegate.web.api.clients import Open, Recent, read_open, read_recent
 from nodegate.web.dashboard.sessions import Sessions
@@ -76,7 +76,7 @@ class LiveData:
     def firing(self) -> tuple[AlertRow, ...]:
         """The firing alerts that need attention: not informational, silenced, or muted by another with the same cause."""
         rows = () if self.alerts is None else self.alerts.alerts
-        firing = (row for row in rows if row.state == "firing" and row.severity != Severity.INFO)
+        firing = (row for row in rows if row.state == "firing" and row.severity != "info")
         return tuple(row for row in firing if not row.muted and not row.silenced_until)
 
 
