@@ -124,7 +124,7 @@ def _options() -> dict[str, Any]:
         "animation": False,
         "useUTC": True,  # see Zone.chart_millis
         "textStyle": text_style,
-        "grid": {"left": 2, "right": 12, "top": 10, "bottom": 4, "containLabel": True},
+        "grid": {"left": 2, "right": 26, "top": 10, "bottom": 4, "containLabel": True},
         "tooltip": {"trigger": "axis", "confine": True, "renderMode": "richText"},
         "xAxis": {"type": "time", "axisLabel": text_style | {"hideOverlap": True, "padding": [0, 6]}, "axisLine": line, "axisTick": {"show": False}},
         "yAxis": {"type": "value", "min": 0, "splitNumber": 4, "axisLabel": text_style, "splitLine": line},
