@@ -5,6 +5,7 @@ const std = @import("std");
 const api = @import("lua.zig");
 const blocks = @import("blocks.zig");
 const cache = @import("cache/lookup.zig");
+const clock = @import("clock.zig");
 const decisions = @import("decision.zig");
 const guard = @import("guard.zig");
 const haproxy = @import("haproxy.zig");
@@ -16,12 +17,6 @@ const eql = std.mem.eql;
 const undecided = "?";
 
 threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
-
-fn now() i64 {
-    var time: std.c.timespec = undefined;
-    _ = std.c.clock_gettime(.MONOTONIC, &time);
-    return time.sec * 1000 + @divFloor(time.nsec, 1_000_000);
-}
 
 /// `newest` is as in the decision. `affinity` identifies a sticky client, which last used `last_server`.
 const Request = struct { pool: []const u8, newest: u64, client: []const u8, affinity: []const u8, last_server: u64 };
@@ -78,7 +73,7 @@ fn serverFor(input: []const u8, last_server: i64) []const u8 {
         .client = decisions.extract(decision, .client),
         .affinity = affinity,
         .last_server = @intCast(@max(0, last_server)),
-    }, now());
+    }, clock.monotonic());
 }
 
 /// Read-your-writes: true if the request must go to its client's own node however busy that is. `input` is POOL|DECISION.
@@ -91,7 +86,7 @@ fn needsOwnNode(input: []const u8) bool {
     if (newest != blocks.pending and !(newest == decisions.any_block and is_cheap)) return false;
     const store = cache.lock();
     defer cache.unlock();
-    return store.isWriter(pool, decisions.extract(decision, .client), now());
+    return store.isWriter(pool, decisions.extract(decision, .client), clock.monotonic());
 }
 
 // ---- Native converters
@@ -140,7 +135,7 @@ fn toHeight(lua: *Lua, index: c_int) u64 {
 
 /// nodes_by_block(POOL, BLOCK): a line `ID PREFERRED HAS_BLOCK SERVER` per node, and whether the block is plausible.
 fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
-    const name, const block, const at = .{ api.toString(lua, 1), toHeight(lua, 2), now() };
+    const name, const block, const at = .{ api.toString(lua, 1), toHeight(lua, 2), clock.monotonic() };
     var lines: std.Io.Writer = .fixed(&output);
     var is_plausible = false;
     if (node_heights.lock(name)) |pool| {
@@ -155,12 +150,12 @@ fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
 
 /// report_block(POOL, ID, SERVER, BLOCK): see `node_heights.report`.
 fn luaReportBlock(lua: *Lua) callconv(.c) c_int {
-    return api.pushBoolean(lua, node_heights.report(api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3), toHeight(lua, 4), now()));
+    return api.pushBoolean(lua, node_heights.report(api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3), toHeight(lua, 4), clock.monotonic()));
 }
 
 /// set_node_heights(POOL, REPORT): see `node_heights.update`; false if the report is invalid.
 fn luaSetNodeHeights(lua: *Lua) callconv(.c) c_int {
-    node_heights.update(api.toString(lua, 1), api.toString(lua, 2), now()) catch return api.pushBoolean(lua, false);
+    node_heights.update(api.toString(lua, 1), api.toString(lua, 2), clock.monotonic()) catch return api.pushBoolean(lua, false);
     return api.pushBoolean(lua, true);
 }
 

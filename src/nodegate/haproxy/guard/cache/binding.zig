@@ -6,6 +6,7 @@ const api = @import("../lua.zig");
 const haproxy = @import("../haproxy.zig");
 const dispatch = @import("dispatch.zig");
 const pools = @import("../pools.zig");
+const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
 const policies = @import("../policy.zig");
 const Lua = api.Lua;
@@ -16,14 +17,8 @@ const toString = api.toString;
 
 threadlocal var out: [cache.max_output_bytes]u8 = undefined;
 
-fn now() i64 {
-    var time: std.c.timespec = undefined;
-    _ = std.c.clock_gettime(.MONOTONIC, &time);
-    return time.sec * 1000 + @divFloor(time.nsec, 1_000_000);
-}
-
 fn execute(writer: *std.Io.Writer, kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
-    var operation: dispatch.Operation = .{ .now = now(), .out = writer, .kind = kind };
+    var operation: dispatch.Operation = .{ .now = clock.monotonic(), .out = writer, .kind = kind };
     return operation.execute();
 }
 

@@ -4,6 +4,7 @@
 const std = @import("std");
 const api = @import("../lua.zig");
 const cache = @import("../cache/lookup.zig");
+const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
@@ -27,12 +28,6 @@ var next_sample_at: std.atomic.Value(i64) = .init(0);
 var timers_left: std.atomic.Value(i64) = .init(0);
 threadlocal var digits: [20]u8 = undefined;
 
-fn clock(id: std.c.clockid_t) i64 {
-    var time: std.c.timespec = undefined;
-    _ = std.c.clock_gettime(id, &time);
-    return time.sec * 1000 + @divFloor(time.nsec, 1_000_000);
-}
-
 /// A request as the converters get it: `NODE|POOL|ARRIVAL|DECISION`, with the arrival in ms since the epoch.
 const Request = struct {
     node: []const u8,
@@ -47,16 +42,16 @@ const Request = struct {
         const decision = fields.rest();
         const calls = std.math.cast(u16, decisions.numberPart(decision, .count) orelse return null) orelse return null;
         const kind: Kind = .{ .pool = pool, .method = decisions.extract(decision, .method), .calls = calls };
-        return .{ .node = node, .kind = kind, .elapsed = clock(.REALTIME) -| arrival, .decision = decision };
+        return .{ .node = node, .kind = kind, .elapsed = clock.sinceEpoch() -| arrival, .decision = decision };
     }
 
     fn record(self: Request) !bool {
-        return tracker.record(self.kind, self.node, decisions.extract(self.decision, .client), self.elapsed, clock(.MONOTONIC));
+        return tracker.record(self.kind, self.node, decisions.extract(self.decision, .client), self.elapsed, clock.monotonic());
     }
 
     /// Only its own node is sure to know a client's recent transaction.
     fn isFromWriter(self: Request, store: *const Store) bool {
-        return store.isWriter(self.kind.pool, decisions.extract(self.decision, .client), clock(.MONOTONIC));
+        return store.isWriter(self.kind.pool, decisions.extract(self.decision, .client), clock.monotonic());
     }
 
     /// True if the response may show that one node is a block behind or ahead of another.
@@ -122,7 +117,7 @@ fn locked(comptime operation: Operation) Function {
 
 /// Whether to time this response. Threads may race, which costs a sample more.
 fn isSampled(_: []const u8) []const u8 {
-    const now, const next = .{ clock(.MONOTONIC), next_sample_at.load(.monotonic) };
+    const now, const next = .{ clock.monotonic(), next_sample_at.load(.monotonic) };
     if (now < next) return "";
     next_sample_at.store(@max(next, now - sample_burst_ms) + sample_interval_ms, .monotonic);
     return "1";
@@ -138,7 +133,7 @@ fn recordWrite(input: []const u8) []const u8 {
     const server = std.fmt.parseInt(i64, fields.first(), 10) catch return "";
     _ = cache.lock();
     defer cache.unlock();
-    tracker.recordWrite(fields.rest(), server, clock(.MONOTONIC)) catch {};
+    tracker.recordWrite(fields.rest(), server, clock.monotonic()) catch {};
     return "";
 }
 
@@ -146,7 +141,7 @@ fn recordWrite(input: []const u8) []const u8 {
 fn lastWrite(input: []const u8) []const u8 {
     _ = cache.lock();
     defer cache.unlock();
-    return std.fmt.bufPrint(&digits, "{d}", .{tracker.lastWrite(input, clock(.MONOTONIC)) orelse return ""}) catch "";
+    return std.fmt.bufPrint(&digits, "{d}", .{tracker.lastWrite(input, clock.monotonic()) orelse return ""}) catch "";
 }
 
 const converters = .{
@@ -184,7 +179,7 @@ fn luaSlowClients(lua: *Lua) callconv(.c) c_int {
     var lines: std.Io.Writer.Allocating = .init(std.heap.c_allocator);
     defer lines.deinit();
     _ = cache.lock();
-    tracker.report(&lines.writer, clock(.MONOTONIC)) catch lines.clearRetainingCapacity();
+    tracker.report(&lines.writer, clock.monotonic()) catch lines.clearRetainingCapacity();
     cache.unlock();
     return api.pushString(lua, lines.written());
 }
