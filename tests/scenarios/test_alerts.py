@@ -180,7 +180,7 @@ async def test_what_a_receiver_could_not_take_waits_over_a_restart_and_arrives_o
 
             async def failing() -> bool:
                 [row] = (await gateway.api("GET", "/api/v1/alerts"))["channels"]
-                return row["waiting"] == 1 and "answered 500: as told" in row["error"]
+                return row["waiting"] == 1 and "responded with status 500: as told" in row["error"]
 
             async def reported() -> bool:
                 found = (await gateway.api("GET", "/api/v1/events"))["events"]

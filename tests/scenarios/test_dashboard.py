@@ -569,7 +569,7 @@ async def test_each_job_of_an_operator_takes_three_presses_from_the_overview_by_
 
         async with job() as keyboard:  # a request by its id
             await keyboard.find(await own_stage.refused_request())
-            await expect(page.get_by_text("asked for attachToTangle")).to_be_visible()
+            await expect(page.get_by_text("requested attachToTangle")).to_be_visible()
         async with job() as keyboard:  # the cause of a client's errors
             await keyboard.find("127.0.0.1")
             await expect(page.get_by_text("the method attachToTangle does not exist").first).to_be_visible()
@@ -613,7 +613,7 @@ async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_
         await expect(page.get_by_text("the method attachToTangle does not exist").first).to_be_visible()
         await field.fill(f" {request} ")
         await page.keyboard.press("Enter")
-        await expect(page.get_by_text("asked for attachToTangle")).to_be_visible()
+        await expect(page.get_by_text("requested attachToTangle")).to_be_visible()
         await page.get_by_role("link", name="Allow it").click()
         await arrives(page, "Policy")
         form = page.locator("#change")

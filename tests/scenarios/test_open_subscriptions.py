@@ -73,5 +73,5 @@ async def test_websockets_subscriptions_and_filters_are_shown_everywhere() -> No
 
             name = await until(logged, what="the access log has the WebSocket's calls")
             why = await gateway.api("GET", f"/api/v1/requests/{name}")
-            assert f"in the WebSocket {why['websocket']} asked for admin_peers" in why["asked"]
-            assert why["batch"] == ["eth_subscribe: answered with status 200 (2 times)"]
+            assert f"in the WebSocket {why['websocket']} requested admin_peers" in why["asked"]
+            assert why["batch"] == ["eth_subscribe: served with status 200 (2 times)"]

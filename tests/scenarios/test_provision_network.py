@@ -274,7 +274,7 @@ def test_nodes_find_in_their_units_what_they_need(tmp_path: Path) -> None:
             done: subprocess.CompletedProcess[str] = debian.inside(*ask)
             return done.stdout if done.returncode == 0 else ""
 
-        said = until_sync(listed, what="the node answers")
+        said = until_sync(listed, what="the node responds")
         assert debian.address in said
         for kind, api in (("hornet", 14265), ("rebased", 9000), ("geth", 8545)):
             _starts_with_its_files_and_options(debian, tmp_path, kind, api)

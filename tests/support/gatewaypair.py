@@ -94,7 +94,7 @@ class Pair:
                 assert host.must("stat", "--format=%U", f"/proc/{pid}").strip() == user
             assert GOSSIP not in host.must("journalctl", "--no-pager"), "secrets stay out of the journal"
         for results in self.audit().values():
-            assert results["gateway-answers"]["reason"].endswith(f"port {MAPPED} answers with status 200")
+            assert results["gateway-answers"]["reason"].endswith(f"port {MAPPED} responds with status 200")
             assert results["firewall-clients-open"]["state"] == "pass"
             assert results["vrrp-address"]["reason"] == f"{self.bed.net.shared}: one holder"
             for rule in ("vrrp-address", "vrrp-firewall", "vrrp-restart", "firewall-default-drop"):

@@ -46,7 +46,7 @@ def test_an_unreachable_host_ends_with_its_own_exit_code(
     assert run(["provision", write(tmp_path, DOCUMENT.format(free_port(), free_port()))]) == 4
     output = capsys.readouterr().out
     assert "unreachable" in output
-    assert "SSH does not answer" in output
+    assert "SSH does not respond" in output
 
 
 def test_a_port_where_something_else_answers_is_told(
@@ -66,7 +66,7 @@ def test_a_port_where_something_else_answers_is_told(
         thread.join(30)
     document = json.loads(capsys.readouterr().out)
     assert (document["check"], len(document["hosts"])) == (False, 1)
-    assert "what answers there is not SSH" in str(document["hosts"])
+    assert "the service on that port is not SSH" in str(document["hosts"])
 
 
 def test_questions_are_asked_until_the_answer_fits_and_nothing_is_overwritten(

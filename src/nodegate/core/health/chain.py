@@ -50,7 +50,7 @@ def reported_chain(observation: Observation | None, old: NodeHealth | None) -> s
 
 def chain_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> PoolChain:
     """Determine the chain of `pool`. The chain with the most nodes is elected as soon as the unprobed nodes cannot
-    change the result. On a tie, the chain in the better tier wins."""
+    change the result. On a tie, the chain in the preferred tier wins."""
     known = facts.criteria.get(pool, Criteria()).chain or facts.chains.get(pool)
     if known is not None:
         return PoolChain(pool=pool, name=known)

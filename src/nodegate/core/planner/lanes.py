@@ -36,7 +36,7 @@ MAXCONN_POW = "maxconn_pow"
 """The node option that limits concurrent requests in that lane."""
 
 SOLE_BACKUP_WEIGHT = 100
-"""Weight of a waiting backup node in a lane that no better tier supports."""
+"""Weight of a waiting backup node in a lane that no preferred tier supports."""
 
 
 def with_lanes(plan: Plan, facts: ReconcileFacts, lanes: Lanes, eligible: Mapping[str, Set[str]]) -> Plan:

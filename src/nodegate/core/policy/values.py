@@ -162,9 +162,7 @@ class ArgRule(ItemRule):
     items: ItemRule | None = None
     single: bool = False
     """Accept a single item in place of a list of one."""
-    hint: Annotated[str, Field(max_length=200), _matching(_PRINTABLE, "a text of printable ASCII")] | None = (
-        None
-    )
+    hint: Annotated[str, Field(max_length=200), _matching(_PRINTABLE, "printable ASCII")] | None = None
     """Text to append to the error message when the argument is refused."""
 
 

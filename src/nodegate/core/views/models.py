@@ -122,7 +122,9 @@ class NodeRow(View):
     usage: UsageView | None = Field(
         None, description="calls, remaining quotas and cost; null for a self-hosted node"
     )
-    standby: bool = Field(False, description="healthy, and gets requests only when better tiers have too few")
+    standby: bool = Field(
+        False, description="healthy, and gets requests only when preferred tiers have too few"
+    )
     serving: bool | None = Field(
         description="HAProxy sends new requests to the node now, or does when it is no longer on standby"
     )
@@ -277,7 +279,7 @@ class PoolRow(View):
     down: int
     unknown: int
     serving: int | None = Field(description="nodes that get new requests now; those on standby do not count")
-    standby: int = Field(0, description="healthy backup nodes that get requests only if better tiers fail")
+    standby: int = Field(0, description="healthy backup nodes that get requests only if preferred tiers fail")
     height: int | None
     height_age_seconds: float | None = Field(description="time since the height was first reached")
     step_seconds: float | None = Field(description="block time (seconds per height), once learned")

@@ -60,7 +60,7 @@ def status_of(snapshot: Snapshot, node_id: str) -> Status:
 
 
 def is_on_standby(snapshot: Snapshot, node_id: str) -> bool:
-    """True if the node is a healthy backup that gets no requests, because a better tier serves."""
+    """True if the node is a healthy backup that gets no requests, because a preferred tier serves."""
     health = snapshot.judgement.verdicts.get(node_id)
     return health is not None and health.standing in {Standing.STANDBY, Standing.WAITS}
 

@@ -169,13 +169,13 @@ def describe_request(line: AccessLine) -> str:
     facts += [plural(line.cost, "unit")] if line.cost is not None else []
     facts += [f"lane {line.lane}"] if line.lane not in {None, line.class_} else []
     aside = f" ({', '.join(facts)})" if facts else ""
-    return f"{who} asked for {method_or_path(line)}{aside}{where} at {line.time}"
+    return f"{who} requested {method_or_path(line)}{aside}{where} at {line.time}"
 
 
 def _outcome(line: AccessLine) -> str:
     status = f" with status {line.status}" if line.status is not None else ""
     if line.verdict == "served":
-        by = f"served by {line.node}" if line.node is not None else "answered"
+        by = f"served by {line.node}" if line.node is not None else "served"
         past = HISTORY_FEATURES.get(line.lane or "")
         capability = f", one of the nodes that have {past}," if past and line.node else ""
         return f"{by}{capability}{' from the cache' if line.cache is not None else ''}{status}"

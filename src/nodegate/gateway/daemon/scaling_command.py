@@ -1,4 +1,4 @@
-"""A scaling provider's commands: their input and output (docs/guides/autoscaling.md, "The contract")."""
+"""A scaling provider's commands: their input and output (docs/guides/autoscaling.md, "Command interface")."""
 
 from __future__ import annotations
 

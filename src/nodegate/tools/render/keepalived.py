@@ -1,6 +1,6 @@
 """Virtual IP with VRRP: keepalived's configuration, its health script, and a drop-in for its unit.
 
-The timings are measured (docs/guides/virtual-ip.md): a dead host is replaced after three adverts, and with an advert
+The timings are measured (docs/benchmarks.md): a dead host is replaced after three adverts, and with an advert
 interval below 0.2 s the health script determines the failover time.
 """
 

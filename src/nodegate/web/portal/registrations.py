@@ -200,7 +200,7 @@ class Registrar:
         except ValueError as error:
             raise FormErrors({"email": sentence(str(error))}) from error
         now, limit = self._clock.now(), 3 * self._settings.client_checks
-        await self._limit("You have asked for many links", f"links {limit_key_of(client)}", limit)
+        await self._limit("You have requested too many links", f"links {limit_key_of(client)}", limit)
 
         def work(db: sqlite3.Connection) -> None:
             if not self._may_mail(db, email.lower(), now):

@@ -15,7 +15,7 @@ from support.access_lines import line, refused
 def test_a_served_request_says_who_what_where_and_how_long():
     found = explain(line(key="wallet", peer="198.51.100.1"))
     assert found.asked == (
-        "203.0.113.5 (through the proxy 198.51.100.1) with the key wallet asked for getNodeInfo "
+        "203.0.113.5 (through the proxy 198.51.100.1) with the key wallet requested getNodeInfo "
         "(class read, 1 unit) of the pool main at 2026-01-02T03:03:04.000Z"
     )
     assert found.outcome == "served by n1 with status 200"
@@ -36,7 +36,7 @@ def test_the_time_without_an_answer_is_the_nodes():
 def test_a_call_in_a_websocket_names_it_and_sums_up_the_others():
     calls = [line(websocket="7-1", method="eth_call") for _ in range(900)]
     found = explain(line(websocket="7-1"), others=(*calls, line(method="-", status=101)))
-    assert found.asked.startswith("203.0.113.5 in the WebSocket 7-1 asked for getNodeInfo")
+    assert found.asked.startswith("203.0.113.5 in the WebSocket 7-1 requested getNodeInfo")
     assert found.batch == ("eth_call: served by n1 with status 200 (900 times)",)
 
 
@@ -59,7 +59,7 @@ def test_the_websocket_of_a_batch_is_known_from_any_of_its_lines():
 @pytest.mark.parametrize(
     ("fields", "words"),
     [
-        ({"node": "-"}, "answered with status 200"),
+        ({"node": "-"}, "served with status 200"),
         ({"cache": "hit"}, "served by n1 from the cache with status 200"),
         (
             {"lane": ARCHIVE_LANE},

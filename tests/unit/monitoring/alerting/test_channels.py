@@ -154,7 +154,7 @@ async def test_anything_but_success_is_a_failure_and_redirects_are_not_followed(
         calls.append(request.path)
         return web.Response(status=status, headers={"Location": "/elsewhere"}, text="no\nway\x1b")
 
-    with pytest.raises(Unavailable, match=f"127.0.0.1 answered {status}: no way"):
+    with pytest.raises(Unavailable, match=f"127.0.0.1 responded with status {status}: no way"):
         await hook(await serve(refuse) + "/secret-path").deliver(document(alert()), "1")
     assert calls == ["/secret-path"]
 
@@ -164,7 +164,7 @@ async def test_a_receiver_may_say_how_long_it_wants_to_be_left_alone(serve: Serv
     async def busy(request: web.Request) -> web.Response:
         return web.Response(status=429, headers={"Retry-After": "30"}, text="ratelimited")
 
-    with pytest.raises(TryLater, match="answered 429: ratelimited") as caught:
+    with pytest.raises(TryLater, match="responded with status 429: ratelimited") as caught:
         await hook(await serve(busy), kind=kind).deliver(document(alert()), "1")
     assert caught.value.retry_after == 30
 

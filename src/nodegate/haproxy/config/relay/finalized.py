@@ -28,7 +28,7 @@ UNITS = "x-nodegate-units"
 """To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""
 
 MAX_REQUEST_BYTES = {"req.body_len": 10_240, "req.hdrs,length": 2048, "url,length": 512}
-"""By part. A larger request leaves no room in HAProxy's buffer for the fallback's headers, and goes the way of large bodies."""
+"""By part. A larger request would not fit into HAProxy's buffer with the fallback's headers, so it is handled as a large body."""
 
 _FALLBACK = "direct"
 

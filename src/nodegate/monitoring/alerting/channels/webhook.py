@@ -63,7 +63,7 @@ class WebhookChannel(Channel):
                     (await response.content.read(MAX_QUOTED_BYTES)).decode("utf-8", "replace")
                 )
                 if not 200 <= response.status < 300:
-                    text = f"{host} answered {response.status}"
+                    text = f"{host} responded with status {response.status}"
                     delay = retry_after(response.headers.get("Retry-After", ""), time.time())
                     raise TryLater(f"{text}: {output}" if output else text, retry_after=delay)
         except TimeoutError as error:

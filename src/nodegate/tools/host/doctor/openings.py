@@ -143,7 +143,7 @@ def api_exposed(facts: HostFacts, expect: Expect) -> CheckResult | None:
         return good("no API port is public")
     ports = format_list(found["asked"])
     if found["commands"]:
-        return bad(f"port {ports} answers {format_list(found['commands'], 8)}")
+        return bad(f"port {ports} accepts {format_list(found['commands'], 8)}")
     return good(f"closed on port {ports}")
 
 

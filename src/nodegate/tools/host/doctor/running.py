@@ -107,7 +107,7 @@ def _check_probe(probe: Any, port: int) -> CheckResult:
     if probe == "open":
         return good(f"port {port} is open")
     if isinstance(probe, int):
-        return CheckResult(probe < _MIN_ERROR_STATUS, f"port {port} answers with status {probe}")
+        return CheckResult(probe < _MIN_ERROR_STATUS, f"port {port} responds with status {probe}")
     return bad(f"port {port}: {probe}")
 
 

@@ -161,7 +161,7 @@ class Iri(Node):
     """IRI, and HORNET 0.x, by API commands."""
 
     refusal = (
-        "getNeighbors, addNeighbors and removeNeighbors are answered only to trusted hosts, and a gateway passes them to "
+        "getNeighbors, addNeighbors and removeNeighbors are allowed only for trusted hosts, and a gateway passes them to "
         "nobody. Run this on the node's own machine against its own port, or name this machine in "
         "REMOTE_TRUSTED_API_HOSTS (REMOTE_LIMIT_API lists what is limited)"
     )

@@ -101,7 +101,7 @@ async def _probe_ssh(address: str, port: int) -> str | None:
     except OSError as error:
         return (error.strerror or str(error)).lower()
     except ValueError:
-        return "what answers there is not SSH"
+        return "the service on that port is not SSH"
     if not banner:
         return PENALTY_HINT
-    return None if banner.startswith(b"SSH-") else "what answers there is not SSH"
+    return None if banner.startswith(b"SSH-") else "the service on that port is not SSH"

@@ -58,7 +58,7 @@ def provision(source: FleetFile, options: Options, watch: WATCH = lambda _: None
             report = progress.hosts[host.name]
             report.login = login_command(source, host)
             if isinstance(login, str):
-                report.outcome, report.message = HostOutcome.UNREACHABLE, f"SSH does not answer: {login}"
+                report.outcome, report.message = HostOutcome.UNREACHABLE, f"SSH does not respond: {login}"
             else:
                 report.moving = login.port != (host.ssh_port or source.fleet.ssh.port)
                 reached[host.name] = {**variables[host.name], **_connection(host, login)}

@@ -119,7 +119,7 @@ def _add_keepalived(build: Build) -> None:
     assert table is not None
     assert settings is not None
     if settings.gateway.health is None:
-        message = "gateway.health is not set there, and keepalived asks it"
+        message = "gateway.health is not set there, and keepalived polls it"
         raise build.source.fault(("gateway", "config"), message)
     group = [host for host in build.fleet.hosts if "keepalived" in build.fleet.parts(host)]
     vrrp = Vrrp(

@@ -95,6 +95,6 @@ async def test_what_does_not_answer_is_told_for_both_ports() -> None:
         said = await found(mail, silent)
         turned_away = await found(free_port(), closed)
     assert isinstance(said, str)
-    assert f"port {mail}: what answers there is not SSH" in said
+    assert f"port {mail}: the service on that port is not SSH" in said
     assert f"port {silent}: no response in {login.BANNER_TIMEOUT:g} s" in said
     assert f"port {closed}: {PENALTY_HINT}" in str(turned_away)

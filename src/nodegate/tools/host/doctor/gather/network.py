@@ -100,7 +100,7 @@ def iptables(_params: Mapping[str, Any]) -> dict[str, str]:
 
 
 def ufw(_params: Mapping[str, Any]) -> str:
-    need_root("ufw answers root only")
+    need_root("only root may query ufw")
     return run("ufw", "status", "verbose")
 
 
@@ -108,7 +108,7 @@ def firewalld(_params: Mapping[str, Any]) -> dict[str, str]:
     """The zones of a running firewalld, and which of them are in use."""
     if not active(("firewalld.service",)):
         raise Unknown("firewalld does not run")
-    need_root("firewalld answers root only")
+    need_root("only root may query firewalld")
     return {
         "default": run("firewall-cmd", "--get-default-zone").strip(),
         "active": run("firewall-cmd", "--get-active-zones"),
