@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from nodegate.cli.demo.environment import DemoGateway
+from nodegate.cli.demo.environment import CONNECTIONS, DemoGateway
 from nodegate.cli.up import free_address
 from nodegate.common.errors import Unavailable
 from support.gateway import run
@@ -51,7 +51,9 @@ async def test_a_provider_stands_in_for_own_nodes_at_once_and_its_quota_is_kept(
     (costs,) = said.json["costs"]
     # Counts of the month, since a day may end meanwhile.
     assert costs["this_month"] == sum(method["this_month"] for method in costs["methods"])
-    assert costs["methods"][0]["this_month"] == said.json["requests"]["by_node"]["provider"]
+    # If the machine stalls, the requests in flight are hedged: they are paid for, but another node serves them.
+    hedged = costs["methods"][0]["this_month"] - said.json["requests"]["by_node"]["provider"]
+    assert 0 <= hedged <= CONNECTIONS
 
 
 async def test_the_demo_goes_well_and_ends_with_a_pool_that_heals_itself(folder: str) -> None:

@@ -45,11 +45,11 @@ async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_wh
             assert rows[archive.id]["features"] == ["archive", "debug", "trace"]
 
             async def asked(block: object) -> tuple[str, str]:
-                """The request's id, and the answer."""
+                """The request's id, and a node's response: block 5 is final, so the persistent cache may have it."""
                 call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getBalance", "params": [HOLDER, block]}
                 async with (
                     aiohttp.ClientSession() as session,
-                    session.post(gateway.url, json=call) as response,
+                    session.post(gateway.url, json=call, headers={"Cache-Control": "no-cache"}) as response,
                 ):
                     return response.headers["X-Request-Id"], await response.text()
 
