@@ -25,6 +25,7 @@ from support.certificates import Authority
 from support.gateway import Gateway, ids, quick_lab
 from support.manual import Page
 from support.portal_rig import MailServer
+from support.shell import Operator
 
 pytestmark = pytest.mark.scenario
 
@@ -47,10 +48,6 @@ def alerts_guide(gateway: Gateway, **more: str) -> Page:
     """The guide for a gateway that runs as the test's user."""
     page = Page.read("guides/alerts.md")
     return page.replace({"sudo ": "", " -o nodegate": "", "/etc/nodegate": str(gateway.home), **more})
-
-
-def append(gateway: Gateway, toml: str) -> None:
-    gateway.config.write_text(f"{gateway.config.read_text()}\n{toml}")
 
 
 class Receiver(ThreadingHTTPServer):
@@ -127,13 +124,13 @@ async def test_alerts_reach_telegram_and_can_be_silenced(telegram: Receiver) -> 
         _reinstall, _restart, find_chat, store_url, reload, test = steps.commands()
         assert await typed(find_chat, gateway) == f'"chat":{{"id":{CHAT}\n'
         await typed(store_url, gateway)
-        append(gateway, *steps.blocks("toml"))
+        Operator(gateway).configure(*steps.blocks("toml"))
         await typed(reload, gateway)
         assert (await typed(test, gateway)).strip() in steps.text
         path, message = telegram.posts[0]
         assert (path, message["chat_id"]) == (f"/bot{TOKEN}/sendMessage", CHAT)
 
-        append(gateway, *page.section("Change or add a rule").blocks("toml"))
+        Operator(gateway).configure(*page.section("Change or add a rule").blocks("toml"))
         await typed(reload, gateway)
         await lab.fault(nodes[0], "refuse")
         await until(
@@ -175,7 +172,7 @@ async def test_alerts_reach_email_slack_a_webhook_and_a_command(tmp_path: Path) 
                     store_url.replace(f"tgram://{TOKEN}/{CHAT}", secret).replace("telegram-url", name),
                     gateway,
                 )
-            append(gateway, *page.blocks("toml"))
+            Operator(gateway).configure(*page.blocks("toml"))
             await typed(reload, gateway)
             await typed(test, gateway)
     assert smtp.mails[0].to == "ops@example.org"
