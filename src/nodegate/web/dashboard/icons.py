@@ -1,4 +1,4 @@
-"""Line icons, as SVG paths in a box of 24 by 24. They are decoration: each stands beside a text."""
+"""Line icons, as SVG paths in a box of 24 by 24. They are decoration: each has a label beside it."""
 
 from __future__ import annotations
 
