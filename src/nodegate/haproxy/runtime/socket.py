@@ -54,9 +54,10 @@ class RuntimeSocket:
                 try:
                     return await self._read(reader, prompts)
                 finally:
+                    # Close before the await, where the caller may be cancelled. `close` would wait for unsent commands.
+                    writer.transport.abort()
                     sending.cancel()
                     await asyncio.gather(sending, return_exceptions=True)
-                    writer.close()
         except TimeoutError as error:
             raise Unavailable(f"HAProxy does not respond on {self.path}") from error
         except (FileNotFoundError, ConnectionRefusedError) as error:

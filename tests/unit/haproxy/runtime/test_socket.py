@@ -14,6 +14,7 @@ import pytest
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.runtime import socket
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from support import until
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -51,6 +52,18 @@ async def test_each_command_has_its_reply() -> None:
     async with fake(echoing) as path:
         assert await RuntimeSocket(path).send(["a", "b c"]) == ("a\n", "b c\n")
         assert await RuntimeSocket(path).send([]) == ()
+
+
+@pytest.mark.parametrize("iterations", range(20))
+async def test_the_connection_is_closed_wherever_the_caller_is_cancelled(iterations: int) -> None:
+    async with fake(echoing) as path:
+        before = asyncio.all_tasks()
+        sending = asyncio.create_task(RuntimeSocket(path).send(["a"]))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        sending.cancel()
+        await asyncio.wait([sending])
+        await until(lambda: asyncio.all_tasks() == before, what="the server has read EOF")
 
 
 async def test_replies_may_come_byte_by_byte() -> None:
