@@ -11,7 +11,7 @@ SOURCES := scripts/build_guard.py $(wildcard src/nodegate/haproxy/guard/*.zig sr
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo test test-extended test-all check docs bench dist fuzz image clean format
+.PHONY: help demo test test-extended test-all explore check docs bench dist fuzz image clean format
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -36,7 +36,9 @@ demo: .venv/.ready-run $(LIBRARY) ## five simulated nodes behind a gateway, and 
 	@$(VENV)/nodegate demo
 
 # With PYTHONDONTWRITEBYTECODE set, each of the many processes of the tests would compile nodegate again.
-PYTEST := PYTHONDONTWRITEBYTECODE= $(VENV)/pytest -n 4 --dist worksteal
+# The hash seed decides the order of sets, and thereby some generated examples.
+SEED := 1
+PYTEST = PYTHONDONTWRITEBYTECODE= PYTHONHASHSEED=$(SEED) $(VENV)/pytest -n 4 --dist worksteal --randomly-seed=$(SEED)
 
 test: .venv/.ready-check $(LIBRARY) ## the quick suite: no root, no system packages
 	@$(PYTEST) --suite quick $(ARGS)
@@ -46,6 +48,11 @@ test-extended: .venv/.ready-dev $(LIBRARY) ## the other tests: browsers, hosts, 
 
 test-all: .venv/.ready-dev $(LIBRARY) ## both suites
 	@$(PYTEST) $(ARGS)
+
+explore: SEED := $(shell echo $$((RANDOM * 32768 + RANDOM)))
+explore: .venv/.ready-dev $(LIBRARY) ## the randomised tests with a new seed, or SEED=N, and 20 times the examples
+	@echo "To repeat this run: make explore SEED=$(SEED)"
+	@$(PYTEST) --explore=20 --timeout=0 $(ARGS)
 
 check: .venv/.ready-check ## types, style, import contracts, the Ansible role
 	@$(VENV)/ruff format --check .

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
 from hypothesis.configuration import set_hypothesis_home_dir
 
 from nodegate.haproxy.guard import library
@@ -20,10 +19,9 @@ from support.suites import SUITES, suite_of
 
 RECURSION_LIMIT = sys.getrecursionlimit()
 
-# How long an example takes says nothing on a machine that does other work too.
-settings.register_profile("nodegate", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("nodegate")
-# It looks for constants in all modules that are loaded, which takes each process of a new checkout seconds.
+pytest_plugins = ["pytester", "support.leaks", "support.seeds"]
+
+# Hypothesis caches its Unicode tables there, which take each process of a new checkout seconds to build.
 set_hypothesis_home_dir(CACHE / "hypothesis")
 
 

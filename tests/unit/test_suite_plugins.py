@@ -1,0 +1,88 @@
+"""The suite's own plug-ins, each in a pytest run of its own."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+PROPERTY = """
+import random
+from hypothesis import given, settings, strategies as st
+
+def record(value):
+    with open("examples.txt", "a") as file:
+        print(ascii(value), file=file)
+
+@settings(max_examples=30)
+@given(st.integers(), st.text())
+def test_property(number, text):
+    record((number, text))
+
+def test_with_a_seed(seed):
+    record(random.Random(seed).random())
+"""
+
+LEAK = """
+import socket
+import pytest
+
+class Cycle:
+    def __init__(self):
+        self.itself = self
+        self.socket = socket.socket()
+
+@pytest.fixture
+def cycle():
+    return Cycle()
+
+def test_leaks():
+    Cycle()
+
+def test_leaks_through_a_fixture(cycle):
+    pass
+
+def test_closes():
+    Cycle().socket.close()
+"""
+
+
+@pytest.fixture(autouse=True)
+def support_in_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+
+
+def generated_values(pytester: pytest.Pytester, *options: str) -> list[str]:
+    result = pytester.runpytest_subprocess("-p", "support.seeds", *options)
+    result.assert_outcomes(passed=2)
+    file = pytester.path / "examples.txt"
+    values = file.read_text().splitlines()
+    file.unlink()
+    return values
+
+
+def test_a_run_has_the_same_examples_whichever_modules_are_loaded(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(test_random=PROPERTY)
+    first = generated_values(pytester)
+    pytester.makepyfile(constants=f"NUMBERS = {list(range(1000, 1200))}")
+    pytester.makeconftest("import constants")
+    assert generated_values(pytester) == first
+
+
+def test_an_exploring_run_has_more_examples_and_its_seed_decides_them(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(test_random=PROPERTY)
+    first = generated_values(pytester, "--explore=3", "--randomly-seed=7")
+    assert len(first) == 3 * 30 + 1
+    assert generated_values(pytester, "--explore=3", "--randomly-seed=7") == first
+    assert generated_values(pytester, "--explore=3") != first
+
+
+def test_a_leaked_socket_fails_the_test_that_leaked_it(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(test_sockets=LEAK)
+    result = pytester.runpytest_subprocess("-p", "support.leaks", "-W", "error::ResourceWarning")
+    result.assert_outcomes(passed=3, errors=2)
+    for name in ("test_leaks", "test_leaks_through_a_fixture"):
+        result.stdout.fnmatch_lines(
+            [f"* ERROR at teardown of {name} _*", "the test leaked resources:", "*unclosed <socket*"],
+            consecutive=True,
+        )
