@@ -13,7 +13,7 @@ from typing import Final
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.outcomes import Forwarded, Reply, Upgraded, Work
+from nodegate.tools.lab.outcomes import Handover, Reply, Work
 
 FIRST_HEIGHT: Final = 19_000_000
 RETAINED_BLOCKS: Final = 2_000
@@ -89,7 +89,7 @@ class ChainNode(ABC):
         return self.fault.milestones if self.fault is not None and self.has_fault(name) else 0
 
     @abstractmethod
-    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work | Forwarded | Upgraded]:
+    def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work | Handover]:
         """Return the command name (from a bounded set, for counters) and the request's outcome."""
 
     def latest(self, now: Instant) -> int:

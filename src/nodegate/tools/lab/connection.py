@@ -6,17 +6,21 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NoReturn
 from urllib.parse import urlsplit
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.tools.lab import http1
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.outcomes import Forwarded
+from nodegate.tools.lab.outcomes import Forwarded, Streamed
 from nodegate.tools.lab.server import BaseConnection, NodeServer
 from nodegate.tools.lab.websocket import serve_websocket
 
 _COPY_CHUNK_BYTES: Final = 65_536
+_EVENT_POLL_SECONDS: Final = 0.02
+_EVENT_STREAM_HEAD: Final = (
+    b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+)
 _BACKLOG: Final = 1024
 _ACCEPT_ITERATIONS: Final = 4  # event loop iterations until an accepted connection has its protocol
 
@@ -86,6 +90,8 @@ class Connection(BaseConnection):
             outcome = await node.handle(request, self._commit)
             if isinstance(outcome, Forwarded):
                 return await self._forward(request, outcome.url)
+            if isinstance(outcome, Streamed):
+                await self._stream(node, outcome)
         except Exception:  # a bug in the lab must not look like a hanging node
             self.reset()
             raise
@@ -99,6 +105,17 @@ class Connection(BaseConnection):
 
     def _commit(self) -> None:
         self._cancellable = False
+
+    async def _stream(self, node: NodeServer, events: Streamed) -> NoReturn:
+        """Send events until the client disconnects, which cancels the task."""
+        await node.fault_delay()
+        self.send(_EVENT_STREAM_HEAD)
+        while True:
+            await asyncio.sleep(_EVENT_POLL_SECONDS)
+            await node.fault_delay()
+            await self._writable.wait()
+            if data := events.poll(node.now()):
+                self.send(b"%x\r\n%b\r\n" % (len(data), data))
 
     async def _forward(self, request: Request, url: str) -> bytes | None:
         """Tunnel this request, and the remainder of the connection, to the plug-in at `url`."""

@@ -56,6 +56,16 @@ class FaultName(StrEnum):
     PRUNED_STATE = "pruned-state", "has only recent state (EVM) or objects (IOTA gRPC)", "milestones"
     WRITE_ONLY = "write-only", "serves nothing but transactions, like a sequencer (EVM)"
     NO_BLOBS = "no-blobs", "stores too few data columns to serve blobs (beacon)"
+    NO_BUILDER = "no-builder", "rejects builder registrations (beacon)"
+    DEAD_EXECUTION = (
+        "dead-execution",
+        "fails to build blocks, but reports its execution client online (beacon)",
+    )
+    CHECKPOINT_SYNCED = (
+        "checkpoint-synced",
+        "lacks older blocks, and computes wrong states for them (beacon)",
+        "milestones",
+    )
     STALL = "stall", "serialised commands block on a held lock"
 
 

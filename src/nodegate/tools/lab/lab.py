@@ -14,7 +14,7 @@ from typing import Final, Literal, Self, TypeVar, cast
 from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import faults, iri
-from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconNode
+from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconChain, BeaconNode
 from nodegate.tools.lab.chain import Chain, ChainNode
 from nodegate.tools.lab.connection import Connection, Listener
 from nodegate.tools.lab.evm import EvmNode
@@ -239,7 +239,7 @@ class Lab:
         delay = Seconds(rng.uniform(0, options.spread))
         if kind == "beacon":
             events = options.plugins.get(EVENTS_PATH)
-            return BeaconNode(self._network(Chain), name=name, delay=delay, events=events)
+            return BeaconNode(self._network(BeaconChain), name=name, delay=delay, events=events)
         if kind == "evm":
             peers = 5 + rng.randrange(20)
             return EvmNode(self._network(Chain), name=name, delay=delay, peers=peers, habit=habit)

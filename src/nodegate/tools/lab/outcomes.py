@@ -32,6 +32,17 @@ class Upgraded:
     """The request opens a WebSocket (`nodegate.tools.lab.websocket`)."""
 
 
+@dataclass(frozen=True, slots=True)
+class Streamed:
+    """The response is an endless stream of server-sent events. `poll(now)` returns those since its last call."""
+
+    poll: Callable[[Instant], bytes]
+
+
+Handover = Forwarded | Upgraded | Streamed
+"""The outcomes that take over the connection."""
+
+
 class Rejected(Refused):
     """Raised inside a simulated node to send `reply` as an error response. Never leaves the lab."""
 

@@ -16,7 +16,7 @@ from nodegate.tools.lab import http1
 from nodegate.tools.lab.chain import ChainNode
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.outcomes import Forwarded, Reply, Upgraded, Work
+from nodegate.tools.lab.outcomes import Handover, Reply, Work
 
 Now = Callable[[], Instant]
 
@@ -87,15 +87,13 @@ class NodeServer:
             "accepted": self.accepted,
         }
 
-    async def handle(
-        self, request: Request, on_start: Callable[[], None] = lambda: None
-    ) -> bytes | Forwarded | Upgraded:
+    async def handle(self, request: Request, on_start: Callable[[], None] = lambda: None) -> bytes | Handover:
         """Count and handle a request; return the response, with any fault applied, or a connection hand-over.
         `on_start` is called once a client disconnect no longer cancels the request."""
         began = self.now()
         command, outcome = self.simulated.dispatch(request, began)
         self.requests[command] += 1
-        if isinstance(outcome, Forwarded | Upgraded):
+        if isinstance(outcome, Handover):
             return outcome
         await self.fault_delay()
         async with self.workers:
