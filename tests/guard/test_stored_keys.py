@@ -125,6 +125,15 @@ def test_a_mixed_batch_names_the_calls_to_charge_and_a_repeat_names_none(tmp_pat
 
 
 @pytest.mark.parametrize(
+    ("method", "rule"),
+    [("validator_writes", ""), ("validator_*", ""), ("submit_aggregates", ""), ("duties", "key-method")],
+)
+def test_a_key_for_a_method_may_call_its_parts(tmp_path: Path, method: str, rule: str) -> None:
+    publish(tmp_path, record(methods=[method]))
+    assert rule_of(decide("/eth/v2/validator/aggregate_and_proofs", [], BEACON, x_api_key=SECRET)) == rule
+
+
+@pytest.mark.parametrize(
     ("methods", "rules"),
     [
         ([], ["", "method-restricted", "key-method"]),

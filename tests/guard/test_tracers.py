@@ -11,6 +11,9 @@ from hypothesis import strategies as st
 
 from guard.engines import Native, Reference
 from guard.policies import shipped
+from nodegate.common.documents import parse
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
+from nodegate.nodes.kinds.policies import load_policy
 
 POLICY = shipped("evm")
 ENGINES = Native(POLICY), Reference(POLICY)
@@ -57,21 +60,28 @@ def test_all_methods_that_take_a_tracer_have_the_same_rules() -> None:
         ({"tracer": "callTracer", "Tracer": PROGRAM}, "json-duplicate"),
         ({"t\N{LATIN SMALL LETTER DOTLESS I}meout": "1h"}, "json-name"),
         ({"Timeout": "1h"}, "arg-case"),
-        ({"timeout": "1h"}, "arg-value"),
+        ({"tracer": "stylusTracer", "timeout": "1h"}, ""),
     ],
 )  # fmt: skip
 def test_only_built_in_tracers_pass(method: str, options: dict[str, Any], rule: str) -> None:
     assert rule_for(options, method) == rule
 
 
-def test_a_timeout_is_a_duration_of_at_most_a_minute() -> None:
-    for timeout in ("60s", "1m", "1m0s", "0.5m30s", "60000ms", "1.5s", ".01h", "5.s", "999999999ns", "7us"):
+def test_a_timeout_is_a_duration_of_any_length() -> None:
+    for timeout in (
+        "120s",
+        "1000h",
+        "1m1ns",
+        "0.5m30s",
+        "60000ms",
+        "1.5s",
+        ".01h",
+        "5.s",
+        "999999999ns",
+        "7us",
+    ):
         assert rule_for({"timeout": timeout}) == "", timeout
     for wrong in (
-        "61s",
-        "1m1ns",
-        "30s31s",
-        "0.02h",
         "9" * 19 + "h",
         "",
         "5",
@@ -83,6 +93,37 @@ def test_a_timeout_is_a_duration_of_at_most_a_minute() -> None:
         5,
     ):
         assert rule_for({"timeout": wrong}) == "arg-value", wrong
+
+
+def test_the_gateway_limits_a_trace_to_the_methods_timeout_whatever_the_client_asks_for() -> None:
+    call = {
+        "jsonrpc": "2.0",
+        "id": 1,
+        "method": "debug_traceTransaction",
+        "params": [HASH, {"timeout": "120s"}],
+    }
+    request = GuardRequest(headers=[("Content-Type", b"application/json")], body=json.dumps(call).encode())
+    assert validate_request(POLICY, request).document()["timeout"] == 60
+
+
+@pytest.mark.parametrize(
+    ("timeout", "allowed"),
+    [
+        *((timeout, True) for timeout in ("60s", "1m0s", "0.5m30s", "60000ms", ".01h")),
+        *((timeout, False) for timeout in ("61s", "1m1ns", "30s31s", "0.02h")),
+    ],
+)
+def test_an_operator_can_limit_the_timeout(timeout: str, allowed: bool) -> None:
+    document = parse('[methods.debug_traceTransaction.args]\n"1.timeout".max = 60', file="own.toml")
+    policy = load_policy("evm", document).policy
+    call = {
+        "jsonrpc": "2.0",
+        "id": 1,
+        "method": "debug_traceTransaction",
+        "params": [HASH, {"timeout": timeout}],
+    }
+    for engine in (Native(policy), Reference(policy)):
+        assert engine.body(json.dumps(call).encode()).startswith("no|") is not allowed
 
 
 @given(st.lists(st.sampled_from([*"0169.smh", "ms", "ns", "us", "999999", "µ"]), max_size=9).map("".join))

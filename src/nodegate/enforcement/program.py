@@ -140,6 +140,7 @@ def _account_limits(policy: Policy, key: str | None) -> dict[str, int]:
 _COPIED_FIELDS = {
     "deny",
     "restricted",
+    "part_of",
     "final",
     "stale",
     "height",

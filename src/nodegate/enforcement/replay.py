@@ -155,7 +155,9 @@ def _key_refusal(policy: Policy, line: AccessLine) -> str | None:
     key = policy.keys.get(line.key)
     if key is None or key.disabled:
         return "key-unknown"
-    return "key-method" if key.methods is not None and line.method not in {None, *key.methods} else None
+    if key.methods is None or line.method is None or policy.is_named(line.method, key.methods):
+        return None
+    return "key-method"
 
 
 def _body_decides(line: AccessLine) -> bool:

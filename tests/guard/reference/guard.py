@@ -212,6 +212,6 @@ def _limited(policy: Policy, client: Client) -> bool:
 def _check_key(policy: Policy, client: Client, methods: Sequence[str]) -> None:
     """A key that is limited to some methods covers one call, and none of what a WebSocket (no `methods`) will carry."""
     covered = policy.keys[client.key].methods if client.key is not None else None
-    if covered is not None and (len(methods) != 1 or methods[0] not in covered):
+    if covered is not None and (len(methods) != 1 or not policy.is_named(methods[0], covered)):
         known = methods[0] if methods else None
         raise Refusal("key-method", known or "a WebSocket", method=known)

@@ -167,7 +167,9 @@ def reserved_methods(policy: Policy) -> tuple[str, ...]:
 
 
 def needs_named_key(policy: Policy, name: str) -> bool:
-    return _keys_name_methods(policy) and any(name in (key.methods or ()) for key in policy.keys.values())
+    return _keys_name_methods(policy) and any(
+        policy.is_named(name, key.methods or ()) for key in policy.keys.values()
+    )
 
 
 def _keys_name_methods(policy: Policy) -> bool:

@@ -245,6 +245,7 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
         lambda method: f"at most {method.range.max}" if method.range is not None else "no limit",
         lambda method: (float(method.range.max) if method.range is not None else math.inf,),
     ),
+    ("part of", lambda method: method.part_of or "no other method", None),
     ("HTTP methods", lambda method: ", ".join(method.http), None),
     ("path", lambda method: method.path or "none", None),
     ("WebSockets", lambda method: _format_value(method.websocket), None),

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
@@ -213,6 +213,9 @@ class Method(Section):
     """Allow the method only for [certain clients](concepts/firewall.md#restricted-methods): those with an API key,
     and those in `client.trusted` or `client.local` that do not use a browser. Use it for methods that change a
     node's state without a signature."""
+    part_of: MethodName | None = None
+    """The method that this one was [split from](concepts/firewall.md#when-the-shipped-policy-changes). An API key
+    that may call that method may call this one too."""
     class_: Class = Field("read", alias="class")
     """[Class](#classesname) of the method, which selects its lane."""
     cost: Annotated[Price, BeforeValidator(_parse_price)] = Field(default_factory=Price)
@@ -537,6 +540,10 @@ class Policy(Section):
         """The settings for a method, listed or not."""
         return self.methods.get(name, self.unlisted)
 
+    def is_named(self, name: str, names: Collection[str]) -> bool:
+        """True if `names` has the method, or the one that it is part of."""
+        return name in names or self.method(name).part_of in names
+
     def budget_of(self, key: str | None) -> Rate:
         """A client's budget in units; the limits of the API key named `key` override the shared ones."""
         own = self.keys.get(key or "") or self.budget
@@ -563,7 +570,7 @@ class Policy(Section):
     def cached(self, name: str, method: Method) -> int:
         """A method's cache TTL in seconds; 0 if the call has side effects, or only some clients may see the response."""
         limited = [key.methods for key in self.keys.values() if key.methods is not None]
-        is_private = self.client.key_required and any(name not in methods for methods in limited)
+        is_private = self.client.key_required and not all(self.is_named(name, each) for each in limited)
         return method.cache if self.is_read(method) and not is_private else 0
 
     def persisted(self, method: Method) -> str | None:

@@ -186,12 +186,17 @@ pub const Client = struct {
     }
 
     /// True if the API key has a method allowlist that lacks `method`. An entry that ends in `*` is a prefix.
-    pub fn isMethodBlocked(self: *const Client, method: []const u8) bool {
+    pub fn isMethodBlocked(self: *const Client, method: *const policies.Method) bool {
         const key = self.key orelse return false;
         const names = key.methods orelse return false;
-        for (names) |name| if (std.mem.eql(u8, name, method)) return false;
-        for (self.reserved) |name| if (std.mem.eql(u8, name, method)) return true;
-        for (names) |name| if (std.mem.endsWith(u8, name, "*") and std.mem.startsWith(u8, method, name[0 .. name.len - 1])) return false;
+        const whole = method.part_of orelse method.name;
+        for (names) |name| if (std.mem.eql(u8, name, method.name) or std.mem.eql(u8, name, whole)) return false;
+        for (self.reserved) |name| if (std.mem.eql(u8, name, method.name)) return true;
+        for (names) |name| {
+            if (!std.mem.endsWith(u8, name, "*")) continue;
+            const prefix = name[0 .. name.len - 1];
+            if (std.mem.startsWith(u8, method.name, prefix) or std.mem.startsWith(u8, whole, prefix)) return false;
+        }
         return true;
     }
 

@@ -321,7 +321,7 @@ pub const Validator = struct {
         const method = totals.lead.?.method;
         if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome("s1");
         if (totals.cost > self.policy.cost) return if (totals.count > 1) self.writeOutcome("sp") else self.refuseWithLimit("cost", self.policy.cost);
-        if (self.client.isMethodBlocked(method.name)) return self.refuse("key-method", method.name);
+        if (self.client.isMethodBlocked(method)) return self.refuse("key-method", method.name);
         const lane = totals.blocks.lane orelse method.lane;
         const out = &self.out;
         const rated = method.rates.any;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import cache
 from importlib import resources
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 from nodegate.common.documents import Document, load, parse, validate
 from nodegate.common.errors import BadDocument
 from nodegate.common.kind_names import package_of
+from nodegate.core.policy.compatibility import adapt_shipped, prefer_own_routes
 from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import conventions_of
@@ -59,10 +61,18 @@ def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPol
         raise BadDocument([own.fault(("kind",), message)])
     if faults := unset_faults(own, base.data):
         raise BadDocument(faults)
+    document = _layered(kind, base, own)
+    policy = validate(Policy, document)  # first, so that an error is not repeated for methods that inherit it
+    if (adapted := adapt_shipped(base.data, own.data)) != base.data:
+        document = _layered(kind, replace(base, data=adapted), own)
+        policy = validate(Policy, document)
+    return LoadedPolicy(policy=prefer_own_routes(policy, base.data, own.data), document=document)
+
+
+def _layered(kind: str, base: Document, own: Document) -> Layered:
     merged = {**merge(base.data, own.data), "kind": kind}
     budget = BUDGETS.get(kind if conventions_of(kind).policy else "http", DEFAULT_BUDGET)
-    document = Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
-    return LoadedPolicy(policy=validate(Policy, document), document=document)
+    return Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
 
 
 @cache

@@ -1,0 +1,91 @@
+"""Keeps an operator's policy document working when a release changes the shipped policy beneath it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from nodegate.core.policy.check import covers
+from nodegate.core.policy.document import UNSET, merge
+from nodegate.core.policy.patterns import parse_path
+from nodegate.core.policy.values import Method, Policy
+
+_NOT_INHERITED = frozenset({"path", "restricted", "part_of", UNSET})
+"""Keys that distinguish a method from the one that it is `part_of`."""
+
+
+def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The shipped document, prepared for merging the operator's `own` over it."""
+    methods = dict(_table(shipped, "methods"))
+    for name, overrides in _table(own, "methods").items():
+        if name not in methods or not isinstance(overrides, Mapping):
+            continue
+        methods[name] = _without_replaced_options(methods[name], overrides)
+        parts = [part for part, table in methods.items() if table.get("part_of") == name]
+        has_same_path = overrides.get("path") in (None, methods[name].get("path"))
+        if has_same_path and not any(_names_method(own, part) for part in parts):
+            inherited = {key: value for key, value in overrides.items() if key not in _NOT_INHERITED}
+            methods |= {part: merge(methods[part], inherited) for part in parts}
+    return {**shipped, "methods": methods}
+
+
+def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:
+    """An operator's `pattern` for an argument says which strings to allow, so a shipped `one_of` must not narrow it."""
+    own_args = _table(overrides, "args")
+    replaced = {
+        path: {UNSET: ["one_of"]} for path in _table(method, "args") if "pattern" in _table(own_args, path)
+    }
+    return merge(method, {"args": replaced}) if replaced else method
+
+
+def _names_method(own: Mapping[str, Any], name: str) -> bool:
+    """True if the document has a table for the method, or lists it for an API key."""
+    keys = _table(own, "keys")
+    allowlists = [_table(keys, key).get("methods") for key in keys]
+    return name in _table(own, "methods") or any(
+        isinstance(each, list) and name in each for each in allowlists
+    )
+
+
+def _table(data: Mapping[str, Any], key: str) -> Mapping[str, Any]:
+    value = data.get(key)
+    return value if isinstance(value, Mapping) else {}
+
+
+def prefer_own_routes(policy: Policy, shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Policy:
+    """Let the REST methods that `own` adds take precedence over open shipped methods that would shadow them.
+
+    An operator may have added a route before a release did. A shipped method with the same paths is dropped.
+    """
+    if policy.form != "rest":
+        return policy
+    replaceable = _replaceable(policy, own)
+    order = list(policy.methods)
+    for name in policy.methods:
+        if name in _table(shipped, "methods"):
+            continue
+        added = policy.methods[name]
+        shadowing = [each for each in order if each in replaceable and _shadows(policy.methods[each], added)]
+        if not shadowing:
+            continue
+        order.remove(name)
+        order.insert(order.index(shadowing[0]), name)
+        order = [each for each in order if each not in shadowing or not _shadows(added, policy.methods[each])]
+    return policy.model_copy(update={"methods": {name: policy.methods[name] for name in order}})
+
+
+def _replaceable(policy: Policy, own: Mapping[str, Any]) -> Collection[str]:
+    """The shipped methods that protect nothing, and that neither `own` nor another method refers to."""
+    by_body = {method.without_pow for method in policy.methods.values()}
+    return {
+        name
+        for name, method in policy.methods.items()
+        if not (method.deny or method.restricted or method.token or method.without_pow)
+        and name not in by_body
+        and not _names_method(own, name)
+    }
+
+
+def _shadows(wide: Method, narrow: Method) -> bool:
+    has_paths = covers(parse_path(wide.path or "/"), parse_path(narrow.path or "/"))
+    return has_paths and set(narrow.http) <= set(wide.http)
