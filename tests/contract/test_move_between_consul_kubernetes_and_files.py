@@ -48,7 +48,7 @@ async def single(tmp_path: Path) -> StateDir:
     await registry.close()
     await keys.close()
     bans = BanFile(directory.path / "bans.json")
-    await bans.load(automatic_only=False)
+    await bans.load()
     bans.put(Ban(client="2001:db8::", until=Instant(int(time.time()) + 3600), automatic=False))
     await bans.save(CLOCK.now())
     return directory

@@ -205,7 +205,7 @@ class _Store:
 
     async def _ban_file(self) -> BanFile:
         file = BanFile(Paths(directory=self.directory.path / "haproxy").bans)
-        await file.load(automatic_only=False)
+        await file.load()
         return file
 
     @asynccontextmanager

@@ -196,7 +196,6 @@ class Daemon:
             own_usage=lambda: self.quotas.own, chains=self.chains, stage_policy=self.policies.stage,
             own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: EMPTY_RECORD,
         )  # fmt: skip
-        self.driver.firewall.shared = True  # the cluster stores operators' bans
         self.reconciler.sharing = cluster.sharing
         self.reconciler.awaits_cluster = lambda: not cluster.first_sync.done
         if isinstance(self.inner, ReplicatedRegistry):

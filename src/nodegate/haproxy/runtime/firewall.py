@@ -40,8 +40,8 @@ class BanFile:
         self._next_write = 0.0
         self.fault: str | None = None
 
-    async def load(self, *, automatic_only: bool) -> None:
-        """Read the file once, without manual bans if `automatic_only`. A damaged file is moved aside."""
+    async def load(self) -> None:
+        """Read the file once. A damaged file is moved aside."""
         if self._bans is not None:
             return
         try:
@@ -52,7 +52,7 @@ class BanFile:
             with suppress(OSError):
                 log.error("it is kept as %s", set_aside(self._file))
             bans = ()
-        self._bans = {ban.client: ban for ban in bans if ban.automatic or not automatic_only}
+        self._bans = {ban.client: ban for ban in bans}
 
     def bans(self, now: Instant) -> tuple[Ban, ...]:
         return tuple(ban for ban in (self._bans or {}).values() if ban.until > now)
@@ -106,8 +106,8 @@ class BanFile:
 
 class HaproxyFirewall:
     """Reads counters and sets bans over the runtime socket. `guarded` returns the pools under a policy. Bans are persisted
-    in `file` for a restarted HAProxy. With `shared`, manual bans are restored from the cluster instead, so that one lifted
-    in the meantime does not return."""
+    in `file` for a restarted HAProxy. That includes a cluster's bans, because its registry may be unreachable then; one
+    that was lifted in the meantime is lifted again when the registry is read."""
 
     def __init__(self, runtime: RuntimeSocket, guarded: Callable[[], GuardedPools], file: BanFile) -> None:
         self._runtime = runtime
@@ -115,13 +115,12 @@ class HaproxyFirewall:
         self.file = file
         self._changes = 0
         self._restored_pid: int | None = None
-        self.shared = False
 
     async def restore_bans(self, pid: int) -> None:
         """Restore lost bans, once per HAProxy `pid`. Raises Unavailable, or Refused if it has no tables yet."""
         if pid == self._restored_pid or not self._guarded().used:
             return
-        await self.file.load(automatic_only=self.shared)
+        await self.file.load()
         if bans := self.file.bans(Instant(time.time())):
             (reply,) = await self._runtime.send([wire.show_table(BANS)])
             known = tables.read_counter(reply, "gpt0")
@@ -149,7 +148,7 @@ class HaproxyFirewall:
         for reply in await self._runtime.send([_ban_command(found)]):
             wire.check_reply(reply)
         self._changes += 1
-        await self.file.load(automatic_only=self.shared)
+        await self.file.load()
         self.file.put(found)
         await self.file.save(now, at_once=True)
         return found

@@ -19,9 +19,9 @@ def ban(client: str, until: float = 2000.0, *, automatic: bool = False, node: st
     return Ban(client=client, until=Instant(until), automatic=automatic, node=node)
 
 
-async def opened(file: Path, *, automatic_only: bool = False) -> BanFile:
+async def opened(file: Path) -> BanFile:
     book = BanFile(file)
-    await book.load(automatic_only=automatic_only)
+    await book.load()
     return book
 
 
@@ -31,7 +31,6 @@ async def test_bans_come_back_as_they_were_and_ended_ones_do_not(tmp_path: Path)
     book.learn([*bans, ban("192.0.2.2", until=999.0)], ())
     await book.save(NOW)
     assert (await opened(tmp_path / "bans.json")).bans(NOW) == bans
-    assert (await opened(tmp_path / "bans.json", automatic_only=True)).bans(NOW) == bans[1:]
     assert book.bans(Instant(2000.0)) == ()
 
 

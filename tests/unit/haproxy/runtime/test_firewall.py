@@ -63,21 +63,6 @@ async def test_a_new_process_refuses_whom_the_last_one_refused(haproxy: HaproxyD
     assert haproxy.heard("set table") == []
 
 
-async def test_bans_of_operators_that_are_kept_elsewhere_do_not_come_back_from_the_file(
-    haproxy: HaproxyDouble,
-) -> None:
-    haproxy.tables = {"st_bans": {"192.0.2.2": {"gpt0": 2**31, "gpc0": 1}}}
-    firewall = a_firewall(haproxy)
-    await firewall.ban(CLIENT, 60)
-    await firewall.refusals()
-    await firewall.ban("192.0.2.3", 60)  # writes the file
-    haproxy.tables = {}
-    later = a_firewall(haproxy)
-    later.shared = True
-    await later.restore_bans(8)
-    assert haproxy.tables["st_bans"].keys() == {"192.0.2.2"}
-
-
 async def test_a_lifted_ban_is_forgotten_with_the_refusals_that_would_bring_it_back(
     haproxy: HaproxyDouble,
 ) -> None:
