@@ -10,8 +10,9 @@ import json
 import os
 import ssl
 import tempfile
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ import aiohttp
 import yaml
 
 from nodegate.common.addresses import bracketed
+from nodegate.common.backoff import Backoff, Throttled, retry_after
 from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.nodes.consul.client import describe_error
 
@@ -128,14 +130,24 @@ def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> s
 
 REQUEST_TIMEOUT = 5.0
 """Seconds to connect, and to wait for the next byte of a response."""
+RETRY_DELAYS = (0.5,) * 10
+"""Minimum pauses before the retries of a request that got status 429, in seconds. `Retry-After` extends them."""
+SERIAL_PERIOD = 120.0
+"""Seconds after a status 429 during which one request is sent at a time. The API server limits concurrency, and raises
+`Retry-After` with the number of rejections, so a client's parallel requests would only delay each other."""
 
 
 class Api:
-    """The API of the cluster that `connect` found, at the URL `server`. `timeout` replaces REQUEST_TIMEOUT."""
+    """The API of the cluster that `connect` found, at the URL `server`. `timeout` replaces REQUEST_TIMEOUT.
+
+    A request that gets status 429 is retried after `Retry-After`, and raises Throttled if that takes too long."""
 
     def __init__(self, client: aiohttp.ClientSession, access: Access, timeout: float | None = None) -> None:
         self._client, self._timeout = client, timeout or REQUEST_TIMEOUT
         self._access, self.server = access, access.server
+        self._backoff = Backoff(RETRY_DELAYS)
+        self._serial = asyncio.Lock()
+        self._serial_until = 0.0
 
     async def request(
         self, method: str, path: str, document: object = None, params: Mapping[str, str] | None = None, *,
@@ -191,15 +203,35 @@ class Api:
     ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
         """A successful response, whose read timeout is extended by `seconds`. Raises like `request`."""
         access = self._access
-        body = None if document is None else io.BytesIO(json.dumps(document).encode())
+        body = None if document is None else json.dumps(document).encode()
+        timeout = aiohttp.ClientTimeout(total=None, connect=self._timeout, sock_read=seconds + self._timeout)
+        now = asyncio.get_running_loop().time
+
+        async def send() -> aiohttp.ClientResponse:
+            is_serial = now() < self._serial_until
+            async with self._serial if is_serial else nullcontext():
+                # A watch has a long read timeout, but must not hold up other requests for that long.
+                async with asyncio.timeout(2 * self._timeout if is_serial and seconds else None):
+                    response = await self._client.request(
+                        method,
+                        access.server + path,
+                        data=None if body is None else io.BytesIO(body),
+                        params=params,
+                        headers={"Content-Type": "application/json", **access.headers(), **(headers or {})},
+                        timeout=timeout,
+                        server_hostname=access.tls_name,
+                        allow_redirects=False,
+                    )
+            if response.status in {200, 201}:
+                return response
+            if response.status == 429:
+                self._serial_until = now() + SERIAL_PERIOD
+            async with response:
+                raise _error(response, await _json(response))
+
+        resource = path, (params or {}).get("fieldSelector")
         try:
-            async with self._client.request(
-                method, access.server + path, data=body, params=params, headers={"Content-Type": "application/json", **access.headers(), **(headers or {})},
-                timeout=aiohttp.ClientTimeout(total=None, connect=self._timeout, sock_read=seconds + self._timeout),
-                server_hostname=access.tls_name, allow_redirects=False,
-            ) as response:  # fmt: skip
-                if response.status not in {200, 201}:
-                    raise _error(response, await _json(response))
+            async with await self._backoff.run(resource, send) as response:
                 yield response
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise Unavailable(f"{self.server}: {describe_error(error)}") from error
@@ -218,6 +250,11 @@ def _error(response: aiohttp.ClientResponse, body: Any) -> NodegateError:
         return Refused("Kubernetes does not accept the token (401); a renewed one is used at once")
     if response.status == 403:
         return Refused(f"missing permission, which a Role must grant (403): {message}")
+    if response.status == 429:
+        return Throttled(
+            f"Kubernetes is rate-limiting requests (429): {message or response.reason}",
+            retry_after=retry_after(response.headers.get("Retry-After", ""), time.time()),
+        )
     error_types = {404: NotFound, 409: Conflict}
     return error_types.get(response.status, Unavailable)(
         f"Kubernetes returned {response.status}: {message or response.reason}"

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 from base64 import b64encode
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import pytest
 import yaml
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestServer
+from aiohttp.typedefs import Handler
 
+from nodegate.common.backoff import Throttled
 from nodegate.common.errors import Unavailable
 from nodegate.nodes import kubernetes as api
 from support.certificates import Authority
@@ -88,3 +95,65 @@ def test_a_kubeconfig_that_cannot_be_used_is_explained(
 ) -> None:
     with pytest.raises(Unavailable, match=words):
         api.find_access(kubeconfig(tmp_path, user), context, {})
+
+
+@asynccontextmanager
+async def served_by(handler: Handler) -> AsyncIterator[api.Api]:
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", handler)
+    async with TestServer(app) as server, ClientSession() as client:
+        yield api.Api(client, api.Access(f"http://127.0.0.1:{server.port}", False))
+
+
+def too_many_requests(retry_after: str) -> web.Response:
+    return web.Response(status=429, text="Too many requests", headers={"Retry-After": retry_after})
+
+
+async def test_a_throttled_write_and_watch_are_sent_again_after_retry_after() -> None:
+    arrivals: dict[str, list[float]] = {"PATCH": [], "GET": []}
+
+    async def handle(request: web.Request) -> web.Response:
+        arrivals[request.method].append(asyncio.get_running_loop().time())
+        if len(arrivals[request.method]) == 1:
+            return too_many_requests("1")
+        return web.Response(body=await request.read() or b"event\n")
+
+    async with served_by(handle) as client, aclosing(client.events("/secrets", {}, 5)) as events:
+        results = await asyncio.gather(client.patch("/secrets/a", {"data": 1}), anext(events))
+    assert list(results) == [{"data": 1}, [b"event"]]
+    for first, second in arrivals.values():
+        assert second - first >= 1
+
+
+async def test_a_long_retry_after_fails_requests_for_that_object_without_sending_them() -> None:
+    paths = []
+
+    async def handle(request: web.Request) -> web.Response:
+        paths.append(request.path)
+        return too_many_requests("32") if request.path == "/a" else web.json_response({})
+
+    async with served_by(handle) as client:
+        for _ in range(2):
+            with pytest.raises(Throttled, match="429"):
+                await client.request("GET", "/a")
+        assert await client.request("GET", "/b") == {}
+    assert paths == ["/a", "/b"]
+
+
+async def test_parallel_requests_are_rejected_at_most_once_by_a_server_that_takes_one_at_a_time() -> None:
+    seat = asyncio.Lock()
+    rejected = []
+
+    async def handle(request: web.Request) -> web.Response:
+        if seat.locked():
+            rejected.append(request.path)
+            return too_many_requests("1")
+        async with seat:
+            await asyncio.sleep(0.02)
+        return web.json_response(request.path)
+
+    paths = [f"/{number}" for number in range(30)]
+    async with served_by(handle) as client:
+        assert await asyncio.gather(*(client.request("GET", path) for path in paths)) == paths
+    assert rejected
+    assert len(rejected) == len(set(rejected))

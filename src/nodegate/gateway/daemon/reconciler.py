@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from time import process_time
 
+from nodegate.common.backoff import MAX_WAIT, Throttled
 from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import (
     Failure,
@@ -155,14 +156,21 @@ class Reconciler:
         self.wake()
 
     async def read_registry(self) -> None:
-        """Read the registry at startup. Falls back to the cached inventory, else raises like `Registry.read`."""
-        try:
-            self._on_inventory(await self.context.registry.read())
-        except (Unavailable, Refused) as error:
-            if (cached_inventory := self.cached_inventory()) is None:
-                raise
-            self._on_inventory(cached_inventory)
-            self.snapshot = replace(self.snapshot, registry_error=str(error))
+        """Read the registry at startup. Falls back to the cached inventory. Without one, it waits for a registry that is
+        rate-limiting requests, and otherwise raises like `Registry.read`."""
+        while True:
+            try:
+                self._on_inventory(await self.context.registry.read())
+                return
+            except (Unavailable, Refused) as error:
+                if (cached_inventory := self.cached_inventory()) is not None:
+                    self._on_inventory(cached_inventory)
+                    self.snapshot = replace(self.snapshot, registry_error=str(error))
+                    return
+                if not isinstance(error, Throttled):
+                    raise
+                log.warning("waiting for the registry: %s", error)
+                await asyncio.sleep(max(REGISTRY_RETRY_INTERVAL, min(error.retry_after, MAX_WAIT)))
 
     def static_config(self) -> StaticConfig:
         inventory = self.snapshot.inventory or Inventory(nodes=(), index=0, read_at=self._started_at)

@@ -10,6 +10,7 @@ import asyncio
 import json
 import os
 import ssl
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Self
@@ -17,6 +18,7 @@ from urllib.parse import quote
 
 import aiohttp
 
+from nodegate.common.backoff import Backoff, Throttled, retry_after
 from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Seconds
 
@@ -34,7 +36,7 @@ class NotSent(Unavailable):
     """The request did not take effect: it may be sent to another address."""
 
 
-class RateLimited(NotSent):
+class RateLimited(NotSent, Throttled):
     """Consul rate-limited the request and did not process it."""
 
 
@@ -90,6 +92,7 @@ class ConsulClient:
         self._tls = tls
         self._datacenter = datacenter
         self._current = 0
+        self._backoff = Backoff(RETRY_DELAYS)
         self._session: aiohttp.ClientSession | None = None
         self._closed = False
         self._needs_consistent_read = True
@@ -225,12 +228,7 @@ class ConsulClient:
 
     async def _send_with_backoff(self, number: int, request: _Request, timeout: float) -> Reply:
         """Send one request, retrying with backoff while Consul rate-limits it."""
-        for delay in RETRY_DELAYS:
-            try:
-                return await self._send(number, request, timeout)
-            except RateLimited:
-                await asyncio.sleep(delay)
-        return await self._send(number, request, timeout)
+        return await self._backoff.run((number, request.path), lambda: self._send(number, request, timeout))
 
     async def _send(self, number: int, request: _Request, timeout: float) -> Reply:
         address = self.addresses[number]
@@ -251,7 +249,10 @@ class ConsulClient:
             raise Unavailable(f"Consul at {address}: {describe_error(error)}") from error
         if status >= 300 and status not in request.accept:
             text = raw.decode("utf-8", "replace").strip()
-            raise error_for_status(address, request.method, request.path, status, text)
+            failure = error_for_status(address, request.method, request.path, status, text)
+            if isinstance(failure, RateLimited):
+                failure.retry_after = retry_after(headers.get("Retry-After", ""), time.time())
+            raise failure
         try:
             value = json.loads(raw) if raw.strip() and status != 404 else None
         except (ValueError, RecursionError) as error:

@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 from pydantic import SecretStr, ValidationError
 
+from nodegate.common.backoff import MAX_RETRY_AFTER, retry_after
 from nodegate.common.errors import BadDocument, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.settings import ChannelSettings, Settings, load_settings
@@ -22,9 +23,7 @@ from nodegate.monitoring.alerting.channels import Channel, channels_of
 from nodegate.monitoring.alerting.channels.command import CommandChannel
 from nodegate.monitoring.alerting.channels.email import EmailChannel
 from nodegate.monitoring.alerting.channels.webhook import (
-    MAX_RETRY_AFTER,
     SlackChannel,
-    retry_after,
     signature,
 )
 from nodegate.monitoring.alerting.notices import as_text, documents, for_slack, payload

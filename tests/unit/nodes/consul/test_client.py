@@ -214,6 +214,18 @@ async def test_a_consul_that_gets_too_many_requests_is_asked_the_same_again_afte
     ]
 
 
+async def test_no_request_is_sent_before_a_long_retry_after_has_passed(
+    new: Callable[..., ConsulClient],
+) -> None:
+    async with scripted((429, "rate limit exceeded", {"Retry-After": "50"}), ok("[1]")) as server:
+        client = new(server.url)
+        for _ in range(2):
+            with pytest.raises(RateLimited):
+                await client.get("/v1/x")
+        assert (await client.get("/v1/y")).value == [1]
+    assert [request.partition("?")[0] for request in server.asked] == ["GET /v1/x", "GET /v1/y"]
+
+
 async def test_a_write_is_sent_again_only_when_it_cannot_have_happened(
     new: Callable[..., ConsulClient],
 ) -> None:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-import math
 import time
 from collections.abc import Mapping
-from email.utils import parsedate_to_datetime
 from typing import ClassVar
 from urllib.parse import urlsplit
 
 import aiohttp
 
+from nodegate.common.backoff import retry_after
 from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.pem import system_context
 from nodegate.monitoring.alerting.channels import Channel, on_one_line, read_secret
@@ -23,8 +22,6 @@ SIGNATURE = "X-Nodegate-Signature"
 """`t=SECONDS,v1=HEX`: HMAC-SHA256 of `SECONDS.BODY`. The time is signed too, to prevent replays."""
 DELIVERY = "X-Nodegate-Delivery"
 """The delivery's number: the same for every attempt, so that a receiver can deduplicate."""
-MAX_RETRY_AFTER = 86_400.0
-"""Cap on `Retry-After`, in seconds; more is assumed to be a mistake."""
 MAX_QUOTED_BYTES = 300
 """Bytes of a response that messages quote."""
 
@@ -77,18 +74,6 @@ class SlackChannel(WebhookChannel):
 
     takes = ()
     body = staticmethod(for_slack)
-
-
-def retry_after(header: str, now: float) -> float:
-    """Parse `Retry-After` (RFC 9110, 10.2.3: seconds or a date) into seconds, at most a day; 0 if it is invalid."""
-    try:
-        delay = float(header)
-    except ValueError:
-        try:
-            delay = parsedate_to_datetime(header).timestamp() - now
-        except ValueError:
-            return 0.0
-    return min(max(delay, 0.0), MAX_RETRY_AFTER) if math.isfinite(delay) else 0.0
 
 
 def signature(key: str, body: bytes, at: int) -> str:

@@ -38,6 +38,7 @@ class KubernetesKeys:
         self._api: Api | None = None
         self._connecting, self._connection = asyncio.Lock(), AsyncExitStack()
         self._watches: dict[str, asyncio.Task[None]] = {}
+        self._followed: dict[str, int] = {}  # by prefix, the index of the last blocking read
         self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter wakes
 
     async def api(self) -> Api:
@@ -74,13 +75,19 @@ class KubernetesKeys:
     ) -> Listing:
         """List the keys with `prefix`; with an `index`, first wait up to `wait` seconds for a change."""
         parts = shards_below(prefix)
+        if index == 0 and any(self.shards[part].error for part in parts):
+            # A follower starts over after an error. One failing shard must not hold back the changes of the others.
+            index = self._followed.get(prefix, 0)
         if not index or not self._watches.keys() >= set(parts):
             await self.refresh(parts)
         if index:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait):
                     await self.changed(parts, index)
-        return self.cached(prefix)
+        listing = self.cached(prefix)
+        if index is not None:
+            self._followed[prefix] = listing.index
+        return listing
 
     def cached(self, prefix: str) -> Listing:
         """The keys with `prefix` as last seen."""

@@ -12,6 +12,7 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import Any
 
+from nodegate.common.backoff import Throttled
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.nodes.kubernetes import Api
 from nodegate.nodes.registry.kubernetes.contents import MAX_JSON_BYTES, Contents, compress, decode, to_json
@@ -188,6 +189,8 @@ class Shard:
             written = await (await self._api()).patch(self._path, patch)
         except NotFound as error:
             raise Conflict("it was deleted meanwhile") from error
+        except Throttled:
+            raise
         except Unavailable as error:
             raise Unavailable(
                 f"{error}; whether the {self._title} was changed is unknown: check before you retry"

@@ -1,0 +1,85 @@
+"""Retries of requests that a server has rate-limited, and the `Retry-After` header."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from email.utils import parsedate_to_datetime
+from typing import TypeVar
+
+from nodegate.common.errors import Unavailable
+
+T = TypeVar("T")
+
+MAX_RETRY_AFTER = 86_400.0
+"""Cap on `Retry-After`, in seconds; more is assumed to be a mistake."""
+MAX_PAUSE = 60.0
+"""Seconds for which a `Backoff` honours one `Retry-After` at most. The Kubernetes API server asks for up to 32."""
+MAX_WAIT = 10.0
+"""Seconds after which a request stops waiting for `Retry-After`, and fails."""
+MAX_JITTER = 0.25
+"""Seconds that are added to a pause at random, so that requests that were rejected together do not return together."""
+
+
+class Throttled(Unavailable):
+    """The server rate-limited the request and did not process it. `retry_after` is in seconds, and 0 if it named none."""
+
+    def __init__(self, text: str, *, retry_after: float = 0.0) -> None:
+        super().__init__(text)
+        self.retry_after = retry_after
+
+
+def retry_after(header: str, now: float) -> float:
+    """Parse `Retry-After` (RFC 9110, 10.2.3: seconds or a date) into seconds, at most a day; 0 if it is invalid."""
+    try:
+        delay = float(header)
+    except ValueError:
+        try:
+            delay = parsedate_to_datetime(header).timestamp() - now
+        except ValueError:
+            return 0.0
+    return min(max(delay, 0.0), MAX_RETRY_AFTER) if math.isfinite(delay) else 0.0
+
+
+class Backoff:
+    """Retries throttled requests. `delays` has the minimum pause before each retry, in seconds.
+
+    `Retry-After` is remembered for each resource, so it also holds for a caller that tries again by itself, and it does not
+    delay requests for other resources."""
+
+    def __init__(self, delays: Sequence[float]) -> None:
+        self._delays = delays
+        self._paused: dict[Hashable, tuple[float, Throttled]] = {}
+
+    async def run(self, resource: Hashable, send: Callable[[], Awaitable[T]]) -> T:
+        """The result of `send`. Raises its errors; Throttled only after the last retry, or instead of exceeding MAX_WAIT."""
+        deadline = asyncio.get_running_loop().time() + MAX_WAIT
+        for delay in self._delays:
+            await self._wait(resource, deadline)
+            try:
+                return await self._attempt(resource, send)
+            except Throttled:
+                await asyncio.sleep(delay)
+        await self._wait(resource, deadline)
+        return await self._attempt(resource, send)
+
+    async def _wait(self, resource: Hashable, deadline: float) -> None:
+        if resource not in self._paused:
+            return
+        until, error = self._paused[resource]
+        if until > deadline:
+            raise type(error)(str(error), retry_after=error.retry_after)
+        await asyncio.sleep(until - asyncio.get_running_loop().time())
+
+    async def _attempt(self, resource: Hashable, send: Callable[[], Awaitable[T]]) -> T:
+        try:
+            return await send()
+        except Throttled as error:
+            now = asyncio.get_running_loop().time()
+            self._paused = {other: pause for other, pause in self._paused.items() if pause[0] > now}
+            if error.retry_after:
+                pause = min(error.retry_after, MAX_PAUSE) + random.uniform(0, MAX_JITTER)
+                self._paused[resource] = now + pause, error
+            raise
