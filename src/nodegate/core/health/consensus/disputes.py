@@ -18,6 +18,9 @@ FORK_DEPTH = 3
 DEFAULT_FORK_GRACE = Seconds(6.0)
 """Seconds that a shallower fork may last while the block time is unknown."""
 
+MAX_PROPAGATION = Seconds(6.0)
+"""Seconds in which a reorg reaches all nodes of equal height. Heights cannot show a delay of less than a block time."""
+
 MAX_LEAD_GRACE = Seconds(6.0)
 """Further seconds for a node that is ahead of the majority. Limited, since a fork may also grow faster."""
 
@@ -66,19 +69,27 @@ class Progress:
         )
 
     def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
-        grace: float = RECHECK_DELAY
-        head, own = median_low(self.heads.values()), self.heads[node_id]
-        is_final = self.finalized is not None and dispute.height <= self.finalized
-        if not is_final and head - dispute.height < FORK_DEPTH - 1:
-            shallow = (
-                DEFAULT_FORK_GRACE if self.block_time is None else (FORK_DEPTH - 1) * self.block_time - 2
-            )
-            grace = max(grace, shallow)  # two seconds less, which a probe takes to notice the fork
+        head = median_low(self.heads.values())
+        own = self.heads[node_id]
+        grace = self._depth_grace(dispute.height, head)
         # A lagging node learns of a reorg after the majority, and a leading one before it. A tie may last until a
         # lagging node has the block.
         block_time = self.block_time or RECHECK_DELAY
         lag = head - own if dispute.mismatch.decided else max(self.heads.values()) - min(self.heads.values())
         return grace + max(0, lag) * block_time + min(max(0, own - head) * block_time, MAX_LEAD_GRACE)
+
+    def _depth_grace(self, height: int, head: int) -> float:
+        """Seconds for which nodes with the same `head` may differ at `height`."""
+        if self.finalized is not None and height <= self.finalized:
+            return RECHECK_DELAY
+        is_shallow = head - height < FORK_DEPTH - 1
+        if self.block_time is None:
+            return DEFAULT_FORK_GRACE if is_shallow else RECHECK_DELAY
+        grace = max(RECHECK_DELAY, min(self.block_time, MAX_PROPAGATION))
+        if is_shallow:
+            # Two seconds less, which a probe takes to notice the fork.
+            return max(grace, (FORK_DEPTH - 1) * self.block_time - 2)
+        return grace
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +165,9 @@ def _continued(old: Dispute | None, results: Collection[Result], now: Instant) -
         return replace(old, failed_at=now)
     if old.confirmed:
         return replace(fresh, since=old.since, confirmed=True)
+    if fresh.mismatch.decided and not old.mismatch.decided:
+        # The grace is measured from the majority, which a reorg has reached only now.
+        return fresh
     if (
         old.height in expected
     ):  # it starts again if the node has left its fork, or the others have had another reorg

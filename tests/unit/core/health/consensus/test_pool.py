@@ -162,6 +162,12 @@ def test_one_bad_node_of_three_is_out_within_ten_seconds_or_three_blocks(
     reorgs=st.lists(st.tuples(st.floats(0.5, 12), st.integers(1, 6)), min_size=1, max_size=5),
 )
 @example(delays=[2.0, 2.0, 0.0], block_time=1.0, reorgs=[(2.0, 2), (2.0, 3), (1.0, 5)])
+@example(delays=[4.5, 0.0, 0.0, 4.0], block_time=1.0, reorgs=[(3.5, 1), (1.0, 5)])  # a tie comes first
+@example(delays=[5.0, 0.0, 0.0], block_time=12.0, reorgs=[(9.8, 4), (1.85, 3)])  # late, at the same height
+@example(delays=[5.0, 1.94, 0.0, 5.0, 5.0], block_time=12.0, reorgs=[(9.0, 6), (5.49, 4)])  # early
+@example(  # the leading node has another reorg during a tie
+    delays=[0.0, 5.0, 1.05, 5.0, 1.19], block_time=2.0, reorgs=[(4.2, 5), (2.28, 4), (2.74, 2), (1.98, 5)]
+)
 def test_reorgs_that_reach_the_nodes_seconds_apart_eject_nobody(
     delays: list[float], block_time: float, reorgs: list[tuple[float, int]]
 ) -> None:
