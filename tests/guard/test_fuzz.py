@@ -12,10 +12,10 @@ sys.path.insert(0, str(Path(__file__).parents[2] / "scripts"))
 import fuzz_guard
 
 
-def test_no_request_makes_the_guard_fail(tmp_path: Path) -> None:
+def test_no_request_makes_the_guard_fail(tmp_path: Path, seed: int) -> None:
     if (driver := fuzz_guard.driver()) is None:
         pytest.skip("needs libFuzzer: apt install libclang-rt-dev")
-    done = fuzz_guard.fuzz(tmp_path, driver, "-runs=50000", "-seed=1")
+    done = fuzz_guard.fuzz(tmp_path, driver, "-runs=50000", f"-seed={seed}")
     assert done.returncode == 0, done.stderr[-3000:]
     assert "Done 50000 runs" in done.stderr
     for form in ("jsonrpc", "command", "rest"):

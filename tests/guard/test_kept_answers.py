@@ -169,8 +169,8 @@ def test_nodes_are_asked_for_gzip_only_if_the_client_accepts_it(accepted: str, e
     assert miss.line.split(b"|")[2].decode() == encoding
 
 
-def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_or_not() -> None:
-    kept, random, before = answers(toml=OPEN), Random(3), faults()
+def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_or_not(seed: int) -> None:
+    kept, random, before = answers(toml=OPEN), Random(seed), faults()
     values = [
         random.randbytes(size // 2).hex() for size in (0, 500, 2044, 2048, 8192, 18_000, 70_000, 400_000)
     ]
@@ -339,8 +339,8 @@ def written(random: Random) -> tuple[bytes, str, Any]:
     return text.encode(), json.dumps(params), id
 
 
-def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id() -> None:
-    kept, random, hits = answers(toml=OPEN), Random(1), 0
+def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id(seed: int) -> None:
+    kept, random, hits = answers(toml=OPEN), Random(seed), 0
     for _ in range(3000):
         calls = [written(random) for _ in range(random.choice([1, 1, 2, 5]))]
         several = len(calls) > 1 or random.random() < 0.2
@@ -538,8 +538,8 @@ def cut(random: Random, text: bytes) -> bytes:
     return text[:first] + piece + text[last:]
 
 
-def test_whatever_is_asked_or_said_no_fault_ends_the_work() -> None:
-    random, kinds = Random(2), [answers(toml=OPEN), answers("iri")]
+def test_whatever_is_asked_or_said_no_fault_ends_the_work(seed: int) -> None:
+    random, kinds = Random(seed), [answers(toml=OPEN), answers("iri")]
     before = faults()
     for _ in range(3000):
         kept = random.choice(kinds)

@@ -104,8 +104,8 @@ def written(random: Random) -> tuple[bytes, str]:
     return text.encode(), json.dumps([id, params])
 
 
-async def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id() -> None:
-    random = Random(1)
+async def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id(seed: int) -> None:
+    random = Random(seed)
     async with PolicyRig(OPEN, kind="evm") as rig:
         node = await rig.serve(answer=result(lambda asked: asked["params"]))
         await see(rig, 5)

@@ -45,8 +45,10 @@ def forwarded(source: random.Random) -> list[str]:
     return [*lines[:-1], lines[-1] + source.choice(["", ", 127.0.0.1", ", 203.0.113.7"])]
 
 
-async def test_haproxy_and_the_reference_find_the_same_client_in_whatever_proxies_and_clients_say() -> None:
-    source = random.Random(20180115)
+async def test_haproxy_and_the_reference_find_the_same_client_in_whatever_proxies_and_clients_say(
+    seed: int,
+) -> None:
+    source = random.Random(seed)
     async with PolicyRig() as rig, rig.client() as client:
         node = await rig.serve()
         for _ in range(300):
