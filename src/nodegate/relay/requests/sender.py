@@ -23,6 +23,7 @@ from nodegate.haproxy.config.relay.headers import (
     HEIGHTS,
     ID,
     LOGGED,
+    PEER,
     PICK,
     ROUTE,
     TRIED,
@@ -75,7 +76,7 @@ def heights_of(request: web.BaseRequest) -> Heights:
 
 def identity_headers(headers: Mapping[str, str], decision: Decision | None) -> dict[str, str]:
     """The headers that identify a returning request's client to HAProxy, and carry the guard's decision, if any."""
-    own = {name: headers.get(name, "") for name in (CLIENT, ID, ROUTE, CONNECTION, CHARGED)}
+    own = {name: headers.get(name, "") for name in (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)}
     return own | ({DECISION: base64.b64encode(decision.serialize().encode()).decode()} if decision else {})
 
 

@@ -6,13 +6,29 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 
 from nodegate.common.model import Heights, Retention
-from nodegate.haproxy.config.relay.headers import CHARGED, CLIENT, CLIENT_KEY, CONNECTION, HEIGHTS, ID, ROUTE
+from nodegate.haproxy.config.relay.headers import (
+    CHARGED,
+    CLIENT,
+    CLIENT_KEY,
+    CONNECTION,
+    HEIGHTS,
+    ID,
+    PEER,
+    ROUTE,
+)
 from nodegate.haproxy.protocol.wire import encode_heights
 from nodegate.relay.requests.sender import call_headers, heights_of
 
 
 def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection() -> None:
-    own = {CLIENT: "192.0.2.1", ID: "1", ROUTE: "main/0/evm", CONNECTION: "", CHARGED: "charged"}
+    own = {
+        CLIENT: "192.0.2.1",
+        PEER: "10.0.0.1",
+        ID: "1",
+        ROUTE: "main/0/evm",
+        CONNECTION: "",
+        CHARGED: "charged",
+    }
     said = {
         "Host": "rpc.example.org",
         "Authorization": "Bearer x",

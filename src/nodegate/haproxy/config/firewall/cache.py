@@ -29,7 +29,7 @@ from nodegate.haproxy.config.language.syntax import (
     words,
 )
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.handover import CALLS, COMPRESSION, identity_headers
+from nodegate.haproxy.config.relay.handover import CALLS, COMPRESSION, identity_headers, peer_line
 from nodegate.haproxy.config.relay.headers import DECISION, FILL, RESPONDER, SOURCE
 from nodegate.haproxy.guard.decision import Outcome
 
@@ -124,6 +124,7 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         words("option", "http-server-close"),
         _track_leader(),
         words("http-request", "del-header", "x-nodegate-", "-m", "beg"),  # the client's
+        peer_line(),
         *(words("http-request", "set-header", name, text) for name, text in headers.items()),
         words("http-response", "set-log-level", "silent"),
         # From here on, waiters depend on how fast the leader's client reads.

@@ -97,6 +97,7 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     bodies = options.log_bodies
     fields = FIELDS | _call(gateway)
     if returned:
+        fields["peer"] = _unescaped(f"var({Var.PEER})")
         fields["websocket"] = _unescaped(f"var({Var.CONNECTION})")
     if bodies:
         fields["body"] = f'"%[{_BODY}]"'

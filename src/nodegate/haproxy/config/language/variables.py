@@ -52,6 +52,7 @@ class Var(StrEnum):
     TUNNEL = "txn.tunnel"  # the key's name and the connection of a WebSocket that goes to a node
 
     # `relay.handover`.
+    PEER = "txn.peer"  # the address of the connection that the original request came on
     CONNECTION = "txn.connection"  # the WebSocket that the call came through
 
     # `firewall.shedding`: numbers of requests.

@@ -14,6 +14,7 @@ from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.config.backend.error_responses import Style, http_errors
 from nodegate.haproxy.config.firewall.policies import limit
 from nodegate.haproxy.config.firewall.rules import is_banned
+from nodegate.haproxy.config.frontend.client_address import UNMAPPED
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -112,8 +113,9 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     headers = {
         GRPC: f"%[var({Var.GRPC})]",
         CLIENT_KEY: f"%[var({gateway.client_key if gateway.policies else gateway.client})]",
-        # The peer, even if it is a proxy: the call comes back with that proxy's headers, and is validated by them.
-        CLIENT: f"%[var({Var.SESS_CLIENT})]",
+        # The address that the guard saw, even if a policy trusts it as a proxy: the call comes back with that proxy's
+        # headers, and is validated by them.
+        CLIENT: f"%[src,concat(),{UNMAPPED}]",
     }
     return (relay_backend(BACKEND, gateway, headers, *lines),)
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, set_var
+from nodegate.haproxy.config.language.conditions import cond, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.headers import CHARGED, CLIENT, CONNECTION, ID, ROUTE
+from nodegate.haproxy.config.relay.headers import CHARGED, CLIENT, CONNECTION, ID, PEER, ROUTE
 
 CALLS = "calls"
 """The frontend for returning requests."""
@@ -37,6 +37,7 @@ def relay_backend(
             words("timeout", "connect", "1s"),
             words("retries", 5),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),  # the client's
+            peer_line(),
             *(
                 words("http-request", "set-header", header, text)
                 for header, text in {**identity_headers(gateway), **headers}.items()
@@ -50,11 +51,17 @@ def relay_backend(
     )
 
 
+def peer_line() -> Words:
+    """Default the peer to the connection's address. It must precede `identity_headers`."""
+    return set_var(Var.PEER, f"var({Var.SESS_CLIENT})", *unless_found(Var.PEER))
+
+
 def identity_headers(gateway: GatewaySpec) -> dict[str, str]:
     """The headers that identify a request, to the relay and back. All are always set, since clients could forge them."""
     policy = gateway.policies[0].name if gateway.uniform else f"%[var({Var.POLICY})]"
     return {
         CLIENT: f"%[var({gateway.client})]",
+        PEER: f"%[var({Var.PEER})]",
         ID: "%[unique-id]",
         ROUTE: f"%[var({Var.POOL})]/0/{policy}",
         CONNECTION: f"%[var({Var.CONNECTION})]",
@@ -69,6 +76,8 @@ def client_lines() -> tuple[Words, ...]:
         words("http-request", "set-src", f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT, f"req.hdr({CLIENT})"),
         set_var(Var.SESS_KEY, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
+        set_var(Var.PEER, f"req.hdr({PEER})"),
+        peer_line(),  # a relay of an earlier release omits the header
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),

@@ -4,6 +4,9 @@ connect to the listeners that trust them."""
 CLIENT = "x-nodegate-client"
 """The client's address."""
 
+PEER = "x-nodegate-peer"
+"""The address of the connection that the request came on: the client's, or its proxy's."""
+
 ID = "x-nodegate-id"
 """The id of the request that the call came with."""
 
