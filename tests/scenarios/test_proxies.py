@@ -12,10 +12,11 @@ import pytest
 from aiohttp import ClientSession
 
 from nodegate.tools.host.doctor.gather.gateway import dominant_client
-from support import until
+from support import PATIENCE, free_port, until
 from support.dataplane_support import Client, Response, Rig, call, server
-from support.gateway import Gateway
+from support.gateway import AFFINE, Gateway, quick_lab
 from support.policy_rig import VERSION, PolicyRig, rule
+from support.rpc_nodes import NONCE, responding, rpc
 
 pytestmark = pytest.mark.scenario
 
@@ -85,6 +86,49 @@ async def test_nobody_behind_a_trusted_proxy_is_local_and_the_relay_knows_the_cl
         )
 
 
+async def test_requests_that_pass_through_the_relay_are_logged_with_their_client_and_peer() -> None:
+    headers = {"X-Forwarded-For": "192.0.2.1", "X-Nodegate-Peer": "192.0.2.66"}
+    large = rpc("eth_sendRawTransaction", "0x" + "00" * 30_000)
+    split = [NONCE, {**rpc("admin_peers"), "id": 2}]
+    async with (
+        PolicyRig("", kind="evm", gateway=PROXY) as rig,
+        ClientSession(f"http://127.0.0.1:{rig.port}", headers=headers) as session,
+    ):
+        await rig.serve(answer=responding(lambda _: {"result": "0x1"}))
+        for body in (large, split):
+            async with session.post("/", json=body) as response:
+                assert "result" in await response.text()
+        async with session.ws_connect("/") as websocket:
+            await websocket.send_json(rpc("eth_gasPrice"))
+            assert "result" in await websocket.receive_json()
+        methods = {"eth_sendRawTransaction", NONCE["method"], "admin_peers", "eth_gasPrice"}
+        await until(lambda: methods <= {line["method"] for line in rig.lines()})
+        assert {(line["client"], line["peer"]) for line in rig.lines()} == {("192.0.2.1", "127.0.0.1")}
+
+
+async def test_a_grpc_web_call_counts_for_the_client_behind_the_proxy() -> None:
+    toml = f'{AFFINE}[gateway]\ntrusted_proxies = ["127.0.0.1"]\n'
+    headers = {"Content-Type": "application/grpc-web", "X-Forwarded-For": "192.0.2.1"}
+    path = "/iota.grpc.v1.ledger_service.LedgerService/GetHealth"
+    async with quick_lab() as lab:
+        (node,) = await lab.start(1, "rebased-grpc")
+        async with Gateway([node], toml=toml, strict=True) as gateway, ClientSession(gateway.url) as session:
+            await gateway.until_serving(node.id)
+            async with session.post(path, data=bytes(5), headers=headers) as response:
+                assert b"grpc-status: 0" in await response.read()
+            line = json.loads(await until((gateway.state / "access.log").read_text))
+            assert (line["client"], line["peer"]) == ("192.0.2.1", "127.0.0.1")
+
+
+async def test_an_idle_connection_is_closed_after_the_keep_alive_timeout() -> None:
+    async with PolicyRig("", gateway={"keep_alive_timeout": 0.2, "client_timeout": 3600}) as rig:
+        await rig.serve()
+        async with rig.client() as connection:
+            response = await connection.send("POST", "/", call("getNodeInfo"), VERSION)
+            assert (response.status, response.headers.get("connection")) == (200, None)
+            assert await asyncio.wait_for(connection.reader.read(), PATIENCE) == b""
+
+
 def version_1(client: str) -> bytes:
     family, to = ("TCP6", "::1") if ":" in client else ("TCP4", "127.0.0.1")
     return f"PROXY {family} {client} {to} 40000 80\r\n".encode()
@@ -131,6 +175,27 @@ async def test_a_proxy_header_from_another_address_is_refused() -> None:
         assert "gateway.proxy_protocol" in line["reason"]
         assert node.requests == []
         assert (await after(b"", rig.port)).status == 200
+
+
+@pytest.mark.parametrize(("network", "with_header"), [("127.0.0.1", 200), ("10.0.0.0/8", 400)])
+async def test_the_proxy_header_of_a_health_check_is_optional_and_only_for_load_balancers(
+    network: str, with_header: int
+) -> None:
+    port = free_port()
+    local = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"  # version 2 without addresses, for a balancer's own connections
+
+    async def check(header: bytes) -> int:
+        async with Client(port) as connection:
+            connection.writer.write(header)
+            return (await connection.send("GET", "/", b"", {})).status
+
+    async with PolicyRig("", gateway={"proxy_protocol": [network], "health": f"127.0.0.1:{port}"}) as rig:
+        assert await check(b"") == 503
+        await rig.serve()
+        assert await check(b"") == 200
+        for header in (version_1("192.0.2.1"), version_2("192.0.2.1"), local):
+            assert await check(header) == with_header
+        assert await rig.names() == {"one"}, "the internal listener is no node"
 
 
 async def test_a_private_address_with_all_traffic_is_reported_and_is_not_banned() -> None:

@@ -216,6 +216,9 @@ class GatewaySettings(Section):
     client_timeout: float = Field(30.0, gt=0, le=3600)
     """Seconds that a client may stay silent in the middle of a request. The default is long enough for slow mobile
     networks, and short enough to limit Slowloris attacks."""
+    keep_alive_timeout: float = Field(75.0, gt=0, le=86_400)
+    """Seconds that a client's connection stays open between requests. It must exceed the idle timeout of a [load
+    balancer in front](guides/behind-a-proxy.md#idle-connections), which is 60 seconds on AWS."""
     max_body: int = Field(16_384, ge=1024, le=4_194_304)
     """Bytes of a request body that HAProxy buffers in order to retry the request on another node. Larger requests
     are not retried. Only pools without a policy need it."""

@@ -9,8 +9,7 @@ from nodegate.haproxy.config.backend.backends import milliseconds, pool_backend
 from nodegate.haproxy.config.firewall import cache, history, program, sharing
 from nodegate.haproxy.config.firewall.counters import tables
 from nodegate.haproxy.config.firewall.refusals import refusals
-from nodegate.haproxy.config.frontend import acme, listeners, registration
-from nodegate.haproxy.config.frontend.health import health_frontend
+from nodegate.haproxy.config.frontend import acme, health, listeners, registration
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Config, Words, words
 from nodegate.haproxy.config.pools import other_lanes
@@ -35,7 +34,7 @@ HARD_STOP_TIMEOUT = "10m"
 """How long a worker that a reload replaced may keep serving its connections (long-lived WebSockets)."""
 
 KEEP_ALIVE_TIMEOUT = 60.0
-"""Seconds an idle client connection is kept; also how long a replaced worker waits for idle clients."""
+"""Seconds that the internal listeners keep an idle connection. Clients have `gateway.keep_alive_timeout`."""
 
 
 def build(gateway: GatewaySpec) -> Config:
@@ -54,7 +53,7 @@ def build(gateway: GatewaySpec) -> Config:
             *subscriptions.reads(gateway),
             rewriting.frontend(gateway),
             listeners.exporter(gateway),
-            *health_frontend(settings.gateway, gateway.pools),
+            *health.frontends(gateway),
             *acme.listener(settings.gateway),
         ),
         backends=(
@@ -63,6 +62,7 @@ def build(gateway: GatewaySpec) -> Config:
             *refusals(gateway),
             *grpc.backends(gateway),
             *cache.backends(gateway),
+            *health.backends(gateway),
             *registration.backends(settings),
             *acme.backends(settings.gateway),
             *subscriptions.backends(gateway),

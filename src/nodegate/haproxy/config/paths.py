@@ -58,6 +58,8 @@ class Paths:
     """The master's commands (`reload`, `show proc`)."""
     exporter_socket = _File("exporter.sock")
     """HTTP on a UNIX socket: `/metrics` for Prometheus, `/healthz`."""
+    health_socket = _File("health.sock")
+    """HTTP on a UNIX socket: health checks, each with a PROXY header."""
     calls_socket = _File("calls.sock")
     """HTTP on a UNIX socket: requests that the relay sends back on behalf of clients."""
     history_socket = _File("history.sock")

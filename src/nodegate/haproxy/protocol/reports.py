@@ -14,7 +14,7 @@ from nodegate.common.model import Server, ServerState, ServerTraffic
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.config.firewall import cache
-from nodegate.haproxy.config.frontend import acme, registration
+from nodegate.haproxy.config.frontend import acme, health, registration
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
 from nodegate.haproxy.protocol.wire import check_reply
@@ -28,6 +28,7 @@ is made ready; the file sets 0x01 along with it."""
 _NON_NODE_BACKENDS = (
     registration.BACKEND,
     acme.BACKEND,
+    health.BACKEND,
     subscriptions.BACKEND,
     large_bodies.BACKEND,
     grpc.BACKEND,

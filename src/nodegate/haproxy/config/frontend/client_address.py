@@ -58,12 +58,16 @@ def is_trusted_proxy(address: str) -> Words:
     return _is_marked(address, TRUSTED_PROXIES, Mark.PROXY)
 
 
+def speaks_proxy_protocol() -> Words:
+    """The condition that the connection comes from `gateway.proxy_protocol`, which must not be empty."""
+    return _is_marked("src", PROXY_PROTOCOL, Mark.PROXY)
+
+
 def proxy_protocol_lines(options: GatewaySettings) -> tuple[Words, ...]:
     """Require the header from the named networks. From any other, it is invalid HTTP or TLS."""
     if not options.proxy_protocol:
         return ()
-    named = _is_marked("src", PROXY_PROTOCOL, Mark.PROXY)
-    return (words("tcp-request", "connection", "expect-proxy", "layer4", "if", *named),)
+    return (words("tcp-request", "connection", "expect-proxy", "layer4", "if", *speaks_proxy_protocol()),)
 
 
 def connection_rule(options: GatewaySettings) -> Words:

@@ -2,6 +2,9 @@
 
 `GET /` counts the ready nodes of all pools, `GET /POOL` those of one; `?ready=N` requires at least N (default 1).
 The status is 200 if there are enough, 503 if not, and 404 for an unknown pool.
+
+A load balancer that sends the PROXY protocol to clients' addresses may or may not send it with its checks. HAProxy has no
+optional PROXY header, so a TCP frontend then adds one where it is missing, and passes the check to an internal listener.
 """
 
 from __future__ import annotations
@@ -9,26 +12,77 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nodegate.common.model.lanes import MAIN_LANE, backend_name
-from nodegate.common.settings import GatewaySettings
+from nodegate.haproxy.config.frontend.client_address import speaks_proxy_protocol
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
-from nodegate.haproxy.config.language.syntax import Frontend, Words, words
+from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 
 MAX_CONNECTIONS = 20
 """Health checks are infrequent. This leaves the clients' connections alone."""
 
+BACKEND = "health:"
+"""The name prefix of the backends that lead to the internal listener. Their servers are not nodes."""
 
-def health_frontend(gateway: GatewaySettings, pools: Sequence[str]) -> tuple[Frontend, ...]:
-    if gateway.health is None:
+_WITH_HEADER = f"{BACKEND}with-proxy-header"
+_WITHOUT_HEADER = f"{BACKEND}without-proxy-header"
+
+_HTTP_OPTIONS = ("http-ignore-probes", "idle-close-on-response", "disable-h2-upgrade")
+"""Options from `defaults` that HAProxy warns about in a TCP frontend."""
+
+_SIGNATURE_BYTES = 5
+_SIGNATURES = (b"PROXY", b"\r\n\r\n\0")
+"""The first bytes of a PROXY header of version 1 and 2. No HTTP request begins with them."""
+
+
+def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
+    options = gateway.settings.gateway
+    if options.health is None:
         return ()
-    return (Frontend(name="health", lines=_lines(gateway.health, pools)),)
+    rules = _http_lines(gateway.pools)
+    if not options.proxy_protocol:
+        return (Frontend(name="health", lines=(words("bind", options.health), *rules)),)
+    internal = words("bind", gateway.paths.health_socket, "mode", "600", "accept-proxy")
+    return (
+        Frontend(name="health:tcp", lines=_tcp_lines(options.health)),
+        Frontend(name="health", lines=(internal, *rules)),
+    )
 
 
-def _lines(address: str, pools: Sequence[str]) -> tuple[Words, ...]:
+def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
+    """They use `server-template`, because `server` lines are reserved for nodes."""
+    options = gateway.settings.gateway
+    if options.health is None or not options.proxy_protocol:
+        return ()
+    tcp = words("mode", "tcp")
+    server = words("server-template", "health", 1, f"unix@{gateway.paths.health_socket}")
+    return (
+        Backend(name=_WITH_HEADER, lines=(tcp, server)),
+        Backend(name=_WITHOUT_HEADER, lines=(tcp, (*server, "send-proxy"))),
+    )
+
+
+def _tcp_lines(address: str) -> tuple[Words, ...]:
+    """A header from outside `gateway.proxy_protocol` ends up behind ours, where it is invalid HTTP."""
+    signatures = (each.hex() for each in _SIGNATURES)
+    has_header = cond(f"req.payload(0,{_SIGNATURE_BYTES})", "-m", "bin", *signatures)
+    return (
+        words("mode", "tcp"),
+        *(words("no", "option", name) for name in _HTTP_OPTIONS),
+        words("bind", address),
+        words("maxconn", MAX_CONNECTIONS),
+        words("timeout", "client", "5s"),
+        words("tcp-request", "inspect-delay", "5s"),
+        words("tcp-request", "content", "reject", "unless", *cond("req.len", "ge", _SIGNATURE_BYTES)),
+        words("use_backend", _WITH_HEADER, "if", *speaks_proxy_protocol(), *has_header),
+        words("default_backend", _WITHOUT_HEADER),
+    )
+
+
+def _http_lines(pools: Sequence[str]) -> tuple[Words, ...]:
     ready = {pool: f"nbsrv({backend_name(pool, MAIN_LANE)})" for pool in pools}
     has_minimum = cond("url_param(ready)", "-m", "reg", "^[0-9]{1,6}$")
     return (
-        words("bind", address),
         words("maxconn", MAX_CONNECTIONS),
         words("timeout", "client", "5s"),
         words("timeout", "http-keep-alive", "1s"),

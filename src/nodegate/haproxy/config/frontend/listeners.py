@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from nodegate.common.errors import Unsafe
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.settings import GatewaySettings
+from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.firewall import cache, failover, history
 from nodegate.haproxy.config.firewall.counters import connection_lines
 from nodegate.haproxy.config.frontend import client_address, proxy_headers
@@ -39,6 +40,7 @@ def clients(gateway: GatewaySpec) -> Frontend:
         lines=(
             *(_bind(options, address) for address in options.client_addresses),
             words("maxconn", options.maxconn),
+            words("timeout", "http-keep-alive", milliseconds(options.keep_alive_timeout)),
             CLEAR_HTTP2,
             *client_address.proxy_protocol_lines(options),
             *_client_address(gateway),
