@@ -13,7 +13,7 @@ from nodegate.core.views.formats import iso, plural
 from nodegate.monitoring import history as past
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.alerting.remedies import REMEDIES
-from nodegate.monitoring.telemetry.events import Event
+from nodegate.monitoring.telemetry.events import Event, Severity
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.charts import chart, points_between, sparkline
 from nodegate.web.dashboard.dialogs import ask_confirmation
@@ -36,6 +36,7 @@ FIGURE_SECONDS = 10.0
 
 async def build(frame: Frame) -> None:
     _problems(frame)
+    _notes(frame)
     empty_state = _empty_state(frame)
     with ui.element("div") as filled:
         with ui.element("div").classes("tiles"):
@@ -85,6 +86,20 @@ def _problems(frame: Frame) -> None:
 
     frame.on_update(show)
     frame.on_list(items, most_severe, partial(_problem, frame))
+
+
+def _notes(frame: Frame) -> None:
+    """The notes of `nodegate status`, such as the pools that need no API key."""
+    with ui.element("div").classes("card problems") as box:
+        items = ui.element("ul").props('aria-label="Notes"')
+    frame.on_update(lambda data: box.set_visibility(bool(data.status.notes)))
+    frame.on_list(items, lambda data: data.status.notes, _note)
+
+
+def _note(text: str) -> None:
+    with ui.element("span").classes(f"severity s-{Severity.WARNING}"):
+        icon(Severity.WARNING)
+    ui.label(text).classes("what")
 
 
 def _problem(frame: Frame, fault: Fault) -> None:
