@@ -372,6 +372,14 @@ def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]
     )
     yield "Overload and node failures", failures
 
+    yield (
+        "Validator registrations",
+        [
+            (name, status, status, code, text.format("…"))
+            for name, (status, code, text) in error_responses.REGISTRATION_ERRORS.items()
+        ],
+    )
+
     lua = resources.files(firewall).joinpath("provider_terms.lua").read_text("utf-8")
     yield (
         "Provider limits",

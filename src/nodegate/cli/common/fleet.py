@@ -166,6 +166,8 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "errors": number(node.errors),
         "sessions": number(node.sessions),
     }
+    if (registrations := node.validator_registrations) is not None:
+        facts["validator registrations"] = f"{registrations.state.value} ({registrations.detail})"
     for server in node.servers:
         backup = ", on standby" if server.backup else ""
         marked = ", taken out by HAProxy after a refused connection" if server.marked_down else ""

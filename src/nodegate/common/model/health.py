@@ -13,6 +13,7 @@ from nodegate.common.model.probing import Observation
 from nodegate.common.model.routing import Plan, Running
 from nodegate.common.model.times import Instant, Seconds
 from nodegate.common.model.usage import Usage
+from nodegate.common.model.validators import NodeRegistrations
 
 
 class Status(StrEnum):
@@ -151,6 +152,7 @@ class Snapshot:
     websockets: Mapping[str, int] = field(default_factory=dict)
     usage: Mapping[str, Usage] = field(default_factory=dict)
     calls: CallStats = field(default_factory=dict)
+    validator_registrations: Mapping[str, NodeRegistrations] = field(default_factory=dict)
     registry_error: str | None = None
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()

@@ -25,6 +25,7 @@ from nodegate.common.model.lanes import (
     backend_name,
 )
 from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
+from nodegate.common.model.validators import VALIDATORS_FEATURE, validator_nodes
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.methods import nodes_for_lane
 
@@ -140,6 +141,8 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
                 eligible[backend] = _longest_history(members, backend, facts)
             elif feature is not None and feature in HISTORY_FEATURES.values():
                 eligible[backend] = nodes_with_history(feature, members, backend, facts)
+            elif feature == VALIDATORS_FEATURE:
+                eligible[backend] = frozenset(node.id for node in validator_nodes(members))
             elif feature is not None:
                 eligible[backend] = _feature_lane(members, config, backend, facts)
             elif len(members) < len(nodes):

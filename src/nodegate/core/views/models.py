@@ -12,6 +12,7 @@ from typing import Self
 from pydantic import BaseModel, ConfigDict, Field
 
 from nodegate.common.model import ChangeKind, Intent, ServerState, Source, Status
+from nodegate.common.model.validators import RegistrationState
 from nodegate.common.settings import ProviderSettings, Scalar
 from nodegate.core.views.formats import money
 
@@ -186,12 +187,20 @@ class MethodErrors(View):
         return ", ".join(f"{count:,} {cause}" for cause, count in sorted(self.causes.items()))
 
 
+class ValidatorRegistrations(View):
+    """Whether a beacon node has the validators' registrations. `detail` says which are stored, or why it lacks them."""
+
+    state: RegistrationState
+    detail: str
+
+
 class NodeDetail(NodeRow):
     """One node with its last probe and its HAProxy servers."""
 
     observed: ObservationView | None
     servers: tuple[ServerRow, ...]
     methods: tuple[MethodErrors, ...] = ()
+    validator_registrations: ValidatorRegistrations | None = None
 
 
 class NodesDocument(View):

@@ -37,6 +37,7 @@ from nodegate.core.views.models import (
     ObservationView,
     PlanDocument,
     ServerRow,
+    ValidatorRegistrations,
     View,
     WithheldRow,
 )
@@ -114,11 +115,15 @@ def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
     """The details of `node`, even if the snapshot's inventory does not have it yet."""
     by_node = servers_by_node(snapshot, only=node.id)
     observation = snapshot.observations.get(node.id)
+    registrations = snapshot.validator_registrations.get(node.id)
     return NodeDetail(
         **_fields(node, snapshot, by_node),
         observed=None if observation is None else _observation_view(observation),
         servers=tuple(ServerRow(**asdict(server)) for server in by_node[node.id].servers),
         methods=method_errors(snapshot.calls.get(node.id, {})),
+        validator_registrations=None
+        if registrations is None
+        else ValidatorRegistrations(**asdict(registrations)),
     )
 
 

@@ -26,6 +26,7 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.common.model.call_stats import CallStats
+from nodegate.common.model.validators import NodeRegistrations
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import evaluate_health, restore_since
@@ -100,6 +101,7 @@ class Reconciler:
     storage_faults: Callable[[], tuple[str, ...]] = lambda: ()
     ejections: Callable[[], Mapping[str, Ejection]] = dict
     call_stats: Callable[[], CallStats] = dict
+    validator_registrations: Callable[[], Mapping[str, NodeRegistrations]] = dict
     awaits_cluster: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
@@ -229,6 +231,7 @@ class Reconciler:
         self.snapshot = replace(
             after, passes=before.passes + 1, pass_duration=duration, registry_error=self.snapshot.registry_error,
             inventory=self.snapshot.inventory, storage_faults=self.storage_faults(), calls=self.call_stats(),
+            validator_registrations=self.validator_registrations(),
             ready=before.ready or (after.haproxy_error is None and self._all_probed(after, facts.inventory)),
         )  # fmt: skip
         self.context.telemetry.in_flight.set(self.prober.stats().in_flight)

@@ -37,6 +37,8 @@ from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
 from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
+from nodegate.gateway.validators.replay import Replay
+from nodegate.gateway.validators.sharing import MAX_KUBERNETES_BYTES, MAX_TOTAL_BYTES, SharedRegistrations
 from nodegate.gateway.wiring.jobs import Run, watch_access_log, watch_certificate
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -61,6 +63,7 @@ from nodegate.nodes.sources.watch import SourceWatch
 from nodegate.relay.cache.service import CacheService
 from nodegate.relay.monitor import RelayMonitor
 from nodegate.relay.process import RelayProcess
+from nodegate.relay.validators.store import RegistrationStore
 from nodegate.web.portal.service import portal_jobs
 
 HAPROXY_START_TIMEOUT = 30.0
@@ -99,6 +102,10 @@ class Daemon:
         self.cache = CacheService(settings.cache, directory.path, self.policies.in_use)
         self.alerting = self._make_alerting()
         self.context = self._make_context()
+        self._validator_store = RegistrationStore(directory.path)
+        self.replay = Replay(
+            self._validator_store, self.clock.system, self.context.snapshot, canary_sender(settings)
+        )
         self.reconciler = self._make_reconciler()
         self.publisher = (
             Publisher(self.inner, settings, self.context.snapshot)
@@ -115,6 +122,7 @@ class Daemon:
             self.context, self.driver.paths, self.cluster.keys if self.cluster else None
         )
         self.context.api_keys = self.api_keys
+        self.shared_registrations = self._make_shared_registrations()
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
         if self.cluster is not None:
             self.scaler.isolation = self.cluster.isolation
@@ -133,6 +141,7 @@ class Daemon:
             stack.push_async_callback(self.inner.close)
             stack.push_async_callback(self.api_keys.close)
             stack.push_async_callback(self._revisions.close)
+            stack.push_async_callback(self._validator_store.close)
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
             portal = await stack.enter_async_context(portal_jobs(self.context))
@@ -164,6 +173,7 @@ class Daemon:
         )  # fmt: skip
         return Reconciler(
             ejections=lambda: self.outliers.ejections, call_stats=lambda: self.outliers.stats,
+            validator_registrations=lambda: self.replay.states,
             context=self.context, driver=self.driver, policies=self.policies, quotas=self.quotas, chains=self.chains,
             cache=self.cache, on_snapshot=self._on_snapshot, cached_inventory=self._cached_inventory, storage_faults=self._storage_faults,
         )  # fmt: skip
@@ -210,6 +220,14 @@ class Daemon:
             self.publisher.gateway, self.publisher.leads = cluster.me, cluster.leads
         return cluster
 
+    def _make_shared_registrations(self) -> SharedRegistrations | None:
+        if self.cluster is None:
+            return None
+        max_bytes = MAX_KUBERNETES_BYTES if isinstance(self.inner, KubernetesRegistry) else MAX_TOTAL_BYTES
+        return SharedRegistrations(
+            self._validator_store, self.cluster.keys, self.clock.system, self.context.snapshot, max_bytes
+        )
+
     def _peer_alerts(self, cluster: Cluster) -> PeerAlerts:
         """The peers' alert records. While Consul is unavailable, each gateway sends its own notifications."""
         alone = cluster.alerts.fault is not None
@@ -230,6 +248,8 @@ class Daemon:
             *self.quotas.faults,
             *self.api_keys.faults,
             *self.chains.faults,
+            *self.replay.faults,
+            *(self.shared_registrations.faults if self.shared_registrations else ()),
             *self.reconciler.consensus.faults,
             *([] if events is None else [events]),
         )
@@ -334,6 +354,7 @@ class Daemon:
             "consensus": self.reconciler.consensus.run,
             "hanging nodes": hanging.run,
             "outliers": self.outliers.run,
+            "validator registrations": self.replay.run,
             "history": self.watch.run,
             "events": self.alerting.run,
             "audit spool": lambda: collect_forever(self.directory.path, self.alerting),
@@ -359,6 +380,8 @@ class Daemon:
             jobs["scaling"] = self.scaler.run
         if self.publisher is not None:
             jobs["services"] = self.publisher.run
+        if self.shared_registrations is not None:
+            jobs["shared validator registrations"] = self.shared_registrations.run
         if self.cluster is not None:
             jobs |= self.cluster.jobs()
             jobs["first sync"] = partial(self.cluster.first_sync.follow, self._fetch_cluster_state)

@@ -1,5 +1,6 @@
 """Dispatches requests that HAProxy cannot send to a node as they are: reads the whole body, runs the guard, and picks
-`forwarding` (a large body or a refusal), `batches`, `block_ranges`, `broadcasts` or `iri_transactions`."""
+`forwarding` (a large body or a refusal), `batches`, `block_ranges`, `broadcasts`, `iri_transactions` or
+`validators`."""
 
 from __future__ import annotations
 
@@ -33,6 +34,8 @@ from nodegate.relay.requests.large_batches import LargeBatches, is_large_batch
 from nodegate.relay.requests.quorum import handle_quorum_read
 from nodegate.relay.requests.responses import REQUEST_BYTES
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
+from nodegate.relay.requests.validators.handler import ValidatorRequests, is_validator_request
+from nodegate.relay.requests.validators.lane import RelayRefusal
 
 log = logging.getLogger("nodegate.subscriptions")
 
@@ -76,10 +79,12 @@ class Dispatcher:
         self._finalized = FinalizedRequests(paths, gateway, self._ranges)
         self._batches = LargeBatches()
         self._broadcasts = Broadcasts(paths.reads_socket)
+        self._validators = ValidatorRequests(paths.directory.parent, gateway)
 
     async def close(self) -> None:
         await self._broadcasts.close()
         await self._finalized.close()
+        await self._validators.close()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from
@@ -97,7 +102,9 @@ class Dispatcher:
             with self._budget.reserve(request.headers[CLIENT_KEY]) as reservation:
                 await reservation.grow(REQUEST_BYTES)
                 try:
-                    body = await read_body(request, reservation, MAX_BODY_BYTES)
+                    # A REST policy may allow more than the guard inspects.
+                    max_bytes = max(MAX_BODY_BYTES, request.content_length or 0)
+                    body = await read_body(request, reservation, max_bytes)
                 except TimeoutError:
                     return await self._refuse(request, "body-late")
                 return await self._dispatch(request, body, reservation)
@@ -117,6 +124,8 @@ class Dispatcher:
         if is_large_batch(decision):
             parse = partial(self._parse_calls, sender, body)
             return await self._batches.handle(sender, decision, body, parse, partial(self._validate, request))
+        if is_validator_request(request, decision):
+            return await self._for_validator(sender, decision, body)
         if decision.allowed and decision.allowed.nodes == 0:
             return await self._finalized.handle(sender, decision, body, partial(self._validate, request))
         if decision.outcome is Outcome.FAN_OUT:
@@ -125,6 +134,16 @@ class Dispatcher:
         if decision.refusal and not decision.is_batch:
             body = b""  # HAProxy needs the body only to refuse each call of a batch
         return await forward(request, self._socket_path, decision, body)
+
+    async def _for_validator(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+        try:
+            response = await self._validators.handle(sender, decision, body)
+        except RelayRefusal as error:
+            return await forward(sender.request, self._socket_path, decision.refused(error.refusal), b"")
+        if response is not None:
+            return await sender.relay(response)
+        admitted = decision.admitted(rates_counted=bool(sender.request.headers.get(RATED)))
+        return await forward(sender.request, self._socket_path, admitted, body)
 
     async def _fan_out(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
         """Handle a call that HAProxy has admitted, and that may need several nodes or expects no response."""

@@ -73,6 +73,12 @@ LARGE_BODY_ERRORS = {
 }
 """Errors for a large body that was not read (`relay.large_bodies`). By rule: HTTP status, JSON-RPC code and message."""
 
+REGISTRATION_ERRORS = {
+    "registration-invalid": (400, INVALID_REQUEST, "the validator registrations are malformed: {}"),
+    "registration-limit": (413, INVALID_REQUEST, "a pool can have at most {}"),
+}
+"""The same for validator registrations that the relay refuses."""
+
 
 GRPC_CODES = {
     400: 3, 401: 16, 403: 7, 404: 12, 405: 12, 408: 4, 411: 8, 413: 8, 414: 8, 415: 12, 425: 14, 429: 8, 431: 8, 500: 13,

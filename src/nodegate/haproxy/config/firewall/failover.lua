@@ -155,14 +155,16 @@ do
     end
   end)
 
-  -- txn.pick is `SEED INDEX`. Sets txn.pinned, unless the lane has too few nodes that are not in txn.tried.
+  -- txn.pick is `SEED INDEX`. Sets txn.pinned; if the lane has too few nodes that are not in txn.tried, txn.pick becomes
+  -- their number instead.
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
     local seed, index = string.match(txn:get_var("txn.pick"), "^(%d+) (%d+)$")
     local main, tried = "pool_" .. txn:get_var("txn.pool"), tried_by(txn)
     local lane = main .. ":" .. (guard.cut(txn:get_var("txn.line"), "lane") or "")
     local servers = servers_of(core.backends[lane] and lane or main)
-    local server = ranked(servers, tonumber(seed), function(each) return not tried[each.name] end)[tonumber(index) + 1]
-    if server then txn:set_var("txn.pinned", server.name) end
+    local untried = ranked(servers, tonumber(seed), function(each) return not tried[each.name] end)
+    local server = untried[tonumber(index) + 1]
+    if server then txn:set_var("txn.pinned", server.name) else txn:set_var("txn.pick", tostring(#untried)) end
   end)
 
   core.register_action("nodegate_report", { "http-res" }, function(txn)

@@ -25,7 +25,7 @@ INSPECT_DELAY = "1h"
 """How long a response is awaited for inspection. The lane's own timeouts expire much earlier."""
 
 NO_SUCH_NODE = 404
-"""The status for a request with `PICK` whose lane has too few nodes. The response has that header too."""
+"""The status for a request with `PICK` whose lane has too few nodes. In the response, that header has their number."""
 
 
 def elsewhere(*condition: str) -> Words:
@@ -39,8 +39,11 @@ def lane_lines(
     """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules."""
     policy = gateway.guarded.of(pool)
     is_json_rpc = policy is not None and policy.style is Style.JSON_RPC
-    if not (is_json_rpc or more) or lane in {HISTORY_LANE, UPGRADE_LANE}:
+    if policy is None or lane in {HISTORY_LANE, UPGRADE_LANE}:
         return tuple(slow)
+    pinned = words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED))
+    if not (is_json_rpc or more):
+        return (*slow, pinned) if policy.style is Style.BEACON else tuple(slow)
     inspect = (
         words("tcp-response", "content", "accept", "if", *cond(INSPECTED, "-m", "found")),
         words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found")),
@@ -50,7 +53,7 @@ def lane_lines(
         *(inspect if is_json_rpc else ()),
         *_with_delay(slow),
         words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),
-        words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED)),
+        pinned,
     )
 
 
@@ -78,10 +81,11 @@ def header_lines() -> tuple[Words, ...]:
 def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Choose the node for such a request, once its pool is known, and name the node that has responded."""
     picks = if_found(Var.PICK)
+    no_such_node = (*picks, *unless_found(Var.PINNED), *unless_found(Var.TRIED))
     return (
         words("http-request", "lua.nodegate_pick", "if", *picks),
-        words("http-request", "return", "status", NO_SUCH_NODE, "hdr", PICK, "none",
-              "if", *picks, *unless_found(Var.PINNED), *unless_found(Var.TRIED)),
+        words("http-request", "set-log-level", "silent", "if", *no_such_node),
+        words("http-request", "return", "status", NO_SUCH_NODE, "hdr", PICK, f"%[var({Var.PICK})]", "if", *no_such_node),
         words("http-response", "del-header", QUORUM),  # a node's
         words("http-response", "set-header", RESPONDER, f"%[{gateway.node}]", "if", *picks),
     )  # fmt: skip

@@ -1,0 +1,217 @@
+"""Replays the stored registrations to each node that may lack them.
+
+A node gets all of them after it was unreachable or its status has changed, and otherwise those that have changed. They go
+directly, like probes, so that they reach a node before it is back in service. A restart that goes unnoticed costs no
+fee: `nodegate.relay.requests.validators.proposals` does not rely on this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Answer, Intent, Node, Question, Reading, Snapshot, by_pool
+from nodegate.common.model.validators import (
+    VALIDATORS_FEATURE,
+    NodeRegistrations,
+    RegistrationState,
+    validator_nodes,
+)
+from nodegate.common.ports import Clock
+from nodegate.relay.validators.formats import TOPICS, Topic, batches, error_message
+from nodegate.relay.validators.store import RegistrationStore, Scope
+
+log = logging.getLogger("nodegate.daemon")
+
+POLL_INTERVAL = 0.25
+"""Seconds between looks at the store and at the nodes' health."""
+
+REPEAT_INTERVAL = 60.0
+"""Seconds between two replays of a `repeated` topic."""
+
+MIN_RETRY_DELAY = 1.0
+MAX_RETRY_DELAY = 60.0
+
+MAX_CONCURRENT_REPLAYS = 10
+
+Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
+"""Sends a request to a node at this IP address, if known. None: no response."""
+
+_EXCLUDED = NodeRegistrations(
+    RegistrationState.EXCLUDED,
+    f'a provider or third party gets none and builds no blocks, unless its option features has "{VALIDATORS_FEATURE}"',
+)
+
+
+@dataclass(slots=True)
+class _Progress:
+    """One node's copy of one topic. It has everything up to `revision`, and got all of it at `repeated_at`."""
+
+    revision: int = 0
+    repeated_at: float = -math.inf
+    error: str = ""
+    retry_at: float = -math.inf
+    retry_delay: float = MIN_RETRY_DELAY
+    task: asyncio.Task[None] | None = None
+
+
+@dataclass(slots=True)
+class _NodeProgress:
+    """Valid while the node's `condition` stays the same."""
+
+    condition: object
+    topics: dict[Topic, _Progress] = field(default_factory=lambda: {topic: _Progress() for topic in TOPICS})
+
+    def cancel(self) -> None:
+        for progress in self.topics.values():
+            if progress.task is not None:
+                progress.task.cancel()
+
+
+class Replay:
+    """`clock` is the system's. `states` has the beacon nodes by id."""
+
+    def __init__(
+        self, store: RegistrationStore, clock: Clock, snapshot: Callable[[], Snapshot], send: Send
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._snapshot = snapshot
+        self._send = send
+        self._nodes: dict[str, _NodeProgress] = {}
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_REPLAYS)
+        self.states: Mapping[str, NodeRegistrations] = {}
+        self.faults: tuple[str, ...] = ()
+
+    async def run(self) -> None:
+        try:
+            while True:
+                await self.reconcile()
+                await asyncio.sleep(POLL_INTERVAL if self.states else 1.0)
+        finally:
+            for node in self._nodes.values():
+                node.cancel()
+            self._nodes = {}
+
+    async def reconcile(self) -> None:
+        """Start the replays that are due, and update `states`."""
+        snapshot = self._snapshot()
+        beacon_nodes = [node for node in snapshot.nodes if node.kind == "beacon"]
+        try:
+            revisions = await self._store.revisions() if beacon_nodes else {}
+        except Unavailable as error:
+            self.faults = (str(error),)
+            unknown = NodeRegistrations(RegistrationState.FAILED, str(error))
+            self.states = {node.id: unknown for node in beacon_nodes}
+            return
+        self.faults = ()
+        states = {node.id: _EXCLUDED for node in beacon_nodes}
+        for pool, members in by_pool(beacon_nodes).items():
+            stored = {
+                topic: revisions[pool, topic.name] for topic in TOPICS if (pool, topic.name) in revisions
+            }
+            for node in validator_nodes(members):
+                states[node.id] = self._reconcile_node(node, snapshot, stored)
+        for node_id in list(self._nodes):
+            if states.get(node_id, _EXCLUDED) is _EXCLUDED:
+                self._forget(node_id)
+        self.states = states
+
+    def _reconcile_node(
+        self, node: Node, snapshot: Snapshot, stored: Mapping[Topic, int]
+    ) -> NodeRegistrations:
+        """`stored` has the revisions of the node's pool."""
+        if not stored:
+            return NodeRegistrations(RegistrationState.CURRENT, "no validator has registered")
+        observation = snapshot.observations.get(node.id)
+        health = snapshot.judgement.verdicts.get(node.id)
+        responds = observation is not None and isinstance(observation.outcome, Reading)
+        # On another chain, the same indices are other people's validators.
+        if not responds or health is None or "chain" in health.rules or node.intent is Intent.REMOVE:
+            self._forget(node.id)
+            return NodeRegistrations(RegistrationState.PENDING, "it gets them before it returns to service")
+        condition = (
+            node.url,
+            node.pool,
+            node.intent,
+            health.address,
+            health.status.is_healthy,
+            health.standing,
+        )
+        if node.id not in self._nodes or self._nodes[node.id].condition != condition:
+            self._forget(node.id)
+            self._nodes[node.id] = _NodeProgress(condition)
+        topics = self._nodes[node.id].topics
+        view = snapshot.judgement.pools.get(node.pool)
+        now = self._clock.now()
+        for topic, revision in stored.items():
+            progress = topics[topic]
+            is_due = progress.revision != revision or _is_repeat_due(topic, progress, now)
+            if is_due and now >= progress.retry_at and (progress.task is None or progress.task.done()):
+                scope = Scope(node.pool, topic, now, view.height if view else None)
+                progress.task = asyncio.create_task(
+                    self._replay(node, health.address, scope, revision, progress)
+                )
+        return _state_of({topic: topics[topic] for topic in stored}, stored)
+
+    def _forget(self, node_id: str) -> None:
+        if node := self._nodes.pop(node_id, None):
+            node.cancel()
+
+    async def _replay(
+        self, node: Node, address: str | None, scope: Scope, revision: int, progress: _Progress
+    ) -> None:
+        """`revision` was read before the items. So if this overwrites a newer item in the node, that one follows."""
+        # A lower revision belongs to a new file.
+        is_full = revision < progress.revision or _is_repeat_due(scope.topic, progress, scope.now)
+        async with self._slots:
+            try:
+                error = await self._send_all(node, address, scope, after=0 if is_full else progress.revision)
+            except Unavailable as cause:
+                error = str(cause)
+        if error and error != progress.error:
+            log.warning("%s did not accept the validators' %s: %s", node.id, scope.topic.label, error)
+        progress.error = error
+        if error:
+            progress.retry_at = self._clock.now() + progress.retry_delay
+            progress.retry_delay = min(MAX_RETRY_DELAY, 2 * progress.retry_delay)
+            return
+        progress.revision = revision
+        progress.retry_delay = MIN_RETRY_DELAY
+        if is_full:
+            progress.repeated_at = scope.now
+
+    async def _send_all(self, node: Node, address: str | None, scope: Scope, after: int) -> str:
+        """Returns the first error, if any. Raises Unavailable."""
+        topic = scope.topic
+        headers = {"content-type": "application/json", **topic.headers}
+        rejection = ""
+        for body in batches(await self._store.read(scope, after=after)):
+            request = Question(path=topic.path, headers=headers, body=body, partial=True)
+            response = await self._send(node, address, request)
+            if response is None:
+                return "no response"
+            if response.status == HTTPStatus.BAD_REQUEST:
+                # Items for a certain slot are rejected once it has passed, which is no fault of the node.
+                if topic.last_slot is None:
+                    rejection = rejection or error_message(response.status, response.body)
+            elif response.status != HTTPStatus.OK:
+                return error_message(response.status, response.body)
+        return rejection
+
+
+def _is_repeat_due(topic: Topic, progress: _Progress, now: float) -> bool:
+    return topic.repeated and now - progress.repeated_at >= REPEAT_INTERVAL
+
+
+def _state_of(topics: Mapping[Topic, _Progress], stored: Mapping[Topic, int]) -> NodeRegistrations:
+    if errors := [f"{topic.label}: {progress.error}" for topic, progress in topics.items() if progress.error]:
+        return NodeRegistrations(RegistrationState.FAILED, "; ".join(errors))
+    if missing := [topic.label for topic, progress in topics.items() if progress.revision != stored[topic]]:
+        return NodeRegistrations(RegistrationState.PENDING, f"sending {', '.join(missing)}")
+    return NodeRegistrations(RegistrationState.CURRENT, ", ".join(topic.label for topic in topics))

@@ -1,0 +1,1 @@
+"""The requests of methods with `registrations = true`. Start at `handler`."""

@@ -1,0 +1,55 @@
+"""Routes validators' requests: `registrations` go to all nodes, and block requests (`proposals`) to a prepared one."""
+
+from __future__ import annotations
+
+import re
+import time
+from functools import partial
+from pathlib import Path
+
+import aiohttp
+from aiohttp import web
+
+from nodegate.haproxy.guard.decision import Decision
+from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.requests.sender import Sender, heights_of
+from nodegate.relay.requests.validators.lane import Lane
+from nodegate.relay.requests.validators.proposals import Proposal
+from nodegate.relay.requests.validators.registrations import Registrar
+from nodegate.relay.validators.formats import TOPICS
+from nodegate.relay.validators.store import RegistrationStore, Scope
+
+_VALIDATOR_ROUTE = re.compile(r"/eth/v[0-9]+/validator/.*")
+_BLOCK_ROUTE = re.compile(r"/eth/v[0-9]+/validator/(?:blinded_)?blocks/([0-9]{1,19})")
+_TOPIC_OF_PATH = {topic.path: topic for topic in TOPICS}
+
+
+def is_validator_request(request: web.BaseRequest, decision: Decision) -> bool:
+    """The guard marks these like requests for the persistent cache, which has nothing below their path."""
+    is_marked = decision.allowed is not None and decision.allowed.nodes == 0
+    return is_marked and _VALIDATOR_ROUTE.fullmatch(request.path) is not None
+
+
+class ValidatorRequests:
+    """`gateway` opens a new connection to HAProxy for each request."""
+
+    def __init__(self, state_directory: Path, gateway: aiohttp.ClientSession) -> None:
+        self._store = RegistrationStore(state_directory)
+        self._registrar = Registrar(self._store)
+        self._gateway = gateway
+
+    async def close(self) -> None:
+        self._registrar.close()
+        await self._store.close()
+
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
+        """The response; None for a route that needs no registrations. Raises RelayRefusal and OverBudget."""
+        request = sender.request
+        lane = Lane(self._gateway, request, decision, sender.reservation)
+        scope = partial(Scope, sender.pool, now=time.time(), head=heights_of(request).head)
+        path = request.path.removesuffix("/")
+        if request.method == "POST" and (topic := _TOPIC_OF_PATH.get(path)):
+            return await self._registrar.register(lane, scope(topic), request.content_type, body)
+        if request.method == "GET" and (match := _BLOCK_ROUTE.fullmatch(path)):
+            return await Proposal(lane, self._store, scope, int(match[1]), request.path_qs).produce()
+        return None

@@ -1,0 +1,97 @@
+"""Requests to specific beacon nodes of a lane, on behalf of a client's request."""
+
+from __future__ import annotations
+
+import copy
+import zlib
+from collections.abc import Mapping
+from http import HTTPStatus
+
+import aiohttp
+from aiohttp import web
+
+from nodegate.common.model.refusals import SERVER_ERROR
+from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.relay.headers import CLIENT_KEY, PICK, RATED
+from nodegate.haproxy.guard.decision import Decision, Refusal
+from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.requests.responses import HttpResponse, receive
+from nodegate.relay.requests.sender import call_headers
+
+NO_NODE = "no node for validators can take the request now, try again soon"
+
+_BEYOND_ANY_LANE = 1_000_000
+
+
+class RelayRefusal(Exception):
+    """The relay refuses a request. HAProxy then logs it, charges it and responds, as for the guard's refusals."""
+
+    def __init__(self, rule: str, status: int, reason: str) -> None:
+        super().__init__(reason)
+        self.refusal = Refusal(rule=rule, status=int(status), code=SERVER_ERROR, reason=reason)
+
+
+def error_response(status: int, message: str) -> HttpResponse:
+    """An error in the format of the beacon API."""
+    body = error_responses.body(error_responses.Style.BEACON, int(status), message)
+    return HttpResponse(status=status, headers={"content-type": "application/json"}, body=body.encode())
+
+
+class Lane:
+    """The nodes that serve the lane of `decision`, numbered from 0 in an order that depends on the client. Responses
+    count against `reservation`. The client is charged once, for the first request that is not `free`."""
+
+    def __init__(
+        self,
+        gateway: aiohttp.ClientSession,
+        request: web.BaseRequest,
+        decision: Decision,
+        reservation: Reservation,
+    ) -> None:
+        self._gateway = gateway
+        self._headers = request.headers
+        self._decision = decision.admitted(rates_counted=bool(request.headers.get(RATED)))
+        self.reservation = reservation
+        self._seed = zlib.crc32(request.headers[CLIENT_KEY].encode())
+
+    async def detached(self, size: int) -> Lane:
+        """A copy that may outlive the client's request, with `size` bytes that the caller releases. Raises OverBudget."""
+        lane = copy.copy(self)
+        lane.reservation = self.reservation.budget.reserve(self.reservation.client)
+        await lane.reservation.grow(size)
+        return lane
+
+    async def size(self) -> int:
+        """The number of nodes. Raises RelayRefusal if there is none."""
+        response = await self.send(_BEYOND_ANY_LANE, "GET", "/", free=True)
+        if not (size := int(response.headers.get(PICK, 0))):
+            raise RelayRefusal("no-node", HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
+        return size
+
+    async def send(
+        self,
+        index: int,
+        method: str,
+        target: str,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        *,
+        free: bool = False,
+    ) -> HttpResponse:
+        """Send a request with the client's and these lower-case `headers` to node `index`, and read the whole response.
+        If that node has just failed, another one may respond: see `RESPONDER`. Raises OverBudget."""
+        decision = self._decision.without_cost() if free else self._decision
+        if not free:
+            self._decision = decision.without_cost()
+        own = {name.lower(): text for name, text in call_headers(self._headers, decision).items()}
+        own |= {PICK: f"{self._seed} {index}", **(headers or {})}
+        try:
+            async with (
+                self._gateway.request(
+                    method, f"http://calls{target}", data=body, headers=own, allow_redirects=False
+                ) as raw,
+                receive(raw, self.reservation, whole=True) as response,
+            ):
+                return response
+        except (aiohttp.ClientError, OSError):
+            return error_response(HTTPStatus.BAD_GATEWAY, error_responses.MESSAGES[HTTPStatus.BAD_GATEWAY])

@@ -1,0 +1,133 @@
+"""Block production: a node gets the proposer's fee recipient immediately before it is asked for the block.
+
+So the block is right even if the node has restarted and nobody has noticed. Asking has no side effects, so further nodes
+are asked if the first one fails or is slow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Any
+
+from nodegate.common.errors import Unavailable
+from nodegate.haproxy.config.relay.headers import RESPONDER
+from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.requests.validators.lane import Lane, error_response
+from nodegate.relay.validators.formats import (
+    FEE_RECIPIENTS,
+    PROPOSER_PREFERENCES,
+    Registration,
+    Topic,
+    batches,
+    error_message,
+)
+from nodegate.relay.validators.store import RegistrationStore, Scope
+
+log = logging.getLogger("nodegate.subscriptions")
+
+HEDGE_DELAY = 1.0
+"""Seconds after which the next node is asked too. A block must be published in the first four seconds of its slot."""
+
+MAX_NODES = 8
+"""Nodes to ask for one block."""
+
+MAX_WITHOUT_LOOKUP = 256
+"""Up to this many fee recipients, sending all is cheaper than asking the node who proposes."""
+
+_ACCEPT_JSON = {"accept": "application/json"}
+
+_CLIENT_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_ACCEPTABLE})
+"""Statuses after which no further node is asked."""
+
+
+class Proposal:
+    """The request for `target`, which asks for the block of `slot`. `scope` selects a topic in the request's pool."""
+
+    def __init__(
+        self, lane: Lane, store: RegistrationStore, scope: Callable[[Topic], Scope], slot: int, target: str
+    ) -> None:
+        self._lane = lane
+        self._store = store
+        self._scope = scope
+        self._slot = slot
+        self._target = target
+
+    async def produce(self) -> HttpResponse:
+        """The first block, or else the most telling error. Raises RelayRefusal and OverBudget."""
+        untried = list(range(min(await self._lane.size(), MAX_NODES)))
+        attempts: set[asyncio.Task[HttpResponse]] = set()
+        errors: list[HttpResponse] = []
+        try:
+            while untried or attempts:
+                if untried:
+                    attempts.add(asyncio.create_task(self._attempt(untried.pop(0))))
+                done, attempts = await asyncio.wait(
+                    attempts, timeout=HEDGE_DELAY, return_when=asyncio.FIRST_COMPLETED
+                )
+                for attempt in done:
+                    response = attempt.result()
+                    if response.status == HTTPStatus.OK:
+                        return response
+                    errors.append(response)
+                    if response.status in _CLIENT_ERRORS:
+                        untried.clear()
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
+        # A node's own error says more than the gateway's.
+        return next((each for each in errors if RESPONDER in each.headers), errors[0])
+
+    async def _attempt(self, index: int) -> HttpResponse:
+        prepared: set[str] = set()
+        for body in batches(await self._fee_recipients(index)):
+            response = await self._post(index, FEE_RECIPIENTS, body)
+            if response.status != HTTPStatus.OK:
+                reason = error_message(response.status, response.body)
+                message = f"no block was built, because the node did not accept the fee recipient ({reason})"
+                return error_response(HTTPStatus.SERVICE_UNAVAILABLE, message)
+            prepared.add(response.headers.get(RESPONDER, ""))
+        preferences = await self._read(PROPOSER_PREFERENCES)
+        for body in batches(each for each in preferences if each.last_slot == self._slot):
+            await self._post(index, PROPOSER_PREFERENCES, body)  # a node that has them may reject them
+        response = await self._lane.send(index, "GET", self._target)
+        if response.status == HTTPStatus.OK and prepared - {response.headers.get(RESPONDER)}:
+            return error_response(HTTPStatus.SERVICE_UNAVAILABLE, "the node failed before it built the block")
+        return response
+
+    async def _fee_recipients(self, index: int) -> list[Registration]:
+        """Those that node `index` needs: the proposer's, or all if there are few or the proposer is unknown."""
+        few = await self._read(FEE_RECIPIENTS, limit=MAX_WITHOUT_LOOKUP + 1)
+        if len(few) <= MAX_WITHOUT_LOOKUP:
+            return few
+        return await self._read(FEE_RECIPIENTS, key=await self._proposer(index))
+
+    async def _proposer(self, index: int) -> str | None:
+        """The index of the slot's proposer, in the view of the node that will build the block."""
+        try:
+            spec = await self._get(index, "/eth/v1/config/spec")
+            epoch = self._slot // int(spec["SLOTS_PER_EPOCH"])
+            duties = await self._get(index, f"/eth/v1/validator/duties/proposer/{epoch}")
+            proposers = {int(duty["slot"]): int(duty["validator_index"]) for duty in duties}
+            return str(proposers[self._slot])
+        except (ValueError, KeyError, TypeError, ZeroDivisionError):
+            return None
+
+    async def _get(self, index: int, path: str) -> Any:
+        """The `data` of a response. Raises ValueError, KeyError or TypeError if it has none."""
+        response = await self._lane.send(index, "GET", path, headers=_ACCEPT_JSON, free=True)
+        return json.loads(response.body)["data"]
+
+    async def _post(self, index: int, topic: Topic, body: bytes) -> HttpResponse:
+        headers = {**_ACCEPT_JSON, **topic.headers}
+        return await self._lane.send(index, "POST", topic.path, body, headers, free=True)
+
+    async def _read(self, topic: Topic, *, key: str | None = None, limit: int = -1) -> list[Registration]:
+        try:
+            return await self._store.read(self._scope(topic), key=key, limit=limit)
+        except Unavailable as error:  # the node most likely has them, so this must not cost the block
+            log.error("%s", error)
+            return []

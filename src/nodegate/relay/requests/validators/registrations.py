@@ -1,0 +1,106 @@
+"""Registrations: sends a client's request to all nodes of its lane, and stores what one of them has accepted."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from http import HTTPStatus
+from typing import Any
+
+from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.offload import offload
+from nodegate.haproxy.config.backend.error_responses import REGISTRATION_ERRORS
+from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response
+from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, parse
+from nodegate.relay.validators.store import RegistrationStore, Scope
+
+log = logging.getLogger("nodegate.subscriptions")
+
+GRACE_SECONDS = 0.5
+"""How long the client waits for the other nodes after one has accepted. Slower ones still get the request."""
+
+PARSED_SIZE_FACTOR = 3
+"""The memory for parsed registrations, as a multiple of the size of their body."""
+
+
+class Registrar:
+    def __init__(self, store: RegistrationStore) -> None:
+        self._store = store
+        self._tasks: set[asyncio.Future[Any]] = set()
+
+    def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    async def register(self, lane: Lane, scope: Scope, content_type: str, body: bytes) -> HttpResponse:
+        """The response for the client. Raises RelayRefusal and OverBudget."""
+        await lane.reservation.grow(PARSED_SIZE_FACTOR * len(body))
+        registrations = await self._validated(scope, content_type, body)
+        size = await lane.size()
+        # The rest goes on if the client leaves, or nodes could have newer registrations than the store.
+        lane = await lane.detached(len(body) + size * REQUEST_BYTES)
+        headers = {"content-type": SSZ} if content_type == SSZ and scope.topic.ssz else {}
+        copies = [
+            asyncio.create_task(lane.send(index, "POST", scope.topic.path, body, headers))
+            for index in range(size)
+        ]
+        outcome = asyncio.create_task(self._conclude(copies, scope, registrations))
+        everything = asyncio.gather(outcome, *copies, return_exceptions=True)
+        self._tasks.add(everything)
+        everything.add_done_callback(self._tasks.discard)
+        everything.add_done_callback(lambda _: lane.reservation.release())
+        return await asyncio.shield(outcome)
+
+    async def _validated(self, scope: Scope, content_type: str, body: bytes) -> list[Registration]:
+        topic = scope.topic
+        full = _refusal("registration-limit", f"{topic.capacity:,} {topic.label}")
+        try:
+            registrations = await offload(len(body), parse, topic, body, content_type, scope.now)
+        except TooMany:
+            raise full from None
+        except Malformed as error:
+            raise _refusal("registration-invalid", str(error)) from None
+        try:
+            has_room = await self._store.has_room(scope, registrations)
+        except Unavailable:
+            return registrations  # the nodes still need them, and storing them reports the error
+        if not has_room:
+            raise full
+        return registrations
+
+    async def _conclude(
+        self, copies: Sequence[asyncio.Task[HttpResponse]], scope: Scope, registrations: list[Registration]
+    ) -> HttpResponse:
+        accepted = await _first_accepted(copies)
+        if accepted is None:
+            return min((copy.result() for copy in copies), key=lambda response: response.status)
+        try:
+            await self._store.put(scope, registrations)
+        except Unavailable as error:
+            log.error("%s", error)
+            message = "a node has accepted the registrations, but the gateway cannot store them"
+            return error_response(HTTPStatus.INTERNAL_SERVER_ERROR, message)
+        done, _ = await asyncio.wait(copies, timeout=GRACE_SECONDS)
+        rejections = [copy.result() for copy in done if copy.result().status == HTTPStatus.BAD_REQUEST]
+        if not rejections or scope.topic.gossiped:
+            return accepted
+        reason = error_message(rejections[0].status, rejections[0].body)
+        message = f"{len(rejections)} of {len(copies)} nodes rejected the {scope.topic.label} ({reason})"
+        return error_response(HTTPStatus.BAD_REQUEST, f"{message}; they are in effect on those that accepted")
+
+
+async def _first_accepted(copies: Sequence[asyncio.Task[HttpResponse]]) -> HttpResponse | None:
+    pending = set(copies)
+    while pending:
+        done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        for copy in done:
+            if copy.result().status == HTTPStatus.OK:
+                return copy.result()
+    return None
+
+
+def _refusal(rule: str, detail: str) -> RelayRefusal:
+    status, _, text = REGISTRATION_ERRORS[rule]
+    return RelayRefusal(rule, status, text.format(detail))
