@@ -82,6 +82,9 @@ class ApiKeys(Protocol):
     async def revoke(self, name: str) -> KeyRow:
         """Refuse the key from now on."""
 
+    def enforced_version(self, name: str) -> str:
+        """Identifies the version of a stored key that HAProxy has been given; empty if it has none. Never raises."""
+
     async def usage(
         self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]
     ) -> UsageDocument:
@@ -142,6 +145,10 @@ class PersistentCache(Protocol):
         """Like `Cache.purge`. Raises Unavailable."""
 
 
+async def _no_other_gateways(subject: str) -> None:
+    return None
+
+
 @dataclass(eq=False, slots=True, kw_only=True)
 class GatewayContext:
     """Shared services of a running gateway. The daemon creates one instance; optional parts add themselves to it."""
@@ -178,6 +185,9 @@ class GatewayContext:
     """For a registry with stale reads: raises Conflict or Unavailable unless the node as last read is current."""
     gateways: Callable[[], GatewaysDocument] = lambda: GatewaysDocument(me=None)
     """Returns this gateway's view of the cluster."""
+    unconfirmed: Callable[[str], Awaitable[str | None]] = _no_other_gateways
+    """Waits briefly until the other gateways enforce a change of `key/NAME`, `client/ADDRESS` or `policy/KIND`. Returns
+    a warning that names those that have not confirmed it, or None."""
     reloader: Reloader = field(default_factory=Reloader)
     client_notes: Callable[[], tuple[str, ...]] = lambda: ()
     """Returns advice about clients' addresses."""

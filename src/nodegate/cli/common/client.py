@@ -44,7 +44,9 @@ class AdminClient:
 
     def __init__(self, target: Target, *, timeout: float = TIMEOUT) -> None:
         self.url = target.url
-        self._timeout, self._last_warning = timeout, ""
+        self._timeout = timeout
+        self.last_warning = ""
+        """The last warning about a change, which has been printed to stderr."""
         self._http = httpx.Client(
             base_url=target.url,
             headers={
@@ -115,8 +117,8 @@ class AdminClient:
             raise Unavailable(f"the connection to nodegate at {self.url} failed: {error}") from error
         if response.status_code >= 300:
             raise self._failure(response)
-        if (warning := response.headers.get(WARNING_HEADER)) and warning != self._last_warning:
-            self._last_warning = warning
+        if (warning := response.headers.get(WARNING_HEADER)) and warning != self.last_warning:
+            self.last_warning = warning
             print(f"warning: {warning}", file=sys.stderr)
         return response
 

@@ -276,12 +276,15 @@ class Top(App[None]):
 
     @work(group="change")
     async def _run_action(self, action: Action) -> None:
+        self._daemon.last_warning = ""
         try:
             await asyncio.to_thread(action.run, self._daemon)
         except NodegateError as error:
             self.notify(clean(str(error)), title="not changed", severity="error", markup=False, timeout=10)
             return
         self.notify(clean(action.done), markup=False)
+        if warning := self._daemon.last_warning:
+            self.notify(clean(warning), severity="warning", markup=False, timeout=10)
         self._refresh_now.set()
 
     # --- widgets ---

@@ -9,7 +9,7 @@ from pydantic import Field
 from nodegate.core.views.models import View
 
 WARNING_HEADER = "Nodegate-Warning"
-"""Header of a successful change that the cluster may still lose."""
+"""Header of a successful change that the cluster may still lose, or that other gateways have not confirmed."""
 SCALED_AWAY = "its address was removed from DNS"
 """The `why` of a gateway that was stopped on purpose."""
 

@@ -61,6 +61,7 @@ class ApiKeyService:
         self._collecting, self._publishing = asyncio.Lock(), asyncio.Lock()
         self._others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
+        self._published: Mapping[str, KeyRecord] = {}
         self._cleaned_on: date | None = None
         self._faults: dict[str, str] = {}
 
@@ -120,6 +121,10 @@ class ApiKeyService:
         if name not in self._store.records and (key := self._policy_keys().get(name)) is not None:
             return _policy_row(name, key, totals)
         return key_row(self._require(name, self._store.records.get(name)), totals, self._clock.now())
+
+    def enforced_version(self, name: str) -> str:
+        record = self._published.get(name)
+        return "" if record is None else f"{record.revision}/{record.hash[:8]}/{record.revoked_at}"
 
     async def usage(
         self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]
@@ -288,7 +293,9 @@ class ApiKeyService:
         async with self._publishing:
             await self._store.load()
             day, others = self._others
-            await self._files.publish([each.enforced for each in self._store.records.values()], others, day)
+            records = dict(self._store.records)
+            await self._files.publish([each.enforced for each in records.values()], others, day)
+            self._published = records
 
     async def _close_tunnels(self, now: float) -> None:
         keys = {name: record.enforced for name, record in self._store.records.items()}

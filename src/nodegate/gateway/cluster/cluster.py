@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -12,7 +13,7 @@ from dataclasses import dataclass, replace
 from nodegate import __version__
 from nodegate.common.addresses import split_host_port
 from nodegate.common.documents import Document
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Instant, Observation, Seconds, SharedUsage, Usage
 from nodegate.common.ports import KeyValues, system_clock
 from nodegate.common.systemfile.private import read_token
@@ -20,6 +21,7 @@ from nodegate.context import GatewayContext
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.formats import iso
 from nodegate.gateway.cluster.bans import SharedBans
+from nodegate.gateway.cluster.confirmations import Confirmations, Rule, unconfirmed_warning
 from nodegate.gateway.cluster.exchange import Exchange, shared_secret
 from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.cluster.lease import Lease
@@ -137,6 +139,10 @@ class Cluster:
                 on_report=self._receive_report, statuses=self._assessments.not_up, clock=context.clock,
             )  # fmt: skip
         context.policies, context.firewall, context.gateways = self.policies, self.firewall, self.document
+        self._confirmations = Confirmations(
+            keys=keys, me=self.me, members=lambda: self._gateways.members, enforced=self._enforced_rule
+        )
+        context.unconfirmed = self._unconfirmed
 
     @property
     def faults(self) -> tuple[str, ...]:
@@ -161,6 +167,7 @@ class Cluster:
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         return {
             **self.membership.jobs(),
+            **self._confirmations.jobs(),
             **({} if self._lease is None else {"lease": self._lease.follow}),
             **({} if self._certificate is None else {"peers certificate": self._certificate.follow}),
             "shared policies": self.policies.follow,
@@ -284,6 +291,36 @@ class Cluster:
             text = f"a change of {subjects[0]}{more} was made while {warning}"
             log.warning("%s", text)
             self.context.alerting.emit(event(self.context.clock.now(), Kind.CHANGE_AT_RISK, "gateway", text))
+
+    async def _unconfirmed(self, subject: str) -> str | None:
+        """See `GatewayContext.unconfirmed`."""
+        warning = unconfirmed_warning(await self._confirmations.unconfirmed(subject))
+        if warning is not None:
+            text = f"{subject} was changed, but {warning}"
+            log.warning("%s", text)
+            self.context.alerting.emit(event(self.context.clock.now(), Kind.CHANGE_AT_RISK, "gateway", text))
+        return warning
+
+    async def _enforced_rule(self, subject: str) -> Rule | None:
+        """See `Confirmations.enforced`."""
+        context = self.context
+        match subject.split("/", 1):
+            case ["key", name] if context.api_keys is not None:
+                return Rule(version=context.api_keys.enforced_version(name))
+            case ["client", client]:
+                bans = (await self.firewall.refusals()).bans
+                return Rule(
+                    until=next((ban.until for ban in bans if ban.client == client), context.clock.now())
+                )
+            case ["policy", kind]:
+                try:
+                    document = await self.policies.enforced_document(kind)
+                except NotFound:  # no pool of that kind
+                    return None
+                return Rule(
+                    version=hashlib.sha256(document.text.encode()).hexdigest() if document else "shipped"
+                )
+        raise Unavailable(f"this gateway cannot confirm a change of {subject}")
 
     def _known_gateways(self, file: str) -> KnownGateways:
         context = self.context

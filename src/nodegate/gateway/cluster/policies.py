@@ -72,6 +72,11 @@ class SharedPolicies(Policies):
     def in_use(self) -> Sequence[ActivePolicy]:
         return self.local.in_use()
 
+    async def enforced_document(self, kind: str) -> Document | None:
+        """As `operator`, but never a document that is still being applied, and that HAProxy may reject."""
+        async with self._lock:
+            return self.operator(kind)
+
     async def sync(self, kinds: Collection[str] = ()) -> None:
         """Apply the cluster's documents once. Raises Unavailable if that of one of these kinds is missing here."""
         async with self._lock:

@@ -149,10 +149,10 @@ class Kind(StrEnum):
     PEER_BACK = "peer-back", _I, "peer"
     """That gateway is reachable again."""
     CHANGE_AT_RISK = "change-at-risk", _W
-    """A change to a [`gateways://` registry](concepts/clustering.md#the-replicated-registry) was made while other
-    gateways were unreachable."""
+    """Other gateways have [not confirmed](guides/high-availability.md#restrict-access-on-every-gateway) a change of a key, ban or policy,
+    or were unreachable during a change to a [`gateways://` registry](concepts/clustering.md#the-replicated-registry)."""
     CHANGE_LOST = "change-lost", _W
-    """Such a change was overwritten by a concurrent change on another gateway."""
+    """A change to a `gateways://` registry was overwritten by a concurrent change on another gateway."""
     SCALED = "scaled"
     """[Autoscaling](guides/autoscaling.md) started, drained or stopped a node."""
     SCALING_FAILED = "scaling-failed", _W

@@ -1,15 +1,23 @@
-"""Warns the caller of a change that the cluster may still lose it."""
+"""Warns the caller of a change that the cluster may still lose it, or does not enforce it everywhere yet."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from starlette.datastructures import MutableHeaders
+from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from nodegate.context import GatewayContext
 from nodegate.core.views.cluster import WARNING_HEADER
 
 SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans", "keys"))
+
+
+async def warn_of_unconfirmed(response: Response, context: GatewayContext, subject: str) -> None:
+    """Name the gateways that do not confirm a change of `subject`. Every route that can restrict access calls this."""
+    if warning := await context.unconfirmed(subject):
+        response.headers[WARNING_HEADER] = warning
 
 
 class ChangeWarning:
@@ -22,7 +30,8 @@ class ChangeWarning:
         async def sending(message: Message) -> None:
             is_success = message["type"] == "http.response.start" and message["status"] < 300
             if is_success and (warning := self._warning()):
-                MutableHeaders(scope=message)[WARNING_HEADER] = warning
+                headers = MutableHeaders(scope=message)
+                headers[WARNING_HEADER] = "; ".join([*headers.getlist(WARNING_HEADER), warning])
             await send(message)
 
         is_change = scope.get("method", "GET") not in {"GET", "HEAD"} and scope["path"].startswith(

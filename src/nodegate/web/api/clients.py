@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Query
+from fastapi import APIRouter, Query, Response
 from pydantic import Field
 
 from nodegate.common.errors import BadDocument, Malformed, NotFound, Unavailable
@@ -22,6 +22,7 @@ from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_key
 from nodegate.monitoring.telemetry.access_log import newest
 from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.web.api.bodies import Body, StrictRoute
+from nodegate.web.api.change_warning import warn_of_unconfirmed
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent
@@ -152,11 +153,12 @@ async def list_bans(context: Context) -> BansDocument:
 
 
 @router.post("/bans", summary="Ban a client", status_code=201, responses=_responses(403, 422, 503))
-async def ban(context: Context, new: NewBan) -> BanRow:
+async def ban(context: Context, response: Response, new: NewBan) -> BanRow:
     """Refuse all requests of a client for a while. Trusted networks are exempt from bans."""
     with acting(current_actor(), new.reason):
         found = await context.bans.ban(_table_key(new.client), new.seconds)
     log_intent(f"{found.client} is banned for {new.seconds:g} s", client=found.client, reason=new.reason)
+    await warn_of_unconfirmed(response, context, f"client/{found.client}")
     return ban_row(found)
 
 

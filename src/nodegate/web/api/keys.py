@@ -22,6 +22,7 @@ from nodegate.core.views.api_keys import (
     usage_csv,
 )
 from nodegate.web.api.bodies import Body, StrictRoute
+from nodegate.web.api.change_warning import warn_of_unconfirmed
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 
@@ -90,23 +91,33 @@ async def show_key(keys: Keys, name: str) -> KeyRow:
 
 
 @router.patch("/keys/{name}", summary="Change an API key", responses=_responses(403, 404, 409, 422, 503))
-async def change_key(keys: Keys, name: str, changes: KeyChanges) -> KeyRow:
+async def change_key(
+    context: Context, response: Response, keys: Keys, name: str, changes: KeyChanges
+) -> KeyRow:
     """Changes the given settings; `null` or `[]` lifts a restriction. The secret stays the same."""
-    return await keys.update(name, changes.model_dump(exclude_unset=True))
+    row = await keys.update(name, changes.model_dump(exclude_unset=True))
+    await warn_of_unconfirmed(response, context, f"key/{name}")
+    return row
 
 
 @router.post(
     "/keys/{name}/rotate", summary="Replace a key's secret", responses=_responses(403, 404, 409, 422, 503)
 )
-async def rotate_key(keys: Keys, name: str, rotation: Rotation | None = None) -> IssuedKey:
+async def rotate_key(
+    context: Context, response: Response, keys: Keys, name: str, rotation: Rotation | None = None
+) -> IssuedKey:
     """Settings and usage stay. A revoked key becomes active again, with only the new secret."""
-    return await keys.rotate(name, (rotation or Rotation()).grace_seconds)
+    issued = await keys.rotate(name, (rotation or Rotation()).grace_seconds)
+    await warn_of_unconfirmed(response, context, f"key/{name}")
+    return issued
 
 
 @router.delete("/keys/{name}", summary="Revoke an API key", responses=_responses(403, 404, 409, 503))
-async def revoke_key(keys: Keys, name: str) -> KeyRow:
+async def revoke_key(context: Context, response: Response, keys: Keys, name: str) -> KeyRow:
     """Its requests are refused and its WebSockets closed. It stays listed, with its usage."""
-    return await keys.revoke(name)
+    row = await keys.revoke(name)
+    await warn_of_unconfirmed(response, context, f"key/{name}")
+    return row
 
 
 @router.get(

@@ -7,7 +7,7 @@ import ipaddress
 from pathlib import Path
 from typing import Any
 
-from fastapi import APIRouter
+from fastapi import APIRouter, Response
 from pydantic import Field
 
 from nodegate.common.documents import Document, parse
@@ -34,6 +34,7 @@ from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.nodes.kinds import conventions_of, typical_request
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.bodies import Body, StrictRoute
+from nodegate.web.api.change_warning import warn_of_unconfirmed
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent
@@ -90,10 +91,10 @@ async def show_policy(context: Context, kind: str, pool: str | None = None) -> P
 
 
 @router.put("/{kind}", summary="Apply a policy", responses=_responses(403, 404, 409, 422, 503))
-async def apply_policy(context: Context, kind: str, new: NewPolicy) -> PolicyApplied:
+async def apply_policy(context: Context, response: Response, kind: str, new: NewPolicy) -> PolicyApplied:
     """Validates a document and applies it atomically, on top of the shipped policy. Numbers change without a reload.
     The status is 409 if nodegate.toml names a file for this policy: change that file instead."""
-    return await put_policy(context, kind, parse(new.toml, file=new.file))
+    return await _put_and_warn(context, response, kind, parse(new.toml, file=new.file))
 
 
 @router.post("/{kind}/preview", summary="Preview a policy", responses=_responses(404, 422))
@@ -103,9 +104,9 @@ async def preview_policy(context: Context, kind: str, new: NewPolicy) -> PolicyP
 
 
 @router.delete("/{kind}", summary="Revert to the shipped policy", responses=_responses(403, 404, 409, 503))
-async def withdraw_policy(context: Context, kind: str) -> PolicyApplied:
+async def withdraw_policy(context: Context, response: Response, kind: str) -> PolicyApplied:
     """Drop the operator's document of that kind."""
-    return await put_policy(context, kind, None)
+    return await _put_and_warn(context, response, kind, None)
 
 
 @router.get("/{kind}/history", summary="Earlier revisions of a policy", responses=_responses(404, 503))
@@ -119,13 +120,23 @@ async def policy_history(context: Context, kind: str) -> PolicyHistory:
 
 
 @router.post("/{kind}/rollback", summary="Roll back a policy", responses=_responses(403, 404, 409, 422, 503))
-async def roll_back_policy(context: Context, kind: str, rollback: Rollback) -> PolicyApplied:
+async def roll_back_policy(
+    context: Context, response: Response, kind: str, rollback: Rollback
+) -> PolicyApplied:
     """Applies an earlier document again, on top of the current shipped policy, as a new revision. Without
     `revision`, it is the previous one."""
     found = (await policy_history(context, kind)).find(rollback.revision)
     document = None if found.toml is None else parse(found.toml, file=found.source)
     with acting(current_actor(), f"rollback to revision {found.revision}"):
-        return await put_policy(context, kind, document)
+        return await _put_and_warn(context, response, kind, document)
+
+
+async def _put_and_warn(
+    context: GatewayContext, response: Response, kind: str, document: Document | None
+) -> PolicyApplied:
+    applied = await put_policy(context, kind, document)
+    await warn_of_unconfirmed(response, context, f"policy/{kind}")
+    return applied
 
 
 async def put_policy(context: GatewayContext, kind: str, document: Document | None) -> PolicyApplied:

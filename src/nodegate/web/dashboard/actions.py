@@ -44,10 +44,12 @@ _INTENT_MESSAGES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActionResult:
-    """A sentence about what was done, and the action that undoes it; None if there is nothing to undo."""
+    """A sentence about what was done, and the action that undoes it; None if there is nothing to undo. `warning` names
+    the gateways that have not confirmed it."""
 
     text: str
     undo: Callable[[GatewayContext], Awaitable[ActionResult]] | None = None
+    warning: str | None = None
 
 
 async def perform(
@@ -106,10 +108,15 @@ async def ban(context: GatewayContext, client: str, seconds: float) -> ActionRes
             return await unban(context, found.client)
         await context.bans.ban(found.client, left, node=previous.node)
         intents.log_intent(f"{found.client} is banned as before", log=log, client=found.client)
-        return ActionResult(text=f"{found.client} is banned as before, for another {span(left)}")
+        return ActionResult(
+            text=f"{found.client} is banned as before, for another {span(left)}",
+            warning=await context.unconfirmed(f"client/{found.client}"),
+        )
 
     return ActionResult(
-        text=f"{found.client} is banned for {plural(round(seconds / 60), 'minute')}", undo=undo
+        text=f"{found.client} is banned for {plural(round(seconds / 60), 'minute')}",
+        undo=undo,
+        warning=await context.unconfirmed(f"client/{found.client}"),
     )
 
 
@@ -169,10 +176,14 @@ async def apply_policy(context: GatewayContext, kind: str, text: str) -> ActionR
         if context.policies.version(kind) != applied.version:
             raise Conflict(f"the policy of {kind} was not reverted: somebody else has changed it since")
         await put_policy(context, kind, before)
-        return ActionResult(text=f"the policy of {kind} was reverted")
+        return ActionResult(
+            text=f"the policy of {kind} was reverted", warning=await context.unconfirmed(f"policy/{kind}")
+        )
 
     return ActionResult(
-        text=f"the policy of {kind} is active: {plural(len(applied.differences), 'change')}", undo=undo
+        text=f"the policy of {kind} is active: {plural(len(applied.differences), 'change')}",
+        undo=undo,
+        warning=await context.unconfirmed(f"policy/{kind}"),
     )
 
 

@@ -155,7 +155,10 @@ class Frame:
             self.message.show(str(error), bad=True)
             return False
         undo = done.undo
-        self.message.show(done.text + ".", undo=None if undo is None else lambda: self.run(undo))
+        text = done.text if done.warning is None else f"{done.text}, but {done.warning}"
+        self.message.show(
+            f"{text}.", bad=done.warning is not None, undo=None if undo is None else lambda: self.run(undo)
+        )
         self.update(await self.hub.refresh(whole=True))
         return True
 

@@ -171,6 +171,14 @@ async def test_a_ban_is_lifted_by_undo(rig: Rig) -> None:
         await rig.do(actions.ban, "everybody", 60)
 
 
+async def test_a_ban_reports_the_gateways_that_have_not_confirmed_it(rig: Rig) -> None:
+    async def unconfirmed(subject: str) -> str:
+        return f"b lacks {subject}"
+
+    rig.hub.context.unconfirmed = unconfirmed
+    assert (await rig.do(actions.ban, "192.0.2.7", 60)).warning == "b lacks client/192.0.2.7"
+
+
 async def test_the_undo_of_a_ban_leaves_the_one_before_it(rig: Rig) -> None:
     first = await rig.daemon.firewall.ban("192.0.2.7", 86_400, node="a")
     done = await rig.do(actions.ban, "192.0.2.7", 600)

@@ -197,7 +197,9 @@ async def _ask_settings(frame: Frame, row: KeyRow | None) -> None:
     elif choice == "save" and row is not None and not isinstance(settings, str):
         # Only what was edited, so that another operator's change of a different field stays.
         changes = {name: getattr(settings, name) for name, text in texts().items() if text != before[name]}
-        await frame.run(_change, lambda keys: keys.update(row.name, changes), f"{row.name} is changed")
+        await frame.run(
+            _change, lambda keys: keys.update(row.name, changes), f"{row.name} is changed", row.name
+        )
     elif choice in {"rotate", "revoke"} and row is not None:
         await _end_secret(frame, row, replace=choice == "rotate")
 
@@ -207,28 +209,31 @@ async def _end_secret(frame: Frame, row: KeyRow, *, replace: bool) -> None:
     if replace:
         text = "The old secret stops working at once. `nodegate keys rotate --grace` can let it work for a while."
         if await ask_confirmation(frame, f"Give {row.name} a new secret", text, "New secret"):
-            await _issue(frame, lambda keys: keys.rotate(row.name, 0))
+            await _issue(frame, lambda keys: keys.rotate(row.name, 0), replaces=row.name)
     else:
         text = "Its requests are refused at once, and its WebSockets are closed. Its usage is kept."
         if await ask_confirmation(frame, f"Revoke {row.name}", text, "Revoke"):
-            await frame.run(_change, lambda keys: keys.revoke(row.name), f"{row.name} is revoked")
+            await frame.run(_change, lambda keys: keys.revoke(row.name), f"{row.name} is revoked", row.name)
 
 
 async def _change(
-    context: GatewayContext, change: Callable[[ApiKeys], Awaitable[object]], text: str
+    context: GatewayContext, change: Callable[[ApiKeys], Awaitable[object]], text: str, name: str | None
 ) -> ActionResult:
+    """Make a change. `name` is the key whose change the other gateways must confirm; None for a new key."""
     await change(await keys_of(context))
-    return ActionResult(text=text)
+    return ActionResult(text=text, warning=name and await context.unconfirmed(f"key/{name}"))
 
 
-async def _issue(frame: Frame, change: Callable[[ApiKeys], Awaitable[IssuedKey]]) -> None:
+async def _issue(
+    frame: Frame, change: Callable[[ApiKeys], Awaitable[IssuedKey]], *, replaces: str | None = None
+) -> None:
     """Make a change that creates a secret, and show the secret until the operator closes the dialog."""
     issued: list[IssuedKey] = []
 
     async def keep(keys: ApiKeys) -> None:
         issued.append(await change(keys))
 
-    if not await frame.run(_change, keep, "The key has a new secret"):
+    if not await frame.run(_change, keep, "The key has a new secret", replaces):
         return
     with open_dialog(frame, f"The secret of {issued[0].key.name}") as dialog:
         ui.input("Secret", value=issued[0].secret).props("outlined dense readonly")

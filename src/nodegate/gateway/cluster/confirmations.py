@@ -1,0 +1,187 @@
+"""Asks the other gateways to confirm that they enforce a change that restricts access.
+
+Each gateway has one record in the shared keys: its own requests, and the ids of the others' requests that it has confirmed.
+A gateway confirms by comparing the request with what its HAProxy enforces, however the change has reached it."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from urllib.parse import quote, unquote
+
+from pydantic import BaseModel, ValidationError
+
+from nodegate.common.errors import NodegateError, NotFound
+from nodegate.common.model import Seconds
+from nodegate.common.ports import KeyValues
+from nodegate.core.views.cluster import SCALED_AWAY
+from nodegate.gateway.cluster.bans import ROUNDING
+from nodegate.gateway.cluster.members import Member
+
+PREFIX = "nodegate/confirmations/"
+
+TIMEOUT = 5.0
+"""Seconds for which a change waits for the confirmations of live gateways."""
+CHECK_INTERVAL = 0.1
+"""Seconds between checks of a request whose change has not arrived yet."""
+RETRY_INTERVAL = 1.0
+WATCH_TIMEOUT = Seconds(30.0)
+
+
+class Rule(BaseModel):
+    """What a gateway enforces for a subject: the `version` of a key or policy, or `until` when a client is banned."""
+
+    version: str = ""
+    until: float = 0.0
+
+    def satisfies(self, wanted: Rule) -> bool:
+        return self.version == wanted.version and self.until >= wanted.until - ROUNDING
+
+
+class Request(BaseModel):
+    """`subject` is as in the audit log: `key/NAME`, `client/ADDRESS` or `policy/KIND`."""
+
+    subject: str
+    rule: Rule
+
+
+class Record(BaseModel):
+    """A gateway's record, under `nodegate/confirmations/NAME`. Requests are identified by random ids."""
+
+    requests: dict[str, Request] = {}
+    confirmed: set[str] = set()
+
+
+def unconfirmed_warning(gateways: Sequence[Member]) -> str | None:
+    """A sentence that names these gateways; None if there are none. Pure."""
+    if not gateways:
+        return None
+    names = ", ".join(each.id if each.alive else f"{each.id} (not alive)" for each in gateways)
+    subject = f"gateway {names} has" if len(gateways) == 1 else f"gateways {names} have"
+    return f"{subject} not confirmed this change, and may not enforce it yet"
+
+
+@dataclass(eq=False, kw_only=True)
+class Confirmations:
+    """The requests and confirmations of gateway `me`. `members` returns the known gateways by name, dead ones included.
+    `enforced` returns this gateway's rule for a subject, or None if it does not apply here; it may raise NodegateError."""
+
+    keys: KeyValues
+    me: str
+    members: Callable[[], Mapping[str, Member]]
+    enforced: Callable[[str], Awaitable[Rule | None]]
+    _own: Record = field(default_factory=Record)
+    _written: Record = field(default_factory=Record)
+    _others: dict[str, Record] = field(default_factory=dict)
+    _is_readable: bool = True
+    _check_until: float = 0.0
+    _wake: asyncio.Event = field(default_factory=asyncio.Event)
+    _listed: asyncio.Condition = field(default_factory=asyncio.Condition)
+
+    def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
+        return {"other gateways' confirmations": self._follow, "confirmations": self._publish_forever}
+
+    async def unconfirmed(self, subject: str) -> list[Member]:
+        """The other gateways that do not confirm this gateway's rule for `subject`. It waits up to TIMEOUT, but neither
+        for dead gateways nor for an unreachable registry."""
+        request_id = secrets.token_hex(8)
+
+        def missing() -> list[Member]:
+            return [
+                member
+                for name, member in self.members().items()
+                if name != self.me and member.why != SCALED_AWAY
+                if name not in self._others or request_id not in self._others[name].confirmed
+            ]
+
+        def is_settled() -> bool:
+            return not self._is_readable or not any(member.alive for member in missing())
+
+        with suppress(TimeoutError, NodegateError):
+            async with asyncio.timeout(TIMEOUT):
+                if is_settled() or (rule := await self.enforced(subject)) is None:
+                    return missing()
+                self._own.requests[request_id] = Request(subject=subject, rule=rule)
+                self._wake.set()
+                try:
+                    async with self._listed:
+                        await self._listed.wait_for(is_settled)
+                finally:
+                    del self._own.requests[request_id]
+        return missing()
+
+    async def _follow(self) -> None:
+        index = 0
+        while True:
+            try:
+                listing = await self.keys.below(PREFIX, index=index, wait=WATCH_TIMEOUT)
+            except NodegateError:  # the other readers of the registry report it
+                self._is_readable = False
+                index = 0
+            else:
+                self._is_readable = True
+                index = listing.index if listing.index >= index else 0
+                self._receive({key: entry.value for key, entry in listing.entries.items()})
+            async with self._listed:
+                self._listed.notify_all()
+            if not self._is_readable:
+                await asyncio.sleep(RETRY_INTERVAL)
+
+    def _receive(self, values: Mapping[str, bytes]) -> None:
+        others = {}
+        for key, value in values.items():
+            with suppress(ValidationError):  # its gateway counts as unconfirmed
+                others[unquote(key.removeprefix(PREFIX))] = Record.model_validate_json(value)
+        others.pop(self.me, None)
+        if others != self._others:
+            self._others = others
+            self._check_until = asyncio.get_running_loop().time() + TIMEOUT
+            self._wake.set()
+
+    async def _publish_forever(self) -> None:
+        while True:
+            self._wake.clear()
+            is_waiting = (
+                await self._check_requests() and asyncio.get_running_loop().time() < self._check_until
+            )
+            try:
+                await self._publish()
+            except NodegateError:
+                await asyncio.sleep(RETRY_INTERVAL)
+                continue
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL if is_waiting else None):
+                    await self._wake.wait()
+
+    async def _check_requests(self) -> bool:
+        """Confirm the others' requests that this gateway satisfies. True if any are left."""
+        requests = {key: each for record in self._others.values() for key, each in record.requests.items()}
+        self._own.confirmed &= requests.keys()
+        for request_id in requests.keys() - self._own.confirmed:
+            with suppress(NodegateError):
+                rule = await self.enforced(requests[request_id].subject)
+                if rule is None or rule.satisfies(requests[request_id].rule):
+                    self._own.confirmed.add(request_id)
+        return len(self._own.confirmed) < len(requests)
+
+    async def _publish(self) -> None:
+        """Write this gateway's record if it has something new. What is obsolete is dropped with the next write."""
+        record = self._own.model_copy(deep=True)
+        has_new_request = not record.requests.keys() <= self._written.requests.keys()
+        if has_new_request or not record.confirmed <= self._written.confirmed:
+            await self.keys.put(_key_of(self.me), record.model_dump_json().encode())
+            self._written = record
+        if has_new_request:
+            await self._delete(self._others.keys() - self.members().keys())
+
+    async def _delete(self, forgotten: Collection[str]) -> None:
+        for name in forgotten:
+            with suppress(NotFound):
+                await self.keys.delete(_key_of(name))
+
+
+def _key_of(gateway: str) -> str:
+    return PREFIX + quote(gateway, safe="")
