@@ -171,6 +171,7 @@ class CacheService:
             sources={
                 node: min(height, finalized or 0) for node, height in heights.items() if height is not None
             },
+            first_blocks=_first_blocks(own, facts, before),
             suspects=suspects,
             paid=any(node.provider is not None and node.provider.counts_calls for node in nodes),
         )
@@ -205,6 +206,19 @@ class CacheService:
                 state = self._pools[str(selection.pool)]
                 rest = {node: since for node, since in state.suspects.items() if (node, since) != (selection.node, selection.since)}  # fmt: skip
                 self._pools[str(selection.pool)] = replace_fields(state, suspects=rest)
+
+
+def _first_blocks(node_ids: Sequence[str], facts: ReconcileFacts, before: PoolState | None) -> dict[str, int]:
+    """`PoolState.first_blocks`. A node whose last probe has failed keeps its value."""
+    first_blocks = {}
+    for node_id in node_ids:
+        first = before.first_blocks.get(node_id) if before else None
+        observation = facts.observations.get(node_id)
+        if observation is not None and isinstance(observation.outcome, Reading):
+            first = observation.outcome.first_block
+        if first:
+            first_blocks[node_id] = first
+    return first_blocks
 
 
 def _cacheable_methods(policies: Sequence[ActivePolicy]) -> dict[str, dict[str, str]]:

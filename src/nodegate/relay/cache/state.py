@@ -26,15 +26,22 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. Entries belong to the chain `identity`; nothing is cached while `finalized` is None.
 
     `methods` maps each cacheable method to the argument that names its block. `sources` are the nodes whose responses
-    may be stored, each with the highest final block that it has. Entries that a node in `suspects` has supplied since
-    the given Unix time are not served. `paid`: calls may cost money."""
+    may be stored, each with the highest final block that it has. `first_blocks` has the oldest block of those with a
+    partial history. Entries that a node in `suspects` has supplied since the given Unix time are not served. `paid`: calls
+    may cost money."""
 
     identity: str
     finalized: int | None
     methods: dict[str, str]
     sources: dict[str, int]
+    first_blocks: dict[str, int] = {}
     suspects: dict[str, float] = {}
     paid: bool = False
+
+    def has_block(self, node: str, height: int) -> bool:
+        """Whether `node` is a source that has the final block at `height`. All have the genesis block."""
+        is_retained = height == 0 or height >= self.first_blocks.get(node, 0)
+        return is_retained and height <= self.sources.get(node, -1)
 
 
 class CacheState(msgspec.Struct, frozen=True, kw_only=True):

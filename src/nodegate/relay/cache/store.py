@@ -207,9 +207,9 @@ class PoolCache:
         """Whether `node`'s data about the block at `height` may be stored. That has to be so both when the request began
         and now, on the same chain."""
         now = self._store.pool(self.name)
-        return now is not None and now._prefix == self._prefix and all(
-            0 <= height <= state.sources.get(node, -1) for state in (self.state, now.state)
-        )  # fmt: skip
+        if now is None or now._prefix != self._prefix:
+            return False
+        return self.state.has_block(node, height) and now.state.has_block(node, height)
 
     async def put(self, node: str, entries: Sequence[Entry]) -> None:
         """Store entries that `accepts` has allowed."""

@@ -24,7 +24,7 @@ from nodegate.haproxy.config.relay.headers import RATED, SOURCE
 from nodegate.haproxy.guard.decision import Decision, Outcome
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission
-from nodegate.relay.cache.calls import Call, final_block, is_final_document, key_of, parse_calls
+from nodegate.relay.cache.calls import Call, document_key, final_block, is_final_document, parse_calls
 from nodegate.relay.cache.state import cache_directory
 from nodegate.relay.cache.store import MAX_VALUE_BYTES, Compressed, Entry, PoolCache, Store
 from nodegate.relay.jsonrpc import Buffer, parsed_size
@@ -133,7 +133,7 @@ class FinalizedRequests:
         if cache is None or block is None or "cookie" in request.headers:
             async with self._get(sender, decision) as response:
                 return await sender.relay(response)
-        key = key_of(method, request.raw_path, request.headers.get("accept", ""))
+        key = document_key(method, request.raw_path, request.headers.get("accept", ""))
         async with self._coalesced(sender, key) as release:
             if (value := await _load(cache, key, sender.reservation)) is not None:
                 release()
