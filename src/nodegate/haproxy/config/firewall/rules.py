@@ -42,8 +42,9 @@ from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import map_reference
 from nodegate.haproxy.guard.decision import CachedFor, DecisionField, Outcome
 
-EXPOSED_HEADERS = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After"
-"""Response headers that cross-origin pages may read."""
+EXPOSED_HEADERS = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After, *"
+"""Response headers that cross-origin pages may read: the gateway's, and all that nodes send. A node's own list would not
+do, because some nodes have none, and cache entries do not keep it."""
 
 
 def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
