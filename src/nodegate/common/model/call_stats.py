@@ -1,4 +1,4 @@
-"""The outcomes of clients' JSON-RPC calls at nodes."""
+"""The outcomes of clients' JSON-RPC and REST calls at nodes."""
 
 from __future__ import annotations
 

@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Instant, Intent, Node, Question, Routing, Seconds, Snapshot
+from nodegate.common.model import Answer, Instant, Intent, Node, Question, Reading, Routing, Seconds, Snapshot
 from nodegate.common.model.call_stats import CallOutcome, CallStats
 from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
 from nodegate.core.health.outliers import Ejection, after_test, suspects, with_counts
-from nodegate.haproxy.guard.library import classify
+from nodegate.haproxy.guard.library import classify, classify_status
 from nodegate.haproxy.runtime.outcomes import Collected
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 from nodegate.nodes.kinds.canaries import canaries
@@ -141,7 +141,7 @@ class Outliers:
     async def _failure(self, node: Node, methods: Collection[str]) -> str:
         """How the node fails a canary call with which another node succeeds; empty if it does not."""
         witnesses = self._witnesses(node)
-        for method, request in canaries(node.kind, methods).items() if witnesses else ():
+        for method, request in canaries(node.kind, methods, self._tip(node)).items() if witnesses else ():
             failures = 0
             for _ in range(ATTEMPTS if node.provider is None else MIN_FAILURES):
                 outcome, response = await self._call(node, method, request)
@@ -162,9 +162,18 @@ class Outliers:
         health = self.snapshot().judgement.verdicts.get(node.id)
         self.spent(node.id)
         response = await self.send(node, health.address if health else None, request)
-        return (
-            (None, None) if response is None else (classify(method, response.status, response.body), response)
-        )
+        if response is None:
+            return None, None
+        if request.method == "GET":
+            return classify_status(response.status), response
+        return classify(method, response.status, response.body), response
+
+    def _tip(self, node: Node) -> int:
+        """The network's head according to the node's last probe; 0 if it is unknown."""
+        observation = self.snapshot().observations.get(node.id)
+        if observation is None or not isinstance(observation.outcome, Reading):
+            return 0
+        return observation.outcome.claimed_tip or observation.outcome.height or 0
 
     def _witnesses(self, suspect: Node) -> Sequence[Node]:
         """Other healthy nodes of the pool, those without a provider first."""

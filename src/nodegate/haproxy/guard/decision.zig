@@ -107,6 +107,12 @@ pub fn newestOf(decision: []const u8) u64 {
     return if (eql(digits, "0000000000000000")) 0 else std.fmt.parseInt(u64, digits, 10) catch 0;
 }
 
+/// True for an allowed JSON-RPC request. Others have an empty second line.
+pub fn hasCallId(decision: []const u8) bool {
+    const end = find(decision, @min(key_offset, decision.len), '\n') orelse return false;
+    return end + 1 < decision.len and decision[end + 1] != '\n';
+}
+
 pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     const allowed = decision.len > key_offset and decision[0] == 'o';
     const needs_relay = allowed and decision[1] == 's';

@@ -83,6 +83,8 @@ def _library() -> ctypes.CDLL:
         function.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Request), ctypes.c_char_p, ctypes.c_size_t]
     library.guard_classify.restype = ctypes.c_char_p
     library.guard_classify.argtypes = [_Slice, ctypes.c_int64, _Slice]
+    library.guard_classify_status.restype = ctypes.c_char_p
+    library.guard_classify_status.argtypes = [ctypes.c_int64]
     library.guard_refresh_keys.restype = None
     library.guard_refresh_keys.argtypes = [ctypes.c_char_p]
     library.guard_key_refusal.restype = ctypes.c_size_t
@@ -106,6 +108,11 @@ def key_refusal(secret: str, pool: str, origin: str) -> str:
 def classify(method: str, status: int, body: bytes) -> CallOutcome:
     """Classify a node's JSON-RPC response as HAProxy does. Raises GuardUnavailable."""
     return CallOutcome(_library().guard_classify(_slice(method.encode()), status, _slice(body)).decode())
+
+
+def classify_status(status: int) -> CallOutcome:
+    """The same for a REST response."""
+    return CallOutcome(_library().guard_classify_status(status).decode())
 
 
 class Guard:

@@ -1,4 +1,4 @@
-"""Canary calls: cheap JSON-RPC calls that every working node of a kind can serve, however much it has pruned."""
+"""Canary calls: cheap calls that every working node of a kind can serve, however much it has pruned."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import json
 from collections.abc import Collection, Mapping
 
 from nodegate.common.model import Question
+from nodegate.nodes.kinds.beacon import FINALITY, SLOTS_PER_EPOCH
 from nodegate.nodes.kinds.jsonrpc import HEADERS
 
 _ACCOUNT, _HASH = "0x" + "00" * 20, "0x" + "00" * 32
 _SYSTEM_STATE = "0x5"
 
-_CANARIES: Mapping[str, Mapping[str, list[object]]] = {
+_RPC_CANARIES: Mapping[str, Mapping[str, list[object]]] = {
     "evm": {
         "eth_call": [{"to": _ACCOUNT}, "latest"],
         "eth_getLogs": [{"address": _ACCOUNT}],
@@ -31,20 +32,42 @@ _CANARIES: Mapping[str, Mapping[str, list[object]]] = {
 }
 """Parameters by kind and method, the most general first."""
 
+_NO_SIGNATURE = "0xc0" + "00" * 95
+
+_REST_CANARIES: Mapping[str, Mapping[str, str]] = {
+    "beacon": {
+        "validator_reads": "/eth/v1/validator/attestation_data?slot={slot}&committee_index=0",
+        "duties": "/eth/v1/validator/duties/proposer/{epoch}",
+        "blocks": "/eth/v2/beacon/blocks/head",
+        "state": FINALITY,
+        "headers": "/eth/v1/beacon/headers/head",
+        "validator": "/eth/v1/beacon/states/head/validators/0",
+        # Not for the next slot: fetching its payload would stop the execution client from improving it for the proposer.
+        "new_block": "/eth/v3/validator/blocks/{later_slot}?skip_randao_verification&randao_reveal="
+        + _NO_SIGNATURE,
+    },
+    "hornet": {"tips": "/api/core/v2/tips", "milestones": "/api/core/v2/milestones/by-index/{slot}"},
+}
+"""The same with paths. `slot` is the current height."""
+
 GENERAL_CANARIES = 4
 """How many stand in for a batch, or for a method that has no canary."""
 
 
-def canaries(kind: str, methods: Collection[str]) -> dict[str, Question]:
-    """The calls that show whether a node really fails `methods`, by their method; none for other kinds of node."""
-    known = _CANARIES.get(kind, {})
+def canaries(kind: str, methods: Collection[str], height: int) -> dict[str, Question]:
+    """The calls that show whether a node really fails `methods`, by their method; none for other kinds of node. `height` is
+    the network's head, which on a beacon chain is the current slot."""
+    known = {method: _rpc_request(method, params) for method, params in _RPC_CANARIES.get(kind, {}).items()}
+    known |= {method: _rest_request(path, height) for method, path in _REST_CANARIES.get(kind, {}).items()}
     general = list(known)[:GENERAL_CANARIES] if any(method not in known for method in methods) else []
-    return {
-        method: Question(
-            headers=HEADERS,
-            body=json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode(),
-            partial=True,
-        )
-        for method, params in known.items()
-        if method in methods or method in general
-    }
+    return {method: request for method, request in known.items() if method in methods or method in general}
+
+
+def _rpc_request(method: str, params: list[object]) -> Question:
+    body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
+    return Question(headers=HEADERS, body=body, partial=True)
+
+
+def _rest_request(template: str, height: int) -> Question:
+    path = template.format(slot=height, later_slot=height + 2, epoch=height // SLOTS_PER_EPOCH)
+    return Question(method="GET", path=path, headers={"Accept": "application/json"}, partial=True)

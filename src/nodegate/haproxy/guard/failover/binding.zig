@@ -1,4 +1,4 @@
-//! The failover's HAProxy binding: classifies each JSON-RPC response, and counts outcomes until the daemon collects them.
+//! The failover's HAProxy binding: classifies each JSON-RPC or REST response, and counts outcomes until the daemon collects them.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -19,18 +19,20 @@ const Response = struct {
     backend: []const u8 = "",
     method: []const u8,
     status: i64,
-    body: []const u8,
+    /// Null for a REST response, whose status decides.
+    body: ?[]const u8,
     reading: classify.Reading = .{ .outcome = .ok },
 
     /// A response that causes a panic is passed on as it is.
     fn read(self: *Response) classify.Reading {
+        if (self.body == null) return .{ .outcome = classify.ofStatus(self.status) };
         _ = guard.protected(run, self);
         return self.reading;
     }
 
     fn run(context: *anyopaque) callconv(.c) void {
         const self: *Response = @ptrCast(@alignCast(context));
-        self.reading = classify.read(self.status, self.body);
+        self.reading = classify.read(self.status, self.body.?);
         if (self.reading.is_null) self.reading.outcome = classify.ofNull(self.method, self.mayBeUnknown());
     }
 
@@ -56,6 +58,11 @@ fn methodOf(decision: []const u8, status: i64) []const u8 {
 export fn guard_classify(method: guard.String, status: i64, body: guard.String) [*:0]const u8 {
     var response: Response = .{ .method = method.slice(), .status = status, .body = body.slice() };
     return @tagName(response.read().outcome);
+}
+
+/// C API: the same for a REST response.
+export fn guard_classify_status(status: i64) [*:0]const u8 {
+    return @tagName(classify.ofStatus(status));
 }
 
 // ---- Counters
@@ -120,10 +127,11 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     const backend = sample.bytes();
     if (!fetches.server.of(sample)) return 0;
     const server = sample.bytes();
-    if (!fetches.body.of(sample)) return 0;
-    var response: Response = .{ .decision = decision, .backend = backend, .method = method, .status = status, .body = sample.bytes() };
+    const is_rpc = decisions.hasCallId(decision);
+    if (is_rpc and !fetches.body.of(sample)) return 0;
+    var response: Response = .{ .decision = decision, .backend = backend, .method = method, .status = status, .body = if (is_rpc) sample.bytes() else null };
     const reading = response.read();
-    if (reading.needs_more and sample.flags & may_change != 0 and response.body.len < enough_bytes) return 0;
+    if (reading.needs_more and sample.flags & may_change != 0 and response.body.?.len < enough_bytes) return 0;
     count(.{ backend, server, @tagName(reading.outcome), method });
     haproxy.setString(sample, @tagName(reading.outcome));
     return @intFromBool(!reading.outcome.isFault());
@@ -134,7 +142,7 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
 /// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, and whether the body was too short.
 fn luaClassify(lua: *Lua) callconv(.c) c_int {
     const decision, const status = .{ toString(lua, 1), api.toInteger(lua, 3) };
-    var response: Response = .{ .decision = decision, .backend = toString(lua, 2), .method = methodOf(decision, status), .status = status, .body = toString(lua, 4) };
+    var response: Response = .{ .decision = decision, .backend = toString(lua, 2), .method = methodOf(decision, status), .status = status, .body = if (decisions.hasCallId(decision)) toString(lua, 4) else null };
     if (response.method.len == 0) return 0;
     const reading = response.read();
     return api.pushString(lua, @tagName(reading.outcome)) + api.pushString(lua, response.method) + api.pushBoolean(lua, reading.needs_more);

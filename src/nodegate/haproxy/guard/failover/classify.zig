@@ -1,4 +1,4 @@
-//! Response classification: whether a JSON-RPC response is a success, the client's mistake or the node's fault. Only the
+//! Response classification: whether a response is a success, the client's mistake or the node's fault. Only the
 //! beginning of a response is available, so this scans it instead of parsing it. Pure.
 
 const std = @import("std");
@@ -39,6 +39,13 @@ pub fn read(status: i64, raw: []const u8) Reading {
     if (found.outcome != .ok or status == 200) return found;
     // Not a JSON-RPC error. A timeout (504) is never retried.
     return .{ .outcome = if (status >= 500 and status != 504) .internal else if (status >= 400) .client else .ok, .needs_more = found.needs_more };
+}
+
+/// The outcome of a REST response. Credentials are the client's here, and a timeout (504) is never retried.
+pub fn ofStatus(status: i64) Outcome {
+    if (status < 400) return .ok;
+    if (status < 500 or status == 504) return .client;
+    return if (status == 501) .unsupported else .internal;
 }
 
 /// The beginning of a gzip or zlib body, or else `raw` itself. No JSON text starts like either.
