@@ -65,6 +65,8 @@ class LaneConfig:
     methods: tuple[str, ...] = ()
     retry_statuses: tuple[tuple[str, tuple[int, ...]], ...] = ()
     """Methods, each with the HTTP statuses after which it is retried on the other nodes."""
+    streams: bool = False
+    """Responses may be open-ended streams, such as server-sent events."""
 
 
 Lanes = Mapping[str, Mapping[str, LaneConfig]]

@@ -26,6 +26,7 @@ from nodegate.common.systemfile.private import write_private
 from nodegate.haproxy.config.firewall.counters import TUNNELS
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.protocol.streams import SHOW_STREAMS
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import make_private
 from nodegate.haproxy.runtime.tables import read_counter
@@ -36,7 +37,7 @@ PART_RECORDS = 5000
 _EPOCH = date(1970, 1, 1)
 _HEADER, _RECORD = struct.Struct("=QQ"), struct.Struct("=QQQ64s64s")
 _COUNTER_FILE = re.compile(r"key-usage-([0-9]{1,6})\.v1")
-_STREAM = re.compile(r"^(0x[0-9a-f]+): proto=\S+ src=(\S+) ", re.MULTILINE)
+_STREAM = re.compile(r"^(0x[0-9a-f]+): \[[^]]*\] id=([0-9]+) ", re.MULTILINE)
 
 
 class KeyFiles:
@@ -99,13 +100,13 @@ class KeyFiles:
         self._digests.clear()
 
     async def close_tunnels(self, names: Collection[str]) -> None:
-        """Close the WebSockets of these keys that go directly to a node. The relay closes the others."""
+        """Close the WebSockets and event streams of these keys that go directly to a node. The relay closes the others."""
         (table,) = await self._runtime.send([wire.show_table(TUNNELS)])
         tracked = {} if wire.is_refusal(table) else read_counter(table, "conn_cur")
         entries = (entry.partition("|") for entry, count in tracked.items() if count)
-        if connections := {address for name, _, address in entries if name in names}:
-            (streams,) = await self._runtime.send(["show sess"])
-            ids = [stream for stream, address in _STREAM.findall(streams) if address in connections]
+        if numbers := {number for name, _, number in entries if name in names}:
+            (streams,) = await self._runtime.send([SHOW_STREAMS])
+            ids = [stream for stream, number in _STREAM.findall(streams) if number in numbers]
             await self._runtime.send([f"shutdown session {stream}" for stream in ids])
 
 

@@ -26,12 +26,12 @@ from nodegate.haproxy.config.backend.hedging import hedging_of
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
 from nodegate.haproxy.config.backend.writers import writer_lines
-from nodegate.haproxy.config.firewall import failover, history, rules, tokens
+from nodegate.haproxy.config.firewall import api_keys, failover, history, rules, tokens
 from nodegate.haproxy.config.firewall.cache import cache_store_lines
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var
-from nodegate.haproxy.config.language.syntax import Backend, Words, literal, words
+from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import METHODS, Paths, map_reference
 from nodegate.haproxy.config.providers import quotas
@@ -68,6 +68,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         repeatable = ()
     queue_timeout = (lane_config and lane_config.queue_timeout) or pool.queue_timeout
     sheds = policy is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
+    streams = _has_streams(gateway, name, lane)
     hedging = hedging_of(gateway, name, lane, repeatable)
     lines = (
         *hedging.timer,
@@ -84,6 +85,8 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         words("timeout", "queue", milliseconds(queue_timeout)),
         words("timeout", "tunnel", milliseconds(pool.tunnel_timeout)),
         _connection_reuse(lane_config),
+        *([NO_DELAY] if traffic.grpc or streams else []),
+        *(api_keys.stream_lines() if streams and policy is not None else ()),
         words("retries", status_retries.retries(pool.retries, lane_config)),
         _retry_on(traffic, once=once),
         *(_method_lines(traffic) if policy is None and name not in gateway.method_keys else ()),
@@ -121,6 +124,16 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
     # HAProxy warns about rules that follow a `use-server`.
     ordered = sorted(lines, key=lambda line: line[0] == "use-server")
     return Backend(name=backend_name(name, lane), lines=tuple(ordered))
+
+
+def _has_streams(gateway: GatewaySpec, name: str, lane: str) -> bool:
+    """Whether responses may be open-ended. APIs with the method in the body return one document."""
+    policy = gateway.guarded.of(name)
+    if policy is None:
+        return gateway.traffic_of(name).method_key is None
+    if name in gateway.guarded.crowded:
+        return any(each.streams for each in policy.lanes.values())
+    return lane in policy.lanes and policy.lanes[lane].streams
 
 
 def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> tuple[Words, ...]:

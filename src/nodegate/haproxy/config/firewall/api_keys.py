@@ -47,7 +47,7 @@ def moving_lines() -> Iterator[Words]:
 
 def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Remove the key from requests for nodes; the relay needs it for the calls that it sends back. WebSockets that go to a
-    node are tracked by key and connection, so that the daemon can close them."""
+    node are tracked like other streams."""
     served = any(policy.subscriptions for policy in gateway.policies)
     to_node = ("!", *if_lane(SUBSCRIPTIONS_LANE)) if served else ()
     yield words("http-request", "del-header", HEADER, "if", *if_outcome(Outcome.EXTRA_RULES), *to_node)
@@ -56,13 +56,19 @@ def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
         return
     here = () if gateway.uniform else if_equals(Var.POLICY, *tunnelled)
     upgrade = (*cond("req.hdr(upgrade)", "-m", "found"), *here)
+    yield from stream_lines(*upgrade)
+    yield words("http-request", "del-header", HEADER, "if", *if_found(Var.TUNNEL))
+
+
+def stream_lines(*when: str) -> Iterator[Words]:
+    """Track a long-lived request by its key and HAProxy's stream id, so that the daemon can close it. The connection would
+    not identify it: a proxy sends the streams of many keys over one."""
     keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
-    yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%[fc_src]:%[fc_src_port]", *upgrade, *keyed)
+    yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%rt", *when, *keyed)
     tracked = if_found(Var.TUNNEL)
     yield words(
         "http-request", f"track-sc{TRACK_TUNNEL}", f"var({Var.TUNNEL})", "table", TUNNELS, "if", *tracked
     )
-    yield words("http-request", "del-header", HEADER, "if", *tracked)
 
 
 def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator[Words]:

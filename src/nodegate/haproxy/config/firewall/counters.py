@@ -33,7 +33,7 @@ TRACK_BACKLOG = TRACK_RULE
 """Tracks a lane's backlog (`shedding`). The slot is free in lanes, because only refusals count their rule."""
 
 TRACK_TUNNEL = TRACK_BAN
-"""Tracks a WebSocket with an API key (`api_keys`). The slot is free: it is neither refused nor coalesced."""
+"""Tracks a WebSocket or event stream with an API key (`api_keys`). The slot is free: it is neither refused nor coalesced."""
 
 THROUGHPUT_SECONDS = 3
 """The window in which a lane's completed requests are counted."""

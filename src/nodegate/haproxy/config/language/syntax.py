@@ -76,6 +76,11 @@ def quote(word: str) -> str:
     return "'" + word.replace("'", r"'\''") + "'"
 
 
+NO_DELAY = words("option", "http-no-delay")
+"""For backends with streams. Otherwise the kernel holds each piece of a response without a length for 200 ms, in the hope
+of filling a packet. That saves packets where a response is one document."""
+
+
 def literal(text: str) -> str:
     return text.replace("%", "%%")
 
