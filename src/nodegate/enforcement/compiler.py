@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from nodegate.common.model.lanes import (
+    EVENTS_LANE,
     HISTORY_FEATURES,
     HISTORY_LANE,
     LONGEST_HISTORY,
@@ -75,8 +76,9 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
     heavy = LaneConfig(concurrency=limits.concurrency, queue_timeout=limits.queue_timeout)
     all_methods = [method for each in methods.values() for method in each.values()]
     for lane, feature in HISTORY_FEATURES.items():
+        readers = {name: method for name, method in policy.methods.items() if lane in method.history_lanes}
         if any(lane in method.history_lanes for method in all_methods):
-            lane_configs[lane] = replace(heavy, feature=feature)
+            lane_configs[lane] = replace(heavy, feature=feature, retry_statuses=_retry_statuses(readers))
     for lane, each in methods.items():
         for name, method in each.items():
             if old_lane := policy.old_lane(name, method):
@@ -107,16 +109,24 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
     return LaneConfig(
         concurrency=policy.lane_concurrency(first),
         queue_timeout=policy.classes.get(first.class_, ClassLimits()).queue_timeout,
-        stateless=first.class_ == "pow",
+        stateless=first.class_ == "pow" or not any(method.sticky for method in methods.values()),
         once=not any(method.idempotent for method in methods.values()),
         feature=first.feature,
-        retry_statuses=tuple(
-            (name, each.retry_statuses) for name, each in methods.items() if each.retry_statuses
-        ),
+        retry_statuses=_retry_statuses(methods),
         feature_only=first.feature_only,
         methods=() if UNLISTED in methods else tuple(methods),
         historic=tuple(name for name, method in methods.items() if method.history),
+        streams=any(_may_stream(policy, name) for name in methods),
     )
+
+
+def _retry_statuses(methods: Mapping[str, Method]) -> tuple[tuple[str, tuple[int, ...]], ...]:
+    return tuple((name, method.retry_statuses) for name, method in methods.items() if method.retry_statuses)
+
+
+def _may_stream(policy: Policy, method: str) -> bool:
+    """Nothing is known about the responses of an arbitrary HTTP API."""
+    return method == EVENTS_LANE or policy.kind == "http"
 
 
 def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, dict[str, str]]:

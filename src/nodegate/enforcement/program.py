@@ -141,6 +141,7 @@ _COPIED_FIELDS = {
     "deny",
     "restricted",
     "part_of",
+    "epoch_length",
     "final",
     "stale",
     "height",

@@ -108,6 +108,19 @@ def lane_of_past(method: Method, root: Value, heights: Heights) -> str | None:
     return None
 
 
+def lane_of_path(name: str, method: Method, segments: tuple[bytes, ...], heights: Heights) -> str | None:
+    """`lane_of_past` for a REST request."""
+    position = method.blocks or ""
+    if not position.isdecimal() or int(position) >= len(segments) or not segments[int(position)].isdigit():
+        return None
+    block = int(segments[int(position)]) * method.epoch_length
+    if (block == 0 and method.epoch_length == 1) or block >= heights.blocks.old:
+        return None
+    if block < heights.blocks.first:
+        raise Refusal("old-blocks", str(heights.blocks.first), method=name)
+    return BLOCKS_LANE
+
+
 def ends_beyond(method: Method, root: Value, heights: Heights) -> bool:
     """Whether the call's range ends at a numbered block beyond the pool's head."""
     if method.range is None or heights.head is None:

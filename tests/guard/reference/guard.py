@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from guard.reference.arguments import asked_for, find, names_other_block, price
+from guard.reference.arguments import asked_for, find, lane_of_path, names_other_block, price
 from guard.reference.blocks import method_of_block, type_of
 from guard.reference.clients import identify, policy_for
-from guard.reference.head import check_head
+from guard.reference.head import check_head, read_target
 from guard.reference.patterns import glob_found
 from guard.reference.refusal import Refusal
 from guard.reference.rpc import Call, Calls, batch_of, call_of, find_method, read_json, refuse_large
@@ -72,7 +72,9 @@ def guard(policy: Policy, request: GuardRequest) -> DryRunResult:
             _check_length(policy, request, kind)
             _refuse_patterns(policy, request.body)
             counted = method_of_block(policy, rest_method, kind, request.body)
-            return _verdict(policy, Calls((rest_call(policy, counted),)), client)
+            segments, _ = read_target(request.target)
+            lane = lane_of_path(counted, policy.methods[counted], segments, request.heights)
+            return _verdict(policy, Calls((rest_call(policy, counted)._replace(lane=lane),)), client)
         return _verdict(policy, judge_body(policy, request.body, request.heights), client)
     except Refusal as refusal:
         return refused(policy, refusal, client)
@@ -102,7 +104,7 @@ def refused(policy: Policy, refusal: Refusal, client: Client | None = None) -> D
 def rest_call(policy: Policy, name: str) -> Call:
     """A REST call; its arguments are not priced."""
     method = policy.methods[name]
-    return Call(name, method, method.cost.base, name)
+    return Call(name, method, method.cost.base, name, several=method.nodes != 1)
 
 
 def judge_body(policy: Policy, body: bytes, heights: Heights) -> Calls:

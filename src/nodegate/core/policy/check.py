@@ -239,7 +239,7 @@ def _cached(policy: Policy) -> Iterable[RawFinding]:
             )
         for key in ("block", "state", "blocks", "receipts"):
             path = getattr(method, key)
-            if path is not None and path.partition(".")[0] not in method.args:
+            if path is not None and policy.form != "rest" and path.partition(".")[0] not in method.args:
                 yield _warning(("methods", name, key), f"there is no rule for an argument {path}")
 
 

@@ -20,12 +20,12 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Mapping
     for name, overrides in _table(own, "methods").items():
         if name not in methods or not isinstance(overrides, Mapping):
             continue
-        methods[name] = _without_replaced_options(methods[name], overrides)
+        methods[name] = _without_failover(_without_replaced_options(methods[name], overrides), overrides)
         parts = [part for part, table in methods.items() if table.get("part_of") == name]
         has_same_path = overrides.get("path") in (None, methods[name].get("path"))
         if has_same_path and not any(_names_method(own, part) for part in parts):
             inherited = {key: value for key, value in overrides.items() if key not in _NOT_INHERITED}
-            methods |= {part: merge(methods[part], inherited) for part in parts}
+            methods |= {part: merge(_without_failover(methods[part], inherited), inherited) for part in parts}
     return {**shipped, "methods": methods}
 
 
@@ -36,6 +36,15 @@ def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str,
         path: {UNSET: ["one_of"]} for path in _table(method, "args") if "pattern" in _table(own_args, path)
     }
     return merge(method, {"args": replaced}) if replaced else method
+
+
+def _without_failover(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Drop shipped retries and broadcasts that would contradict the operator's keys."""
+    if overrides.get("idempotent") is False:
+        method = merge(method, {UNSET: ["retry_statuses"]})
+    if overrides.get("feature_only") is True and "path" in method:
+        method = merge(method, {UNSET: ["nodes"]})
+    return method
 
 
 def _names_method(own: Mapping[str, Any], name: str) -> bool:

@@ -124,7 +124,8 @@ RULES: Mapping[str, Rule] = {
     ),
     "range-size": _call(403, "{}", INVALID_PARAMS, "methods.METHOD.range.max"),
     "old-state": _call(404, "no node here has the state of blocks before {}", SERVER_ERROR),
-    "old-blocks": _call(404, "no node here has blocks before {}", SERVER_ERROR),
+    # Not 404, which the beacon API returns for a slot without a block.
+    "old-blocks": _call(503, "no node here has blocks before {}", SERVER_ERROR),
     "old-receipts": _call(404, "no node here has receipts and logs of blocks before {}", SERVER_ERROR),
     "cost": _call(403, "the request costs more than {} units", INVALID_PARAMS, "body.max_cost"),
 }

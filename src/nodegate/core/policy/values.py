@@ -229,6 +229,9 @@ class Method(Section):
     concurrency: int | None = Field(None, ge=1)
     """Maximum number of concurrent calls per node. Setting it gives the method a lane of its own. If unset, the
     limit of its class applies."""
+    sticky: bool = True
+    """With `false`, calls ignore [sticky sessions](concepts/load-balancing.md) and go to the least busy node. It
+    applies once all methods of the lane have it, so set `concurrency` too."""
     idempotent: bool = False
     """The call is safe to repeat, so it may be [retried on another node](concepts/failover.md)."""
     nodes: int = Field(1, ge=1, le=9)
@@ -255,7 +258,10 @@ class Method(Section):
     nodes](reference/node-kinds.md) that have it. JSON-RPC only."""
     blocks: ArgPath | None = None
     """Argument that names the block that is read, or the first of several. Calls for old blocks, and for blocks so
-    new that some nodes lack them, go to nodes that have them. JSON-RPC only."""
+    new that some nodes lack them, go to nodes that have them. For REST, it is the number of the path segment, counted
+    from 0, and only old blocks that are given by number are routed."""
+    epoch_length: int = Field(1, ge=1, le=100_000)
+    """Set it if the segment in `blocks` names an epoch instead of a block: the number of slots in an epoch. REST only."""
     receipts: ArgPath | None = None
     """Like `blocks`, for the argument that names the transaction or block whose receipts, logs or transactions are
     read."""
@@ -290,8 +296,8 @@ class Method(Section):
     history: bool = False
     """When a node responds with "not found", retry on the least-pruned nodes before returning the result."""
     retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()
-    """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. They do not
-    count against the first node, which may simply lack the data."""
+    """HTTP statuses, such as `[400, 404]`, after which an idempotent call is retried on other nodes. Those below 500
+    do not count against the first node, which may simply lack the data."""
     feature: Feature | None = None
     """Send the call to nodes that offer this feature, as `nodegate nodes show` lists it, and to nodes whose features
     are unknown. If no node qualifies, all get it. The node option `features` adds to what a node reports."""

@@ -1,5 +1,6 @@
 //! Block-aware routing: the blocks that a call needs, and the lane whose nodes have them.
 
+const std = @import("std");
 const compare = @import("compare.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
@@ -62,6 +63,23 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
         needed.may_be_missing = last > self.heights.head;
     } else needed.newest = newestOf(self, .{ state, blocks, receipts });
     return needed;
+}
+
+/// The same for a REST request, whose block is a segment of its path. Only numbers are routed: "not found" is ambiguous
+/// for them, while a request for a hash can simply be retried.
+pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
+    const path = method.blocks orelse return .{};
+    var segments = std.mem.splitScalar(u8, self.path, '/');
+    for (0..path.parts[0].index orelse return .{}) |_| _ = segments.next();
+    const segment = segments.next() orelse return .{};
+    for (segment) |char| if (!std.ascii.isDigit(char)) return .{};
+    const number = std.fmt.parseUnsigned(u63, segment, 10) catch return .{};
+    const block = @as(i64, number) *| method.epoch_length;
+    const past = self.heights.blocks;
+    const is_genesis = block == 0 and method.epoch_length == 1;
+    if (is_genesis or block >= past.old) return .{};
+    if (block < past.first) return self.refuseWithLimit("old-blocks", past.first);
+    return .{ .lane = method.old_lane orelse self.policy.blocks_lane };
 }
 
 /// The lane whose nodes have the history that the call reads, or null if all do. Every node has the genesis block, and

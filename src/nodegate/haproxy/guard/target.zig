@@ -139,6 +139,7 @@ fn matchRest(self: *Validator, verb: []const u8, target: Target) Error!*const Me
         }
     } else return self.refuse(if (other_verb) "http-method" else "path-unknown", "");
     self.method_name = method.name;
+    self.path = target.path;
     try self.checkAccess(method, method.name);
     if (target.query and !method.rest.?.query) return self.refuse("query", "");
     if (method.token) {

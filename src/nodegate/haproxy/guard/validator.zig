@@ -93,6 +93,8 @@ pub const Validator = struct {
     out: Output,
     reason: json.Reason = .{},
     method_name: ?[]const u8 = null,
+    /// A REST request's decoded path, without its leading slash.
+    path: []const u8 = "",
     values: []const Value = &.{},
     /// The input that `values` are slices of.
     text: []const u8 = "",
@@ -167,7 +169,13 @@ pub const Validator = struct {
         const method = posted orelse return self.checkBody(request.body);
         if (compare.matchesAnyGlob(policy.denied, request.body, false)) return self.refuse("body-pattern", "");
         const effective = try self.blockSubmissionMethod(method, request);
-        return self.allowSingle(.{ .method = effective, .cost = effective.cost, .finalized = finalized.isPath(self, effective, request.verb, for_node.target) });
+        return self.allowSingle(.{
+            .method = effective,
+            .cost = effective.cost,
+            .blocks = try blocks.blocksOfPath(self, effective),
+            .needs_relay = effective.nodes != 1,
+            .finalized = finalized.isPath(self, effective, request.verb, for_node.target),
+        });
     }
 
     pub fn writeRefusal(self: *Validator) void {

@@ -5,7 +5,7 @@ may be blocked. A node whose execution client is offline, or has not verified th
 counts as unhealthy.
 
 Options: `max_unfinalized` (default 10) is how many epochs finality may lag behind the head. A node on a minority fork
-keeps up with the clock like any other, but finalizes nothing."""
+keeps up with the clock like any other, but finalizes nothing. `first_block` replaces `beacon_history`."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from typing import Any, Final
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Seconds, Traffic
 from nodegate.common.ports import Conventions
+from nodegate.nodes.kinds import beacon_history
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
 
@@ -52,10 +53,13 @@ class Beacon(KindAdapter):
         "them with the client's own options",
     )
 
-    _options: Mapping[str, OptionValidator] = {"max_unfinalized": whole_number}
+    _options: Mapping[str, OptionValidator] = {
+        "max_unfinalized": whole_number,
+        beacon_history.FIRST_BLOCK: whole_number,
+    }
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Request the sync status, then the optional endpoints."""
+        """Request the sync status, then the optional endpoints, then the node's oldest blocks."""
         (response,) = yield (_request(SYNCING),)
         if response.status != 200:
             raise Malformed(f"{SYNCING}: status {response.status}")
@@ -71,6 +75,7 @@ class Beacon(KindAdapter):
         limit = node.options.get("max_unfinalized", MAX_UNFINALIZED_EPOCHS)
         forked = behind > (limit if type(limit) is int else MAX_UNFINALIZED_EPOCHS)
         warning = f"its last finalized epoch is {behind} behind its head: it may be on a fork"
+        first_block, learned = yield from beacon_history.probe_history(node, head)
         reading = Reading(
             height=head,
             claimed_tip=head + (optional_quantity(state.get("sync_distance")) or 0),
@@ -81,10 +86,11 @@ class Beacon(KindAdapter):
             version=software and software[2][:MAX_STRING_LENGTH],
             healthy=state.get("el_offline") is not True and state.get("is_optimistic") is not True,
             epoch=epoch,
+            first_block=first_block,
             expected=not forked,
             note=warning if forked else "",
         )
-        return ProbeResult(reading)
+        return ProbeResult(reading, learned)
 
 
 def _request(path: str, *, further: bool = False) -> Question:

@@ -23,6 +23,7 @@ ANSWERS: tuple[Any, ...] = (
     {"connected": "80", "disconnected": "3"},
     {"chain_id": "1", "address": "0x00000000219ab540356cbb839cbe05303d7705fa"},
     {"finalized": {"epoch": "375008", "root": "0xab"}},
+    {"header": {"message": {"slot": "1"}}},
 )
 
 
@@ -50,10 +51,12 @@ def test_a_node_tells_its_slot_and_then_what_it_likes_to() -> None:
     further = beacon.ask(a_node(), (an_answer(STATE),))
     assert [each.path for each in further] == list(OPTIONAL_PATHS)
     assert all(each.optional and each.parallel for each in further)
+    (oldest,) = beacon.ask(a_node(), (an_answer(STATE), *map(an_answer, ANSWERS[:-1])))
+    assert (oldest.path, oldest.optional) == ("/eth/v1/beacon/headers/1", True)
     assert beacon.ask(a_node(), (an_answer(STATE), *map(an_answer, ANSWERS))) == ()
     assert read() == Reading(
         height=12000320, claimed_tip=12000321, syncing=False, peers=80, chain="1", app="Prysm",
-        version="6.0.4", healthy=True, epoch=375008,
+        version="6.0.4", healthy=True, epoch=375008, first_block=0,
     )  # fmt: skip
     assert findings(read()) == []
 
@@ -121,6 +124,10 @@ def test_any_first_answer_is_a_reading_or_malformed(body: bytes, status: int) ->
         ("GET /eth/v1/node/peers", "method-denied"),
         ("GET /eth/v1/node/identity", "method-denied"),
         ("GET /eth/v1/debug/fork_choice", "method-denied"),
+        ("POST /eth/v1/beacon/rewards/attestations/7", "attestation_rewards"),
+        ("POST /prysm/validators/performance", "prysm_performance"),
+        ("POST /nimbus/v1/timesync", "nimbus_timesync"),
+        ("GET /lighthouse/staking", "lighthouse_staking"),
         ("GET /lighthouse/nat", "path-unknown"),
     ],
 )

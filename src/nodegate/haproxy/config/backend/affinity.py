@@ -88,7 +88,7 @@ def affinity_lines(
 def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """Send requests for a just-announced block to a node that has it, even if the client's own node lags. WebSocket
     clients count as notified of every block. A range of blocks waits briefly for a node that has its last one."""
-    if BLOCKS_LANE not in gateway.guarded.lanes(pool):
+    if not _routes_by_height(gateway, pool):
         return ()
     via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
     undecided = if_equals(Var.AHEAD, _UNDECIDED)
@@ -99,6 +99,11 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
         *(_method_lines(pool) if gateway.traffic_of(pool).metered else ()),
         words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD)),
     )
+
+
+def _routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
+    """Only JSON-RPC calls do. A REST read of a block that its node still lacks is retried after the 404."""
+    return BLOCKS_LANE in gateway.guarded.lanes(pool) and gateway.traffic_of(pool).method_key is not None
 
 
 def _method_lines(pool: str) -> tuple[Words, ...]:
@@ -114,7 +119,7 @@ def _method_lines(pool: str) -> tuple[Words, ...]:
 def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """Replace the response to a range with an error if a retry has taken it to a node that may lack its last block. Must
     precede the rules that cache responses."""
-    if BLOCKS_LANE not in gateway.guarded.lanes(pool):
+    if not _routes_by_height(gateway, pool):
         return ()
     lacks_block = (*if_found(Var.NO_BLOCK), *cond("status", 200), *cond("lua.nodegate_lacks_block", "eq", 1))
     return (words("http-response", *_no_block(), "if", *lacks_block),)

@@ -10,11 +10,21 @@ from nodegate.haproxy.config.language.syntax import Words
 MIN_RETRIES = 5
 """In a lane whose methods all have such statuses, since a single node may have the data."""
 
+METHODS_PER_LINE = 30
+"""A line has at most `syntax.MAX_WORDS` words."""
+
 
 def rules(lane: LaneConfig | None) -> tuple[Words, ...]:
+    """One rule for all methods with the same statuses, because each rule costs every response of the lane."""
+    methods: dict[tuple[int, ...], list[str]] = {}
+    for method, statuses in lane.retry_statuses if lane else ():
+        methods.setdefault(statuses, []).append(method)
     return tuple(
-        failover.elsewhere(*cond("status", *statuses), *cond(from_guard("method"), "-m", "str", method))
-        for method, statuses in (lane.retry_statuses if lane else ())
+        failover.elsewhere(*cond("status", *statuses), *cond(from_guard("method"), "-m", "str", *some))
+        for statuses, names in methods.items()
+        for some in (
+            names[start : start + METHODS_PER_LINE] for start in range(0, len(names), METHODS_PER_LINE)
+        )
     )
 
 

@@ -8,10 +8,9 @@ from typing import Any, Final
 from nodegate.common.model import NO_BLOCK, BlockRef, BlockReport, Node
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.beacon import FINALITY
+from nodegate.nodes.kinds.beacon_history import HEADERS
 from nodegate.nodes.kinds.checks.documents import dig, document_of, get
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
-
-HEADERS: Final = "/eth/v1/beacon/headers/"
 
 MAX_SKIPPED_DEPTH: Final = 32
 """Status 404 means an empty slot only this close to the head: after a checkpoint sync a node lacks older blocks."""

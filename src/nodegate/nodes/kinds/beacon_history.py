@@ -1,0 +1,129 @@
+"""History detection for beacon nodes: the slot from which a node has all blocks. After a checkpoint sync it lacks earlier ones.
+
+No route reports this, and a missing block looks like an empty slot. So a binary search finds a candidate, which is the oldest
+block if the node lacks its parent; otherwise the search continues below it. Every probe checks the result again, because nodes
+backfill, prune, and are synced anew. A search that does not fit into one probe continues in the next."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, fields
+from typing import Final, NamedTuple
+
+from nodegate.common.errors import Malformed
+from nodegate.common.model import Node, Question, Scalar
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.fields import optional_hash, parse_object, part, quantity
+
+HEADERS: Final = "/eth/v1/beacon/headers/"
+
+FIRST_BLOCK: Final = "first_block"
+"""The node option that replaces the detection."""
+
+RECENT_SLOTS: Final = 64
+"""Every node has these: a checkpoint is finalized, and so at least two epochs old."""
+
+_TRANSIENT_STATUSES: Final = frozenset({0, 429, 502, 503, 504})
+"""They say nothing about the block. 0 stands for no response."""
+
+
+class _Header(NamedTuple):
+    slot: int
+    parent: str | None
+
+
+class _Interrupted(Exception):
+    """A request has failed, so the search has to continue in the next probe."""
+
+
+@dataclass(slots=True, kw_only=True)
+class _Search:
+    """The fields are learned options. The node has the block of `oldest_slot`, and has returned none for `missing_slot`
+    below it; both are 0 at first. Its history is known to be complete from `first_slot` on."""
+
+    first_slot: int
+    oldest_slot: int = 0
+    missing_slot: int = 0
+
+    def restart_below(self, header: _Header) -> None:
+        self.found(header)
+        self.missing_slot = 0
+
+    def found(self, header: _Header) -> None:
+        self.oldest_slot = header.slot
+        self.first_slot = header.slot
+
+
+def probe_history(node: Node, head: int) -> Conversation[tuple[int | None, Mapping[str, Scalar]]]:
+    """Returns the slot from which a node at slot `head` has all blocks, and the options that it has newly learned. The slot
+    is 0 for a complete history, too high while the search lasts, and None if the node serves no headers."""
+    if type(declared := node.options.get(FIRST_BLOCK)) is int:
+        return declared, {}
+    recent = head - RECENT_SLOTS
+    if recent <= 0:
+        return 0, {}
+    names = (field.name for field in fields(_Search))
+    known = {name: value for name in names if type(value := node.options.get(name)) is int}
+    search = _Search(**{"first_slot": head, **known})
+    is_finished = search.oldest_slot - search.missing_slot == 1
+    if node.provider is None or not is_finished:  # a provider charges for each check
+        with suppress(_Interrupted):
+            if not (yield from _continue(search)):
+                return None, {}
+    learned = asdict(search)
+    return min(search.first_slot, recent), {} if learned == known else learned
+
+
+def _continue(search: _Search) -> Conversation[bool]:
+    """Bring `search` up to date. Returns False if the node serves no headers. Raises _Interrupted."""
+    oldest = None
+    if search.oldest_slot:
+        oldest = yield from _header_at(search.oldest_slot)
+    if oldest is None:
+        oldest = (yield from _header_at(1)) or (yield from _header("head"))
+        if oldest is None:
+            return False
+        search.restart_below(oldest)
+    while oldest.slot > 1:
+        if oldest.slot - search.missing_slot > 1:
+            middle = (search.missing_slot + oldest.slot) // 2
+            if header := (yield from _header_at(middle)):
+                oldest = header
+                search.found(oldest)
+            else:
+                search.missing_slot = middle
+            continue
+        parent = None if oldest.parent is None else (yield from _header(oldest.parent))
+        if parent is None or parent.slot >= oldest.slot:
+            search.found(oldest)
+            return True
+        if parent.slot == 0:
+            break
+        oldest = parent
+        search.restart_below(oldest)
+    search.first_slot = 0
+    return True
+
+
+def _header_at(slot: int) -> Conversation[_Header | None]:
+    """Some clients return an earlier block for a slot without one. That counts as none."""
+    header = yield from _header(str(slot))
+    return header if header is not None and header.slot == slot else None
+
+
+def _header(block: str) -> Conversation[_Header | None]:
+    """The header of a block given by name, slot or root; None if the node does not return it. Raises _Interrupted."""
+    request = Question(
+        method="GET", path=HEADERS + block, headers={"Accept": "application/json"}, optional=True
+    )
+    (response,) = yield (request,)
+    if response.status in _TRANSIENT_STATUSES:
+        raise _Interrupted
+    if response.status != 200:
+        return None
+    try:
+        message = part(part(part(parse_object(response.body), "data"), "header"), "message")
+        return _Header(quantity(message.get("slot"), "slot"), optional_hash(message.get("parent_root")))
+    except Malformed:
+        return None
