@@ -183,6 +183,8 @@ class GatewayContext:
     """None while there is no portal."""
     require_current: Callable[[str], Awaitable[None]] | None = None
     """For a registry with stale reads: raises Conflict or Unavailable unless the node as last read is current."""
+    roll_back: Callable[[], Awaitable[tuple[str, ...]]] | None = None
+    """For Consul and Kubernetes: returns to the registry's state before the recovery from a data loss."""
     gateways: Callable[[], GatewaysDocument] = lambda: GatewaysDocument(me=None)
     """Returns this gateway's view of the cluster."""
     unconfirmed: Callable[[str], Awaitable[str | None]] = _no_other_gateways

@@ -240,17 +240,46 @@ async def test_a_full_shard_refuses_new_nodes_but_not_a_drain(store: KubernetesS
     assert by_id(await store.open().read()) == {"n1": drained}
 
 
-async def test_a_deleted_shard_is_restored_by_a_watching_gateway(
-    store: KubernetesStore, server: ApiServer
+@pytest.mark.parametrize("damage", ["deleted", "emptied"])
+async def test_a_lost_shard_is_written_back_even_if_another_gateway_has_filled_it_since(
+    store: KubernetesStore, server: ApiServer, damage: str
 ) -> None:
     registry = store.registry()
     node = await registry.put(a_node(intent=Intent.DRAIN))
-    await registry.changed(0)
-    server.call("DELETE", store.cluster.path("secrets", "nodes"))
-    await until(
-        lambda: server.request("GET", store.cluster.path("secrets", "nodes"))[1].count(DATA_KEY.encode())
-    )
-    assert (await store.open().read()).nodes == (node,)
+    path = store.cluster.path("secrets", "nodes")
+    if damage == "deleted":
+        server.call("DELETE", path)
+    else:
+        server.call("PATCH", path, {"data": None})
+    added = await store.open().put(a_node("n2"))
+    found = await registry.read()
+    assert found.loss is not None
+    assert found.loss.nodes == ("n1",)
+    assert (await store.open().read()).nodes == found.nodes == (node, added)
+
+
+async def test_a_shard_that_is_replaced_by_its_older_contents_is_written_back(
+    store: KubernetesStore, server: ApiServer
+) -> None:
+    registry = store.registry()
+    removed, changed = await registry.put_all([a_node("removed"), a_node("changed")])
+    path = store.cluster.path("secrets", "nodes")
+    older = server.call("GET", path)["data"]
+    await registry.delete(removed.id, removed.version)
+    wanted = await registry.put_all([a_node("added"), replace(changed, intent=Intent.DRAIN)])
+    server.call("PATCH", path, {"data": older})
+    assert (await registry.read()).nodes == (await store.open().read()).nodes == wanted
+
+
+async def test_a_finished_migration_stays_finished_after_a_data_loss(store: KubernetesStore) -> None:
+    registry = store.registry()
+    await registry.put(a_node())
+    await registry.keys.shards["nodes"].change(lambda contents: contents.end_migration(SteadyClock().now()))
+    store.cluster.wipe()
+    await registry.read()
+    other = store.keys()
+    await other.refresh(["nodes"])
+    assert other.shards["nodes"].contents.migration == "done"
 
 
 async def test_the_cache_outlives_a_restart_and_yields_to_the_api(store: KubernetesStore) -> None:

@@ -1,8 +1,9 @@
-"""All Consul servers start on empty disks: gateways serve on until one operator decides, for all of them."""
+"""Consul loses its data: gateways write it back and serve on, and one operator decides for all of them."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
@@ -10,6 +11,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from nodegate.tools.lab.load import IRI_HEADERS, Load
+from support import until
 from support.consul import ConsulAgent, consul_binary
 from support.consulservers import ConsulServers
 from support.gateway import Gateway, flowing, ids, quick_lab, unharmed
@@ -101,3 +103,40 @@ async def test_servers_without_their_data_take_neither_nodes_nor_routes_along(se
         await lost_on_all(gateways)
         for gateway in gateways:
             assert await gateway.nodes() == {}
+
+
+async def test_an_operator_accepts_a_snapshot_that_was_restored_on_purpose() -> None:
+    async with quick_lab() as lab, AsyncExitStack() as stack:
+        await lab.start(1)
+        (node,) = lab.nodes
+        agent = stack.enter_context(ConsulAgent(durable=True))
+        gateway = await stack.enter_async_context(Gateway(toml=TOML.format(url=agent.url), strict=True))
+        await gateway.api("POST", "/api/v1/nodes", {"id": node.id, "url": node.url, "kind": "iri"})
+        await gateway.api("POST", "/api/v1/keys", {"name": "leaked"})
+        assert (await gateway.cli("registry", "rollback")).code != 0
+        snapshot = agent.snapshot()
+        policy = 'kind = "iri"\n[client]\nkey_required = true\n'
+        await gateway.api("PUT", "/api/v1/policies/iri", {"toml": policy})
+        await gateway.api("PATCH", f"/api/v1/nodes/{node.id}", {"intent": "drain"})
+        await gateway.api("DELETE", "/api/v1/keys/leaked")
+
+        async def state() -> tuple[str, bool]:
+            active = await gateway.api("GET", "/api/v1/policies/iri")
+            return (await gateway.nodes())[node.id]["intent"], active["toml"] == policy
+
+        async def has_event(kind: str) -> bool:
+            return bool((await gateway.api("GET", f"/api/v1/events?kind={kind}"))["events"])
+
+        async def is_older() -> bool:
+            return await state() == ("serve", False)
+
+        agent.restore(snapshot)
+        await until(lambda: has_event("data-lost"))
+        assert await state() == ("drain", True)
+        assert "nodegate registry rollback" in (await gateway.cli("status")).out
+
+        done = await gateway.cli("registry", "rollback", "--json")
+        assert json.loads(done.out) == {"reverted": [f"node {node.id}", "the policy of iri"]}
+        await until(is_older)
+        await until(lambda: has_event("data-settled"))
+        assert (await gateway.api("GET", "/api/v1/keys/leaked"))["revoked_at"] is not None

@@ -18,7 +18,7 @@ import subprocess
 import tempfile
 import uuid
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
@@ -230,7 +230,7 @@ class ConsulAgent:
         connection = http.client.HTTPConnection(self.address, self.ports.http, timeout=PATIENCE)
         secret = token if token is not None else self.acl
         try:
-            text = body if body is None or isinstance(body, str) else json.dumps(body)
+            text = body if body is None or isinstance(body, str | bytes) else json.dumps(body)
             connection.request(method, path, text, {"X-Consul-Token": secret} if secret else {})
             response = connection.getresponse()
             raw = response.read().decode()
@@ -260,6 +260,22 @@ class ConsulAgent:
         for service in self.get("/v1/agent/services"):
             self.deregister(service)
         self.call("DELETE", f"/v1/kv/{keys}?recurse")
+
+    def snapshot(self) -> bytes:
+        """The cluster's data, as `consul snapshot save` gets them."""
+        with closing(
+            http.client.HTTPConnection(self.address, self.ports.http, timeout=PATIENCE)
+        ) as connection:
+            connection.request("GET", "/v1/snapshot", headers={"X-Consul-Token": self.acl or ""})
+            response = connection.getresponse()
+            data = response.read()
+        if response.status != 200:
+            raise ConsulError(response.status, data.decode())
+        return data
+
+    def restore(self, snapshot: bytes) -> None:
+        """As `consul snapshot restore`, which moves the Raft index forward."""
+        self.put("/v1/snapshot", snapshot)
 
     def say(self, check_id: str, status: str, output: str = "") -> None:
         """Update a TTL check."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -147,6 +148,9 @@ class Gateway:
         self.process: asyncio.subprocess.Process | Started | None = None
         self.options: tuple[str, ...] = ()  # further ones of `nodegate up`
         self.prefix: tuple[str, ...] = ()  # what stands before the program, such as `ip netns exec NAME`
+        self.waits_to_join = (
+            False  # as in production; otherwise the first gateway of a cluster is ready at once
+        )
         self._log = self.home / "log"
         self._start = start
         self._strict = strict
@@ -200,13 +204,21 @@ class Gateway:
             for kind in ("iri", "evm", "hornet", "rebased"):
                 (policies / f"{kind}.toml").write_text(TRUSTING.format(kind=kind))
         command = (*self.command, "--verbose")  # tests look for changes to HAProxy in the log
+        is_clustered = self.config.exists() and b"[registry]" in self.config.read_bytes()
+        environ = {"NODEGATE_CLUSTER__JOIN_WAIT": "0"} if is_clustered and not self.waits_to_join else {}
         with self._log.open("ab") as log:
             if self.prefix:
                 self.process = await asyncio.create_subprocess_exec(
-                    *self.prefix, *NODEGATE, *command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                    *self.prefix,
+                    *NODEGATE,
+                    *command,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    env=os.environ | environ,
                 )
             else:
-                self.process = await start(*command, stdout=log, stderr=log)
+                self.process = await start(*command, stdout=log, stderr=log, environ=environ)
         if ready:
             await until(self._ready_or_ended, what="the gateway is ready")
             assert self.alive, self.log

@@ -32,6 +32,12 @@ def api_server_binary() -> Path:
     return conda_program("kube-apiserver", f"kubernetes-{VERSION}", f"kubernetes-server={VERSION}")
 
 
+def _etcd_tool(package: str, name: str, *arguments: str) -> None:
+    program = unpacked(package, "trixie") / "usr" / "bin" / name
+    done = subprocess.run([program, *arguments], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
 class ApiServer:
     """Use it as a context manager. It listens on `host`. `kill` and `start` interrupt the API server; etcd keeps the data.
     `process` is the API server's, for signals."""
@@ -43,6 +49,7 @@ class ApiServer:
         self.process: subprocess.Popen[bytes] | None = None
         self._etcd: subprocess.Popen[bytes] | None = None
         self._etcd_url = f"http://127.0.0.1:{free_port()}"
+        self._etcd_peer = f"http://127.0.0.1:{free_port()}"
         self._admin_token = secrets.token_hex(16)
         authority = Authority()
         self._tls = ssl.create_default_context(cadata=authority.pem)
@@ -52,13 +59,8 @@ class ApiServer:
         (self.folder / "tokens.csv").write_text(f"{self._admin_token},admin,admin,system:masters\n")
 
     def __enter__(self) -> Self:
-        peer = f"http://127.0.0.1:{free_port()}"
         try:
-            self._etcd = self._spawn(
-                self._binaries[1], f"--data-dir={self.folder / 'etcd'}", "--unsafe-no-fsync",
-                f"--listen-client-urls={self._etcd_url}", f"--advertise-client-urls={self._etcd_url}",
-                f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}",
-            )  # fmt: skip
+            self._start_etcd()
             self.start()
         except BaseException:
             self.__exit__()
@@ -101,6 +103,51 @@ class ApiServer:
         self.process.kill()
         self.process.wait()
         self.process = None
+
+    def snapshot(self) -> Path:
+        """Save a snapshot of etcd, and return its file."""
+        file = self.folder / f"snapshot-{secrets.token_hex(4)}"
+        _etcd_tool(
+            "etcd-client",
+            "etcdctl",
+            f"--endpoints={self._etcd_url}",
+            "--command-timeout=60s",
+            "snapshot",
+            "save",
+            str(file),
+        )
+        return file
+
+    def restore(self, snapshot: Path, *, bump_revision: bool) -> None:
+        """Restore etcd as Kubernetes documents it, with the API server stopped. With `bump_revision`, all new
+        resourceVersions are higher than those before the restore."""
+        assert self._etcd is not None
+        self.kill()
+        self._etcd.kill()
+        self._etcd.wait()
+        shutil.rmtree(self.folder / "etcd")
+        bump = ["--bump-revision=1000000", "--mark-compacted"] if bump_revision else []
+        _etcd_tool("etcd-server", "etcdutl", "snapshot", "restore", str(snapshot), *self._etcd_member, *bump)
+        self._start_etcd()
+        self.start()
+
+    @property
+    def _etcd_member(self) -> list[str]:
+        return [
+            f"--data-dir={self.folder / 'etcd'}",
+            f"--initial-advertise-peer-urls={self._etcd_peer}",
+            f"--initial-cluster=default={self._etcd_peer}",
+        ]
+
+    def _start_etcd(self) -> None:
+        self._etcd = self._spawn(
+            self._binaries[1],
+            *self._etcd_member,
+            "--unsafe-no-fsync",
+            f"--listen-client-urls={self._etcd_url}",
+            f"--advertise-client-urls={self._etcd_url}",
+            f"--listen-peer-urls={self._etcd_peer}",
+        )
 
     def request(
         self, method: str, path: str, document: object = None, *, token: str = ""
@@ -170,6 +217,13 @@ class KubernetesCluster:
         path = self.server.folder / f"{self.name}-{address}.kubeconfig"
         path.write_text(json.dumps(document))
         return path
+
+    def wipe(self) -> None:
+        """Delete all of the cluster's objects."""
+        selector = f"?labelSelector=nodegate/cluster%3D{self.name}"
+        for resource in ("secrets", "configmaps"):
+            self.server.call("DELETE", f"/api/v1/namespaces/{NAMESPACE}/{resource}{selector}")
+        self.server.call("DELETE", f"/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases{selector}")
 
     def path(self, resource: str, part: str) -> str:
         """The API path of a shard, such as ("secrets", "nodes")."""

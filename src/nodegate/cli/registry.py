@@ -20,6 +20,7 @@ from nodegate.common.settings import RegistrySettings, Settings, load_settings
 from nodegate.common.systemfile.private import owner_for, read_token
 from nodegate.core.views.formats import plural
 from nodegate.core.views.models import LossSettled
+from nodegate.core.views.recovery import RolledBack
 from nodegate.gateway import registry_move
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
@@ -31,7 +32,10 @@ registry = typer.Typer(
 
 @registry.command("restore")
 def restore(*, options: JsonOptions) -> None:
-    """Write back the nodes that the registry has lost."""
+    """Write back the nodes that the registry has lost.
+
+    With Consul and Kubernetes, gateways write back all lost records by themselves; this keeps them and ends the alert.
+    """
     _settle(options, "restore", "written back")
 
 
@@ -42,6 +46,17 @@ def confirm(*, options: JsonOptions) -> None:
     With gateways://, this starts a new cluster without waiting for its other gateways, and dismisses lost changes.
     """
     _settle(options, "confirm", "let go")
+
+
+@registry.command("rollback")
+def rollback(*, options: JsonOptions) -> None:
+    """Return to the older state that Consul or Kubernetes had before the gateways wrote their changes back.
+
+    This reverts nodes, policies and bans, so it can lift access rules. API keys stay as they are.
+    """
+    done = options.call(RolledBack, "POST", "registry", "rollback")
+    if not options.printed(done):
+        output.note(f"reverted: {', '.join(done.reverted) or 'nothing'}")
 
 
 @registry.command("move")
@@ -122,7 +137,7 @@ def _settle(options: JsonOptions, route: str, action: str) -> None:
     if settled.nodes:
         output.note(f"{action}: {', '.join(settled.nodes)}")
     elif not settled.left:
-        output.note("the registry has lost nothing")
+        output.note("the registry has lost no nodes, and no data loss is open")
     if settled.left:
         output.note(
             f"still kept: {', '.join(settled.left)}. Others registered these services, or list them in a source, and have to do it again; "

@@ -12,7 +12,7 @@ def lose(daemon: DaemonDouble, *names: str) -> None:
 
 
 def test_a_loss_is_shown_until_it_is_confirmed(daemon: DaemonDouble, state: Path, command: Command) -> None:
-    assert command("registry", "confirm").err == "the registry has lost nothing\n"
+    assert command("registry", "confirm").err == "the registry has lost no nodes, and no data loss is open\n"
     lose(daemon, "a", "b")
     shown = command("status")
     assert shown.code == 1

@@ -100,10 +100,12 @@ def by_pool(nodes: Iterable[Node]) -> dict[str, list[Node]]:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loss:
     """Nodes that vanished from the registry without being removed. They stay in the inventory until an operator
-    decides. `text` is one sentence on why this is considered data loss."""
+    decides. `text` is one sentence on why this is considered data loss. `recovered` is True if gateways have
+    written lost records of any kind back to a shared store; `nodes` may be empty then."""
 
     nodes: tuple[str, ...]
     text: str
+    recovered: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

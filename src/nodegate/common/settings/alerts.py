@@ -31,6 +31,7 @@ SIGNALS: Mapping[str, str] = {
     "withheld": "changes to a pool that safety checks block",
     "registry-lost": "seconds since the last registry read, while it is unreadable",
     "source-lost": "seconds since the last read of a node source, while it is unreadable",
+    "data-lost": "1 after Consul or Kubernetes has lost data or gone back in time, until an operator decides",
     "nodes-lost": "nodes that the registry has lost and that are kept until an operator decides",
     "haproxy-lost": "1 while HAProxy does not respond",
     "connections": "share of `gateway.maxconn` in use, 0 to 1",

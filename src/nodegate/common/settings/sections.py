@@ -111,6 +111,9 @@ class ClusterSettings(Section):
     """Seconds between Consul's checks. It determines how quickly Consul DNS drops a dead gateway."""
     forget_after: float = Field(3600.0, ge=60, le=2_592_000)
     """Seconds after which an absent gateway is forgotten. Until then, it can rejoin without a reload of HAProxy."""
+    join_wait: float = Field(7.0, ge=0, le=600)
+    """Seconds for which a new gateway serves no clients while no other gateway has confirmed that Consul or Kubernetes
+    has [lost no data](concepts/registry-recovery.md#new-gateways). The first gateway of a cluster waits this long."""
     peers: Address | None = None
     """Address on which HAProxy receives bans and rate limit counters from the other gateways. If unset, rate limits
     and automatic bans apply per gateway."""

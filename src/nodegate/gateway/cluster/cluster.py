@@ -24,6 +24,7 @@ from nodegate.gateway.cluster.bans import SharedBans
 from nodegate.gateway.cluster.confirmations import Confirmations, Rule, unconfirmed_warning
 from nodegate.gateway.cluster.exchange import Exchange, shared_secret
 from nodegate.gateway.cluster.first_sync import FirstSync
+from nodegate.gateway.cluster.joining import Joining
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.lease_membership import LeaseMembership
 from nodegate.gateway.cluster.link import Link
@@ -51,6 +52,7 @@ from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.make import REPLICATED_FILE
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
 log = logging.getLogger("nodegate.cluster")
@@ -66,7 +68,7 @@ PARTITIONED_RANK = 15
 class Cluster:
     """This gateway and its peers. Replaces the context's policies and firewall with cluster-wide ones.
 
-    `store` is the shared store. `add_observation` and `probe_soon` belong to the prober. `own_usage` returns this
+    `store` is the shared store, and `shared` has its keys if it is external. `add_observation` and `probe_soon` belong to the prober. `own_usage` returns this
     gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of its pools. `stage_policy` stores a
     document for a kind without a pool."""
 
@@ -78,6 +80,7 @@ class Cluster:
     own_alerts: Callable[[], bytes | None]
     chains: ChainMemory
     stage_policy: Callable[[str, Document | None], Awaitable[None]]
+    shared: RecoveringKeys | None = None
 
     def __post_init__(self) -> None:
         context = self.context
@@ -86,12 +89,20 @@ class Cluster:
         self._started_at = context.clock.now()
         self._gateways = self._known_gateways(MEMBERS_FILE)
         self.first_sync = FirstSync(context.directory, context.settings.registry)
+        self._joining: Joining | None = None
+        if self.shared is not None:
+            self.shared.gateway = self.me
+            self.shared.is_joining = lambda: not self.first_sync.done
+            self._joining = Joining(
+                self.shared, lambda: self.live_gateways() - {self.me}, self._settings.join_wait
+            )
         self._lost = LostChanges(context.clock, context.alerting.emit)
         self._certificate: PeersCertificate | None = None
         if self._settings.peers is not None and self._settings.peers_certificate is None:
             self._certificate = PeersCertificate(context.directory / "haproxy", self.secret, context.wake)
         self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
-        self.keys, self.membership = self._join(self.store)
+        stored, self.membership = self._join(self.store)
+        self.keys: KeyValues = self.shared or stored
         keys, shared_clock = self.keys, system_clock(context.clock)
         self._replica = self.membership if isinstance(self.membership, Replication) else None
         self.policies = SharedPolicies(
@@ -151,6 +162,7 @@ class Cluster:
             *filter(None, [self.first_sync.fault]),
             *self.membership.faults,
             *self._lost.faults,
+            *(self.shared.faults if self.shared is not None else ()),
             *self._certificate_faults(),
             *self.policies.shared_faults,
             *self.firewall.faults,
@@ -192,10 +204,12 @@ class Cluster:
                     cached = await asyncio.to_thread(read_token, self.context.directory / SECRET_FILE)
             await self._certificate.update(cached.encode())
 
-    def require_state(self) -> None:
+    async def require_state(self) -> None:
         """Raises Unavailable while the shared keys may be an incomplete copy."""
         if self._replica is not None:
             self._replica.require_state()
+        if self._joining is not None:
+            await self._joining.require_verified()
 
     def confirm(self) -> None:
         """With `gateways://`: accept this gateway's copy as it is."""

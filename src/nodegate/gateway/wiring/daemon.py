@@ -23,6 +23,7 @@ from nodegate.gateway.audit.policies import AuditedPolicies
 from nodegate.gateway.audit.registry import AuditedRegistry
 from nodegate.gateway.audit.spool import collect_forever
 from nodegate.gateway.cluster.cluster import Cluster
+from nodegate.gateway.cluster.rollback import roll_back
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.dominant_client import DominantClient
@@ -56,6 +57,7 @@ from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.make import make_registry
 from nodegate.nodes.registry.records.node import declared_nodes
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
@@ -114,6 +116,11 @@ class Daemon:
         )
         if isinstance(self.inner, ConsulRegistry):
             self.context.require_current = self.inner.require_current
+        self._shared = (
+            self.inner.shared if isinstance(self.inner, ConsulRegistry | KubernetesRegistry) else None
+        )
+        if self._shared is not None:
+            self.context.roll_back = partial(roll_back, self._shared, self.clock.system)
         self.cluster = self._make_cluster()
         self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
         keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
@@ -202,7 +209,7 @@ class Daemon:
             return None
         prober = self.reconciler.prober
         cluster = Cluster(
-            context=self.context, store=store, add_observation=prober.add_observation, probe_soon=prober.probe_soon,
+            context=self.context, store=store, shared=self._shared, add_observation=prober.add_observation, probe_soon=prober.probe_soon,
             own_usage=lambda: self.quotas.own, chains=self.chains, stage_policy=self.policies.stage,
             own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: EMPTY_RECORD,
         )  # fmt: skip
@@ -313,13 +320,23 @@ class Daemon:
     async def _fetch_cluster_state(self) -> None:
         """See `first_sync.Fetch`."""
         assert self.cluster is not None
-        self.cluster.require_state()
+        await self.cluster.require_state()
         inventory = await self.registry.read()
         await self.cluster.policies.sync(set(pools_of(self.settings, inventory).values()))
         await self.api_keys.sync()
         await self.cluster.firewall.sync()
+        await self.cluster.require_state()  # the registry may have been restored meanwhile
         await self.reconciler.read_registry()
         self.reconciler.wake()
+
+    async def _show_losses(self, shared: RecoveringKeys) -> None:
+        """Read the inventory when a loss is reported or settled, which the watch of the nodes does not notice."""
+        while True:
+            await shared.report.changed.wait()
+            shared.report.changed.clear()
+            with suppress(NodegateError):  # the watch reports it
+                await self.reconciler.read_registry()
+            self.reconciler.wake()
 
     async def _take_over(self, previous: Daemon) -> None:
         """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
@@ -378,6 +395,9 @@ class Daemon:
             jobs["sources"] = self.sourced.run
         if self.scaler.pools:
             jobs["scaling"] = self.scaler.run
+        if self._shared is not None:
+            jobs["recovery"] = self._shared.follow
+            jobs["data loss"] = partial(self._show_losses, self._shared)
         if self.publisher is not None:
             jobs["services"] = self.publisher.run
         if self.shared_registrations is not None:

@@ -51,6 +51,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="registry-lost", on=("registry-lost",), hold=_MINUTE),
     Rule(name="registry-stale", on=("registry-lost",), above=300, severity=_CRITICAL, mutes=("registry-lost",)),
     Rule(name="source-lost", on=("source-lost",), hold=_MINUTE),
+    Rule(name="data-lost", on=("data-lost",), severity=_CRITICAL),
     Rule(name="nodes-lost", on=("nodes-lost",), hold=_MINUTE, severity=_CRITICAL),
     Rule(name="haproxy-lost", on=("haproxy-lost",), hold=Seconds(5.0), severity=_CRITICAL,
          mutes=("haproxy-restarted",)),

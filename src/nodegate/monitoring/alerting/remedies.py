@@ -37,6 +37,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "withheld": Remedy("Bring nodes back, or drain those that should stop serving.", "nodegate plan"),
     "registry-lost": Remedy("Restart it; the last known nodes keep serving.", "nodegate status"),
     "source-lost": Remedy("Check the error; its last known nodes keep serving.", "nodegate status"),
+    "data-lost": Remedy("Check the latest changes, then keep what was written back, or roll it back.", "nodegate registry restore"),
     "nodes-lost": Remedy("Restore them, or let them go if they were removed on purpose.", "nodegate registry restore"),
     "haproxy-lost": Remedy("Check nodegate's log: client requests may be failing.", "nodegate status"),
     "haproxy-restarted": Remedy("See nodegate's log for the reason.", _EVENTS),

@@ -9,7 +9,16 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from nodegate.common.model import WRONG_DATA_RULES, Instant, Intent, NodeHealth, PoolView, Snapshot, Status
+from nodegate.common.model import (
+    WRONG_DATA_RULES,
+    Instant,
+    Intent,
+    Loss,
+    NodeHealth,
+    PoolView,
+    Snapshot,
+    Status,
+)
 from nodegate.core.health.formats import listed, quoted
 from nodegate.core.health.rules import CHAIN
 from nodegate.core.views.formats import iso, plural, span
@@ -77,13 +86,8 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
     else:
         since = None if inventory is None else inventory.read_at
         yield State(Kind.REGISTRY_LOST, "registry", snapshot.registry_error, _age(since, now), since)
-    if inventory is not None and inventory.loss is None:
-        yield State(Kind.NODES_SETTLED, "registry", "no nodes lost by the registry are kept any more")
-    elif inventory is not None and (loss := inventory.loss) is not None:
-        yield State(
-            Kind.NODES_LOST, "registry", loss.text, len(loss.nodes),
-            summary="the registry has lost nodes", data={"nodes": list(loss.nodes)},
-        )  # fmt: skip
+    if inventory is not None:
+        yield from _losses(inventory.loss)
     for source in () if inventory is None else inventory.sources:
         if source.error:
             text = f"{source.url}: {source.error}{'; its last list stays in use' if source.nodes else ''}"
@@ -99,6 +103,21 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
         held, limit = running.connections, running.max_connections
         text = f"clients hold {held:,} of {limit:,} connections (gateway.maxconn); when all are taken, new clients wait"
         yield State("connections", "haproxy", text, held / limit)
+
+
+def _losses(loss: Loss | None) -> Iterator[State]:
+    if loss is not None and loss.nodes:
+        text = f"the registry had lost these nodes: {listed(loss.nodes)}" if loss.recovered else loss.text
+        yield State(
+            Kind.NODES_LOST, "registry", text, len(loss.nodes),
+            summary="the registry has lost nodes", data={"nodes": list(loss.nodes)},
+        )  # fmt: skip
+    else:
+        yield State(Kind.NODES_SETTLED, "registry", "no nodes lost by the registry are kept any more")
+    if loss is not None and loss.recovered:
+        yield State(Kind.DATA_LOST, "registry", loss.text, 1.0, summary="the registry has lost data")
+    else:
+        yield State(Kind.DATA_SETTLED, "registry", "no data loss of the registry is open any more")
 
 
 def _age(since: Instant | None, now: Instant) -> float:

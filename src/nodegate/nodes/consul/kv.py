@@ -60,13 +60,22 @@ class KeyValues:
         )  # fmt: skip
         return Listing(entries=_parse_entries(reply.value), index=reply.index, fresh=reply.fresh)
 
-    async def put(self, key: str, value: bytes, *, version: int | None = None) -> int:
+    async def children(self, prefix: str) -> set[str]:
+        """The keys with `prefix`, each cut off after the next slash."""
+        params = {"keys": "", "separator": "/"}
+        reply = await self._client.get(f"/v1/kv/{quote(prefix, safe='/')}", params=params, missing_ok=True)
+        return set(map(str, reply.value or ()))
+
+    async def put(
+        self, key: str, value: bytes, *, version: int | None = None, flags: int | None = None
+    ) -> int:
         """Write the key if its version is `version` (0: it must not exist; None: any), and return the new version.
-        Otherwise raise Conflict and write nothing. Each write sets random `flags`: if the response is lost, as in a
-        leader change, they show whether the write took effect, and it is retried only if it did not."""
+        Otherwise raise Conflict and write nothing. Each write sets unique `flags`, random by default: if the response is
+        lost, as in a leader change, they show whether the write took effect, and it is retried only if it did not."""
         if version is not None and version < 0:
             raise Conflict(f"{key}: {version} is not a valid version")
-        flags = secrets.randbits(FLAG_BITS)
+        if flags is None:
+            flags = secrets.randbits(FLAG_BITS)
         operation: dict[str, Any] = {
             "Verb": "set" if version is None else "cas",
             "Key": key,

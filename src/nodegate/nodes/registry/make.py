@@ -19,6 +19,7 @@ from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
+from nodegate.nodes.registry.recovery.copy import FILE as COPY_FILE
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 
 SQLITE_FILE = "registry.db"
@@ -32,15 +33,25 @@ def make_registry(
     settings: Settings, directory: Path, clock: Clock, environ: Mapping[str, str]
 ) -> RecoverableRegistry | ReplicatedRegistry | ConsulRegistry | KubernetesRegistry:
     """Create the registry without contacting it. Raises Unavailable for unusable certificates."""
+    copy_file = directory / COPY_FILE
     if settings.registry.kubernetes:
         keys = KubernetesKeys(settings.registry, clock)
-        return KubernetesRegistry(keys, clock, cache_file=directory / KUBERNETES_CACHE_FILE)
+        return KubernetesRegistry(
+            keys, clock, cache_file=directory / KUBERNETES_CACHE_FILE, copy_file=copy_file
+        )
     if settings.registry.gateways:
         return ReplicatedRegistry(ReplicatedKeys(directory / REPLICATED_FILE, clock), clock)
     if not settings.registry.consul_urls:
         return RecoverableRegistry(directory / SQLITE_FILE, clock)
     client = make_client(settings.registry, environ)
-    return ConsulRegistry(client, clock, settings.registry, settings.fabio, cache_file=directory / CACHE_FILE)
+    return ConsulRegistry(
+        client,
+        clock,
+        settings.registry,
+        settings.fabio,
+        cache_file=directory / CACHE_FILE,
+        copy_file=copy_file,
+    )
 
 
 def make_client(settings: RegistrySettings, environ: Mapping[str, str]) -> ConsulClient:

@@ -9,7 +9,7 @@ from dataclasses import fields, replace
 from nodegate.common.errors import Conflict, Refused
 from nodegate.common.model import Intent, Inventory, Loss, Node, Source
 from nodegate.common.ports import Registry
-from nodegate.nodes.registry.embedded.losses import Recoverable, format_ids
+from nodegate.nodes.registry.embedded.losses import Recoverable, format_ids, joined
 from nodegate.nodes.registry.records.pools import endpoint_key, ids_by_endpoint
 from nodegate.nodes.sources.watch import SourceList, SourceWatch, truncate_errors
 
@@ -177,9 +177,7 @@ class SourcedRegistry(Registry):
                 f"{listed.name} no longer lists any node: its previous nodes stay in use ({format_ids(ids)}) until it lists "
                 "others, or you run `nodegate registry confirm`"
             )
-            inner = Loss(nodes=ids, text=text) if inner is None else Loss(
-                nodes=tuple(sorted({*inner.nodes, *ids})), text=f"{inner.text}; {text}"
-            )  # fmt: skip
+            inner = joined(inner, Loss(nodes=ids, text=text))
         return inner
 
     def _storable(self, node: Node, record: Node | None) -> Node:

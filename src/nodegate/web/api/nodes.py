@@ -1,5 +1,5 @@
 """`/api/v1/nodes`: reads come from the snapshot, writes go to the registry as intents; imports are atomic.
-`/api/v1/registry`: restores nodes that the registry has lost, or confirms their removal."""
+`/api/v1/registry`: restores nodes that the registry has lost, confirms their removal, or rolls a recovery back."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from pydantic import Field
 from starlette.responses import Response
 
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable
-from nodegate.common.model import Intent, Node, Status
+from nodegate.common.model import Intent, Inventory, Node, Status
 from nodegate.common.settings.labels import parse_labels
 from nodegate.context import GatewayContext
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.models import LossSettled, NodeDetail, NodesDocument
 from nodegate.core.views.nodes import ImportDocument, ImportRow, detail_of, node_detail, node_rows
+from nodegate.core.views.recovery import RolledBack
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.nodes.registry.records.importing import ImportStep, import_steps
 from nodegate.nodes.registry.records.node import NodeDocument, document_of
@@ -221,7 +222,8 @@ def _row(step: ImportStep) -> ImportRow:
     "/registry/restore", summary="Write back the nodes that the registry has lost", responses=_responses(503)
 )
 async def restore(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> LossSettled:
-    """Writes the nodes in the status's `registry.lost` back unchanged. Services that other programs registered are
+    """Writes the nodes in the status's `registry.lost` back unchanged. With Consul and Kubernetes the gateways have
+    done so already, for all records, and this ends the alert. Services that other programs registered are
     not written: they stay lost until they are registered again, or their removal is confirmed."""
     return await resolve_loss(context, restore=True, wait=wait)
 
@@ -234,18 +236,42 @@ async def confirm(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> LossSe
     return await resolve_loss(context, restore=False, wait=wait)
 
 
+@router.post(
+    "/registry/rollback",
+    summary="Return to the registry's state before a recovery",
+    responses=_responses(404, 503),
+)
+async def rollback(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> RolledBack:
+    """Undoes the changes of nodes, policies and bans that the gateways wrote back after Consul or Kubernetes lost data.
+    API keys, and records that were changed since, stay as they are."""
+    if context.roll_back is None:
+        raise NotFound("only a registry in Consul or Kubernetes can be rolled back")
+    reverted = await context.roll_back()
+    message = f"the registry was rolled back to its older state, which reverted {len(reverted)} records"
+    context.audit(Kind.LOSS_RESOLVED, "registry", message, reverted=list(reverted), restored=False)
+    await intents.wait_for_inventory(context, lambda now: not (now.loss and now.loss.recovered), within=wait)
+    return RolledBack(reverted=reverted)
+
+
 async def resolve_loss(context: GatewayContext, *, restore: bool, wait: float) -> LossSettled:
     """Restore the lost nodes or confirm their removal, and wait until the daemon has seen it. Raises Unavailable."""
+    before = context.snapshot().inventory
+    was_recovered = before is not None and before.loss is not None and before.loss.recovered
     nodes = await (context.registry.restore() if restore else context.registry.confirm())
     context.wake()
     if nodes:
         message = f"{len(nodes)} nodes that the registry had lost were {'restored' if restore else 'removed'}"
         intents.log_intent(message, nodes=list(nodes))
         context.audit(Kind.LOSS_RESOLVED, "registry", message, nodes=list(nodes), restored=restore)
+    elif was_recovered:
+        message = "the records that were written back to the registry are kept"
+        context.audit(Kind.LOSS_RESOLVED, "registry", message, nodes=[], restored=True)
     done = set(nodes)
-    await intents.wait_for_inventory(
-        context, lambda now: now.loss is None or done.isdisjoint(now.loss.nodes), within=wait if nodes else 0
-    )  # fmt: skip
+
+    def is_settled(now: Inventory) -> bool:
+        return now.loss is None or (done.isdisjoint(now.loss.nodes) and not now.loss.recovered)
+
+    await intents.wait_for_inventory(context, is_settled, within=wait if nodes or was_recovered else 0)
     inventory = context.snapshot().inventory
     loss = inventory.loss if inventory is not None else None
     left = () if loss is None else tuple(node for node in loss.nodes if node not in done)

@@ -124,6 +124,10 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
     "registry-lost": (replace(UP, registry_error="locked"), AlertFacts()),
     "registry-stale": (replace(UP, registry_error="locked", inventory=replace(UP.inventory, read_at=Instant(T0 - 400))), AlertFacts()),
     "source-lost": (replace(UP, inventory=replace(UP.inventory, sources=(AWAY,))), AlertFacts()),
+    "data-lost": (
+        replace(UP, inventory=replace(UP.inventory, loss=Loss(nodes=(), text="a policy was lost", recovered=True))),
+        AlertFacts(),
+    ),
     "nodes-lost": (
         replace(UP, inventory=replace(UP.inventory, loss=Loss(nodes=("x",), text="x is lost"))),
         AlertFacts(),

@@ -12,6 +12,7 @@ from nodegate.common.model import (
     Instant,
     Intent,
     Inventory,
+    Loss,
     Node,
     NodeHealth,
     Plan,
@@ -152,6 +153,15 @@ def test_lost_nodes_are_told_once_and_when_they_are_settled() -> None:
         ["a", "b"],
     )
     assert [log.kinds(lost[1]), log.kinds(lost[2]), log.kinds(UP)] == [[], ["nodes-settled"], []]
+
+
+def test_a_recovery_without_lost_nodes_has_its_own_events() -> None:
+    log = Log()
+    log.see(UP)
+    assert UP.inventory is not None
+    loss = Loss(nodes=(), text="a policy was lost", recovered=True)
+    assert log.kinds(replace(UP, inventory=replace(UP.inventory, loss=loss))) == ["data-lost"]
+    assert log.kinds(UP) == ["data-settled"]
 
 
 def test_a_pool_without_a_serving_node_is_told_unless_haproxy_cannot_be_asked() -> None:

@@ -20,7 +20,7 @@ from nodegate.common.model import Instant
 from nodegate.common.ports import Clock, Entry
 from nodegate.common.systemfile.private import write_private
 from nodegate.nodes.catalog import CatalogKey, Instance
-from nodegate.nodes.registry.consul.records import StoreIdentity
+from nodegate.nodes.registry.consul.marker import StoreIdentity
 from nodegate.nodes.registry.saver import Saver
 
 _INSTANCES = TypeAdapter(tuple[Instance, ...])
@@ -35,7 +35,8 @@ TOUCH_INTERVAL = 10.0
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CachedInventory:
     """The data behind an inventory. `store` identifies Consul's data set, `origin` has its addresses, and `index` is
-    the inventory's. `lost` and `lost_instances` are the `entries` and `instances` that Consul has lost."""
+    the inventory's. `lost_instances` are the `instances` that Consul has lost. `lost` are such `entries`, which only
+    releases without automatic recovery kept."""
 
     store: StoreIdentity
     index: int

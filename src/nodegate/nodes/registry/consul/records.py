@@ -1,21 +1,21 @@
-"""Node records in Consul's key-value store, written by compare-and-set and protected against data loss."""
+"""Node records in Consul's key-value store, written by compare-and-set, and the identity of its data set."""
 
 from __future__ import annotations
 
 import json
 import uuid
 from collections.abc import Mapping, Set
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import Enum
-from typing import Self
+from pathlib import Path
 
 from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unavailable
 from nodegate.common.model import Node, Source
-from nodegate.common.ports import Entry, Listing
+from nodegate.common.ports import Clock, Entry, Listing
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
 from nodegate.nodes.memo import Memo
+from nodegate.nodes.registry.consul.marker import StoreIdentity, parse_marker
 from nodegate.nodes.registry.consul.nodes import (
     MARKER_KEY,
     NODES_PREFIX,
@@ -25,43 +25,10 @@ from nodegate.nodes.registry.consul.nodes import (
     read_stored,
     write_stored,
 )
-from nodegate.nodes.registry.embedded.losses import is_worth_keeping
+from nodegate.nodes.registry.consul.store import ConsulStore
 from nodegate.nodes.registry.records.node import conflict_message
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoreIdentity:
-    """The identity of Consul's data set, stored in a marker key beside the nodes to detect lost or replaced data.
-    `after` is the id of the previous data set, as known to the gateway that created the marker. `confirmed` changes
-    each time an operator confirms that the data is right."""
-
-    id: str = ""
-    after: str = ""
-    confirmed: str = ""
-
-    def document(self) -> dict[str, str]:
-        """The marker's content; releases that know only `store` can read it too."""
-        return {"store": self.id, "after": self.after, "confirmed": self.confirmed}
-
-    @classmethod
-    def of(cls, document: Mapping[str, object]) -> Self:
-        """Parse a marker's content, also one with only `store`. Raises KeyError if `store` is missing."""
-        given = {key: str(document.get(key, "")) for key in ("after", "confirmed")}
-        return cls(id=str(document["store"]), **given)
-
-
-def parse_marker(marker: Entry, known: StoreIdentity) -> StoreIdentity:
-    """Parse the marker. If it is corrupt, raise Malformed with the `known` value as the one to restore."""
-    try:
-        found = json.loads(marker.value)
-    except ValueError:
-        found = None
-    if isinstance(found, dict) and found.get("store"):
-        return StoreIdentity.of(found)
-    expected = json.dumps(known.document())
-    advice = f"restore it: consul kv put {marker.key} '{expected}'" if known.id else "delete it"
-    raise Malformed(f"key {marker.key} of Consul is not what nodegate wrote there; {advice}")
-
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
+from nodegate.nodes.registry.recovery.rules import Record
 
 EXTERNAL_SERVICE_ERROR = (
     "node {0!r} is a service that others registered in Consul: deregister it there, or drain it"
@@ -76,87 +43,117 @@ class DataChange(Enum):
     CONFIRMED = "confirmed"  # an operator confirmed Consul's data, on any gateway
 
 
-class RecordKeys:
-    """The keys of all nodes as last read, and their `records`. Keys that Consul has lost are kept, with version 0,
-    until they return or the loss is confirmed. Methods also raise the errors of `ConsulClient`."""
+def data_change(known: StoreIdentity, found: StoreIdentity) -> DataChange:
+    """What a change of the marker means."""
+    if not known.id:
+        return DataChange.NONE
+    is_same = found.id == known.id
+    if found.confirmed != known.confirmed and found.confirmed and (is_same or found.after == known.id):
+        return DataChange.CONFIRMED
+    return DataChange.NONE if is_same else DataChange.LOSS
 
-    def __init__(self, client: ConsulClient) -> None:
+
+class RecordKeys:
+    """The keys of all nodes as last read, and their `records`. `shared` has all of the cluster's keys, with a copy in
+    `copy_file`, and writes back what Consul loses. Methods also raise the errors of `ConsulClient`."""
+
+    def __init__(
+        self,
+        client: ConsulClient,
+        clock: Clock,
+        *,
+        datacenter: str | None = None,
+        copy_file: Path | None = None,
+    ) -> None:
         self._client = client
         self._keys = KeyValues(client)
+        self._consul = ConsulStore(client, datacenter, self._require_own)
+        self.shared = RecoveringKeys(self._consul, clock, copy_file)
         self._parsed = Memo[str, StoredNode | str]()
         self._origin: tuple[str, ...] = client.addresses
         self.entries: Mapping[str, Entry] = {}
         self.records = Records()
-        self.lost: frozenset[str] = frozenset()
         self.index = 0
         self.store = StoreIdentity()
+        self._had_report = False
 
     @property
     def stored(self) -> Mapping[str, StoredNode]:
         """The records as last read, by node id."""
         return self.records.stored
 
-    @property
-    def lost_nodes(self) -> frozenset[str]:
-        ids = (key.removeprefix(NODES_PREFIX) for key in self.lost)
-        return frozenset(
-            name for name in ids if name in self.stored and is_worth_keeping(self.stored[name].node)
-        )
-
     def load_cached(
         self, store: StoreIdentity, entries: Mapping[str, Entry], lost: Set[str], origin: tuple[str, ...]
     ) -> None:
-        """Start with the cached data of the Consul at the addresses `origin`."""
-        self.store, self.entries, self.lost = store, entries, frozenset(lost)
+        """Start with the cached data of the Consul at the addresses `origin`. `lost` has the keys that an older release
+        has kept without writing them back."""
+        self.store = store
+        self.entries = entries
         self.records = read_records(entries, self._parsed)
         self._origin = origin or self._origin
+        self.shared.seed(
+            {
+                key: Record(
+                    value=entry.value,
+                    stamp=max(1, entry.version),
+                    version=entry.version,
+                    container="lost" if key in lost else store.id,
+                )
+                for key, entry in entries.items()
+                if key != MARKER_KEY
+            }
+        )
 
     async def listing(self, *, wait: bool = False) -> Listing:
-        """List all keys; with `wait`, block until one has changed since `apply`. Pass the result to `verify` first."""
-        return await self._keys.below(NODES_PREFIX, index=max(1, self.index) if wait else None, stale=True)
+        """List all keys; with `wait`, block until one has changed since `update`."""
+        return await self._consul.below(NODES_PREFIX, index=max(1, self.index) if wait else None, stale=True)
 
-    def apply(self, listing: Listing) -> DataChange:
-        """Apply a listing from `verify`, unless its server lags. Raises Refused if another Consul's data differs."""
+    async def update(self, listing: Listing) -> DataChange:
+        """Apply a listing, unless its server lags, after writing back what it lacks. Raises Refused if it has another
+        cluster's data."""
+        listing = await self._with_marker(listing)
         if not listing.fresh and listing.index < self.index:
             return DataChange.NONE
         store = parse_marker(listing.entries[MARKER_KEY], self.store)
-        change = self._data_change(store, went_back=self._is_older(listing) and self._lacks_changes(listing))
-        gone = frozenset(self.entries.keys() - listing.entries.keys() - {MARKER_KEY})
-        if change is not DataChange.LOSS:
-            gone = gone & self.lost if change is DataChange.NONE else frozenset()
-        kept = {key: replace(self.entries[key], version=0) for key in gone}
-        self.entries = {**kept, **listing.entries} if kept else listing.entries
+        await self._check_origin(store)
+        verified = await self.shared.verified(NODES_PREFIX, listing)
+        change = data_change(self.store, store)
+        if change is DataChange.NONE and self.shared.report.current is not None and not self._had_report:
+            change = DataChange.LOSS
+        self._had_report = self.shared.report.current is not None
+        self.entries = verified.entries
         self.records = read_records(self.entries, self._parsed)
-        self.lost, self.index, self.store = gone, listing.index, store
+        self.index = verified.index
+        self.store = store
         self._origin = self._client.addresses
         return change
 
-    def _is_older(self, listing: Listing) -> bool:
-        """True if Consul's index went backwards; stale reads do not count."""
-        return listing.fresh and 0 < listing.index < self.index
+    @property
+    def _has_moved(self) -> bool:
+        """True if `registry.url` has changed since Consul was last read."""
+        return not set(self._origin) & set(self._client.addresses)
 
-    def _lacks_changes(self, listing: Listing) -> bool:
-        """True if a key is missing or older. The index alone also drops when Consul reaps tombstones."""
-        return any(
-            key not in listing.entries or listing.entries[key].version < entry.version
-            for key, entry in self.entries.items()
-        )
+    async def _require_own(self) -> None:
+        if self._has_moved:
+            listing = await self._with_marker(await self._consul.below(NODES_PREFIX))
+            await self._check_origin(parse_marker(listing.entries[MARKER_KEY], self.store))
 
-    def _data_change(self, store: StoreIdentity, *, went_back: bool) -> DataChange:
-        known = self.store
-        if not known.id:
-            return DataChange.NONE
-        same = store.id == known.id
-        if store.confirmed != known.confirmed and store.confirmed and (same or store.after == known.id):
-            return DataChange.CONFIRMED
-        if same:
-            return DataChange.LOSS if went_back else DataChange.NONE
-        if store.after != known.id and not set(self._origin) & set(self._client.addresses):
+    async def _check_origin(self, store: StoreIdentity) -> None:
+        """Raises Refused if another Consul has other data. Once an operator has accepted that, drops the old data."""
+        if not self._has_moved or store.id == self.store.id:
+            return
+        if data_change(self.store, store) is DataChange.CONFIRMED:
+            await self.shared.forget()
+        elif store.after != self.store.id:
             raise Refused(
                 f"Consul at {self._client.current} has other data than the one at {self._origin[0]}, whose nodes stay "
                 "active. Set registry.url to that one, or accept this one's data: `nodegate registry confirm`"
             )
-        return DataChange.LOSS
+        self._origin = self._client.addresses
+
+    def _is_older(self, listing: Listing) -> bool:
+        """True if Consul's index went backwards; stale reads do not count."""
+        return listing.fresh and 0 < listing.index < self.index
 
     async def intact(self) -> bool:
         """True if Consul still has the same data set. Raises Unavailable without a leader."""
@@ -174,20 +171,14 @@ class RecordKeys:
 
     async def confirm(self) -> None:
         """Confirm for all gateways that Consul's present data is right."""
-        listing = await self.verify(await self._keys.below(NODES_PREFIX))
+        listing = await self._with_marker(await self._consul.below(NODES_PREFIX))
         marker = listing.entries[MARKER_KEY]
         store = parse_marker(marker, self.store)
         after = store.after if store.id == self.store.id else self.store.id
         confirmed = replace(store, after=after, confirmed=uuid.uuid4().hex)
         await self._keys.put(MARKER_KEY, json.dumps(confirmed.document()).encode(), version=marker.version)
 
-    async def restore(self) -> None:
-        """Write back the records that Consul has lost, except those that have been written since."""
-        for key in sorted(self.lost):
-            with suppress(Conflict):
-                await self._keys.put(key, self.entries[key].value, version=0)
-
-    async def verify(self, listing: Listing) -> Listing:
+    async def _with_marker(self, listing: Listing) -> Listing:
         """Return `listing`, or a newer one, after checking that Consul has not hidden anything.
 
         A token without read access gets an empty listing and no error. So a marker key is created on first use, and
@@ -196,7 +187,7 @@ class RecordKeys:
         known = 0
         while self._is_older(listing) and known < self.index:
             known = self.index
-            listing = await self._keys.below(NODES_PREFIX, consistent=True)
+            listing = await self._consul.read_consistent(NODES_PREFIX)
         if MARKER_KEY in listing.entries:
             return listing
         if not listing.fresh:
@@ -207,18 +198,18 @@ class RecordKeys:
         try:
             await self._keys.put(MARKER_KEY, json.dumps(new.document()).encode(), version=0)
         except Conflict:
-            again = await self._keys.below(NODES_PREFIX)
+            again = await self._consul.below(NODES_PREFIX)
             if MARKER_KEY in again.entries:
                 return again
             raise Refused(
                 f'Consul hides the keys below {NODES_PREFIX} from this token; it needs key_prefix "nodegate/" {{ policy = "write" }}'
             ) from None
-        return await self.verify(await self._keys.below(NODES_PREFIX))
+        return await self._with_marker(await self._consul.below(NODES_PREFIX))
 
     async def put(self, node: Node, agent: str) -> Node:
         """Write by compare-and-set; return the node with its new version. Raises Conflict with the reason."""
         try:
-            version = await self._keys.put(
+            version = await self.shared.put(
                 NODES_PREFIX + node.id, write_stored(node, agent), version=node.version
             )
         except Conflict:
@@ -227,13 +218,13 @@ class RecordKeys:
 
     async def delete(self, node_id: str, version: int) -> None:
         """Delete by compare-and-set on `version`. Raises NotFound, Conflict, or Refused for an external service."""
-        found = await self._keys.get(NODES_PREFIX + node_id)
+        found = await self.shared.get(NODES_PREFIX + node_id)
         if found is None:
             raise NotFound(f"there is no node {node_id!r} in the registry")
         if _is_external(found):
             raise Refused(EXTERNAL_SERVICE_ERROR.format(node_id))
         try:
-            await self._keys.delete(NODES_PREFIX + node_id, version=version)
+            await self.shared.delete(NODES_PREFIX + node_id, version=version)
         except Conflict:
             raise Conflict(await self._conflict_reason(node_id, version)) from None
 

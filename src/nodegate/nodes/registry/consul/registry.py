@@ -20,9 +20,10 @@ from nodegate.nodes.consul.client import ConsulClient, gather_or_cancel
 from nodegate.nodes.consul.damper import Damper
 from nodegate.nodes.consul.watch import CatalogWatch, has_failed
 from nodegate.nodes.registry.consul.cache import CachedInventory, CacheWriter
-from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, AssemblyCache, StoredNode, assemble, is_node
+from nodegate.nodes.registry.consul.nodes import AssemblyCache, StoredNode, assemble, is_node
 from nodegate.nodes.registry.consul.records import EXTERNAL_SERVICE_ERROR, DataChange, RecordKeys
-from nodegate.nodes.registry.embedded.losses import loss_of
+from nodegate.nodes.registry.embedded.losses import joined, loss_of
+from nodegate.nodes.registry.recovery.losses import describe_loss, drop_lost_nodes, keep_lost_nodes
 
 REUSE_SECONDS = 0.1
 """Seconds for which `read` reuses what `changed` has just read, which halves the requests."""
@@ -31,7 +32,8 @@ REUSE_SECONDS = 0.1
 class ConsulRegistry:
     """`ports.Registry` on the Consul behind `client`. Errors are those of the port.
 
-    The last inventory is cached in `cache_file` (None: no cache); see `cached`. `agent` is the Consul node whose agent
+    The last inventory is cached in `cache_file` (None: no cache); see `cached`. `shared` has all of the cluster's keys,
+    with a copy in `copy_file`. `agent` is the Consul node whose agent
     gets the services of new nodes (see `publisher`). `registers` are the aliases that routes request. `on_write` is
     called when they change, or a record is written through this object. `extra_errors` returns further errors to
     show. `current` is True once Consul has been read."""
@@ -44,6 +46,7 @@ class ConsulRegistry:
         fabio: FabioSettings,
         *,
         cache_file: Path | None = None,
+        copy_file: Path | None = None,
     ) -> None:
         self.client = client
         self.agent = ""
@@ -53,7 +56,8 @@ class ConsulRegistry:
         self.current = False
         self.clock = clock
         self._fabio = fabio
-        self._records = RecordKeys(client)
+        self._records = RecordKeys(client, clock, datacenter=settings.datacenter, copy_file=copy_file)
+        self.shared = self._records.shared
         damper = Damper(
             client, share=settings.max_vanish, hold=Seconds(settings.vanish_hold),
             counts=lambda instance: is_node(instance, fabio), intact=self._records.intact,
@@ -67,6 +71,7 @@ class ConsulRegistry:
         self._fresh_until = 0.0
         self._change_task: asyncio.Task[None] | None = None
         self._waiting: asyncio.Task[Listing] | None = None
+        self._load_cache()
 
     @property
     def stored(self) -> Mapping[str, StoredNode]:
@@ -87,15 +92,16 @@ class ConsulRegistry:
 
     def cached(self) -> Inventory | None:
         """The last inventory read, possibly by an earlier run; None if there is none."""
-        cached = None if self._last is not None else self._cache.load()
-        if cached is None:
-            return self._last
+        return self._last
+
+    def _load_cache(self) -> None:
+        if (cached := self._cache.load()) is None:
+            return
         self._records.load_cached(cached.store, cached.entries, cached.lost, cached.origin)
         catalog = Catalog(instances=cached.instances, index=cached.index, read_at=cached.read_at)
         self._watch.load_cached(catalog, cached.lost_instances)
         self._last = self._assemble(catalog)
         self._last = replace(self._last, index=cached.index, read_at=cached.read_at)
-        return self._last
 
     async def read(self) -> Inventory:
         """Read all nodes. Without a leader, Consul's servers respond from their own copy."""
@@ -103,8 +109,6 @@ class ConsulRegistry:
         if self._last is not None and loop.time() < self._fresh_until:
             self._fresh_until = 0.0
             return self._last
-        if self._last is None:
-            self.cached()
         listing, _ = await gather_or_cancel(self._records.listing(), self._watch.read())
         await self._use_records(listing)
         return self._update_inventory()
@@ -145,11 +149,6 @@ class ConsulRegistry:
     async def delete(self, node_id: str, version: int) -> None:
         """Delete by compare-and-set on `version`. Raises Refused for an externally registered service."""
         self._fresh_until = 0.0
-        lost = self._records.stored.get(node_id) if NODES_PREFIX + node_id in self._records.lost else None
-        if lost is not None and not version:
-            # The other gateways keep the lost node too, so they need a record that marks it as removed.
-            await self._records.put(replace(lost.node, intent=Intent.REMOVE), lost.agent)
-            return
         try:
             await self._records.delete(node_id, version)
         except NotFound:
@@ -166,23 +165,22 @@ class ConsulRegistry:
         return self.agent
 
     async def adopt(self, node: Node) -> None:
-        """Assign the service to this machine's agent, unless the record is lost. Raises Conflict."""
-        if node.version:
-            await self._records.put(node, self.agent)
+        """Assign the service to this machine's agent. Raises Conflict."""
+        await self._records.put(node, self.agent)
 
     async def confirm(self) -> tuple[str, ...]:
         """Confirm for all gateways that Consul's data is right; return the ids of the lost nodes, now dropped."""
         before = {node.id for node in self._nodes()}
         await self._records.confirm()
+        await self._read_now()
+        await drop_lost_nodes(self.shared)
+        self.on_write()
         return tuple(sorted(before - {node.id for node in (await self._read_now()).nodes}))
 
     async def restore(self) -> tuple[str, ...]:
-        """Write back the records that Consul has lost; return their node ids."""
-        lost = tuple(sorted(self._records.lost_nodes))
-        await self._records.restore()
+        """Keep what was written back after a loss; return the ids of the nodes among it."""
         await self._read_now()
-        self.on_write()
-        return lost
+        return await keep_lost_nodes(self.shared)
 
     async def close(self) -> None:
         """Cancel the requests in flight and close the client; later calls raise Unavailable."""
@@ -193,6 +191,7 @@ class ConsulRegistry:
                     await task
         await self._cache.finish()
         await self._watch.close()
+        await self.shared.close()
         await self.client.close()
 
     async def _read_now(self) -> Inventory:
@@ -223,7 +222,7 @@ class ConsulRegistry:
 
     async def _use_records(self, listing: Listing) -> None:
         """Apply new records, and notify the catalogue watch of a data loss or its confirmation."""
-        change = self._records.apply(await self._records.verify(listing))
+        change = await self._records.update(listing)
         if change is DataChange.LOSS:
             await self._watch.report_data_loss()
         elif change is DataChange.CONFIRMED:
@@ -247,7 +246,7 @@ class ConsulRegistry:
     def _to_cache(self, catalog: Catalog, inventory: Inventory) -> CachedInventory:
         return CachedInventory(
             store=self._records.store, index=inventory.index, read_at=inventory.read_at,
-            entries=self._records.entries, instances=catalog.instances, lost=self._records.lost,
+            entries=self._records.entries, instances=catalog.instances,
             lost_instances=self._watch.damper.lost, origin=self.client.addresses,
         )  # fmt: skip
 
@@ -258,10 +257,10 @@ class ConsulRegistry:
             self.on_write()
         self._instance_keys = found.instance_keys
         services = (node_id for node_id, key in found.instance_keys.items() if key in self._watch.damper.lost)
-        lost = {*self._records.lost_nodes, *services}
+        store = f"Consul at {self.client.current}"
         return Inventory(
             nodes=found.nodes, index=1, read_at=catalog.read_at, routes=found.routes,
-            loss=loss_of(lost, f"Consul at {self.client.current} has lost data"),
+            loss=joined(describe_loss(self.shared, store), loss_of(services, f"{store} has lost data")),
             faults=(*found.faults, *self._watch.notes, *self.extra_errors()),
         )  # fmt: skip
 

@@ -37,6 +37,17 @@ def loss_of(nodes: Iterable[str], cause: str) -> Loss | None:
     )
 
 
+def joined(first: Loss | None, second: Loss | None) -> Loss | None:
+    """Two losses as one."""
+    if first is None or second is None:
+        return first or second
+    return Loss(
+        nodes=tuple(sorted({*first.nodes, *second.nodes})),
+        text=f"{first.text}; {second.text}",
+        recovered=first.recovered or second.recovered,
+    )
+
+
 def format_ids(nodes: Sequence[str]) -> str:
     return ", ".join(nodes[:MAX_NAMED_NODES]) + (
         f" and {len(nodes) - MAX_NAMED_NODES} more" if len(nodes) > MAX_NAMED_NODES else ""

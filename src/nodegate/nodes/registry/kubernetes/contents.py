@@ -13,13 +13,12 @@ from typing import Literal
 from nodegate.common.errors import Conflict, Malformed, NotFound
 from nodegate.common.model import Instant
 from nodegate.common.ports import Entry
+from nodegate.nodes.registry.recovery.store import Repair, Write
 
 FORMAT = 1
 MAX_JSON_BYTES = 64 * 2**20
 """Limit of a shard's size before compression."""
 
-Write = tuple[str, bytes, int | None]
-"""A key, its new value, and the version that it must have (0: it must not exist; None: any)."""
 Change = tuple[str, bytes | None, int]
 """A key, its value (None: deleted), and the version of that change."""
 
@@ -53,6 +52,20 @@ class Contents:
         _check_version(key, entries.pop(key), expected)
         tombstones = {**self.tombstones, key: index} if self.migration == "running" else {}
         return replace(self, index=index, entries=entries, tombstones=tombstones)
+
+    def write_back(self, repairs: Iterable[Repair], now: Instant) -> Contents:
+        """Apply the repairs of keys that have not changed since they were read. A stamp is the original version."""
+        index = self._next_index(now)
+        entries = dict(self.entries)
+        for repair in repairs:
+            if entries.get(repair.key) != repair.found:
+                continue
+            index = max(index, repair.stamp)
+            if repair.value is None:
+                del entries[repair.key]
+            else:
+                entries[repair.key] = Entry(repair.key, repair.value, repair.stamp)
+        return self if entries == self.entries else replace(self, index=index, entries=entries)
 
     def merge(self, changes: Iterable[Change], now: Instant) -> Contents:
         """Apply the changes of a `gateways://` registry by its rule: the higher version wins. Starts the migration, and

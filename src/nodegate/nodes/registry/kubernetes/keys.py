@@ -12,9 +12,10 @@ from nodegate.common.model import Seconds
 from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock
 from nodegate.common.settings import RegistrySettings
 from nodegate.nodes.kubernetes import Api, connect
-from nodegate.nodes.registry.kubernetes.contents import Contents, Write
+from nodegate.nodes.registry.kubernetes.contents import Contents
 from nodegate.nodes.registry.kubernetes.layout import GROUPS, shard_of, shards_below
 from nodegate.nodes.registry.kubernetes.shard import Shard
+from nodegate.nodes.registry.recovery.store import Write
 
 
 class KubernetesKeys:

@@ -12,13 +12,17 @@ from pathlib import Path
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import Instant, Inventory, Node
-from nodegate.common.ports import Clock, Registry
+from nodegate.common.ports import Clock, Listing, Registry
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.nodes.memo import Memo
-from nodegate.nodes.registry.kubernetes.contents import Contents, compress, decode, to_json
+from nodegate.nodes.registry.kubernetes.contents import compress, decode, to_json
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.layout import NODES
+from nodegate.nodes.registry.kubernetes.store import KubernetesStore
 from nodegate.nodes.registry.records.node import read_records, write_record
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
+from nodegate.nodes.registry.recovery.losses import describe_loss, drop_lost_nodes, keep_lost_nodes
+from nodegate.nodes.registry.recovery.rules import Record
 from nodegate.nodes.registry.saver import Saver
 
 log = logging.getLogger("nodegate.registry")
@@ -27,29 +31,35 @@ log = logging.getLogger("nodegate.registry")
 
 
 class KubernetesRegistry(Registry):
-    """`ports.Registry` in `keys`. `cache_file` has the nodes as last read."""
+    """`ports.Registry` in `keys`. `cache_file` has the nodes as last read. `shared` has all of the cluster's keys, with a
+    copy in `copy_file`, and writes back what Kubernetes loses."""
 
-    def __init__(self, keys: KubernetesKeys, clock: Clock, *, cache_file: Path) -> None:
+    def __init__(
+        self, keys: KubernetesKeys, clock: Clock, *, cache_file: Path, copy_file: Path | None = None
+    ) -> None:
         self.keys = keys
+        self.shared = RecoveringKeys(KubernetesStore(keys, clock), clock, copy_file)
         self._shard = keys.shards[NODES.name]
         self._clock, self._file = clock, cache_file
         self._origin = f"{keys.namespace}/{keys.cluster}"
         self._parsed = Memo[str, Node | str]()
         self._saver = Saver(self._save, clock)
         self._read_at: Instant | None = None
-        self._saved: Contents | None = None
+        self._listing = Listing(entries={}, index=1)
+        self._saved: Listing | None = None
         self._load()
 
     async def close(self) -> None:
         await self._saver.finish()
         await self.keys.aclose()
+        await self.shared.close()
 
     async def read(self) -> Inventory:
         """Read all nodes; invalid records are reported in `faults`."""
         read_at = self._clock.now()
-        await self._shard.refresh()
+        self._listing = await self.shared.below(PREFIX)
         self._read_at = read_at
-        if self._shard.contents is not self._saved:
+        if self._listing != self._saved:
             self._saver.schedule()
         return self._inventory(read_at)
 
@@ -65,24 +75,27 @@ class KubernetesRegistry(Registry):
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
         """Create or replace by compare-and-set on their versions, in one write."""
         writes = [(PREFIX + node.id, write_record(node).encode(), node.version) for node in nodes]
-        versions = await self.keys.put_all(writes)
+        versions = await self.shared.put_all(writes)
         return tuple(replace(node, version=version) for node, version in zip(nodes, versions, strict=True))
 
     async def delete(self, node_id: str, version: int) -> None:
         """Delete by compare-and-set on `version`."""
-        await self.keys.delete(PREFIX + node_id, version=version)
+        await self.shared.delete(PREFIX + node_id, version=version)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Do nothing: a lost shard is restored without an operator."""
-        return ()
+        """Delete the nodes that were written back after a loss; return their ids."""
+        return await drop_lost_nodes(self.shared)
 
-    restore = confirm
+    async def restore(self) -> tuple[str, ...]:
+        """Keep what was written back after a loss; return the ids of the nodes among it."""
+        return await keep_lost_nodes(self.shared)
 
     def _inventory(self, read_at: Instant) -> Inventory:
-        listing = self.keys.cached(PREFIX)
+        listing = self._listing
         records = {key.removeprefix(PREFIX): (one.value, one.version) for key, one in listing.entries.items()}
         nodes, faults = read_records(records, self._parsed)
-        return Inventory(nodes=nodes, index=listing.index, read_at=read_at, faults=faults)
+        loss = describe_loss(self.shared, "Kubernetes")
+        return Inventory(nodes=nodes, index=listing.index, read_at=read_at, faults=faults, loss=loss)
 
     def _load(self) -> None:
         try:
@@ -90,11 +103,19 @@ class KubernetesRegistry(Registry):
             if text is not None and (document := json.loads(text))["origin"] == self._origin:
                 self._shard.remember(decode(b64decode(document["shard"])))
                 self._read_at = Instant(float(document["read_at"]))
+                self._listing = self.keys.cached(PREFIX)
+                self.shared.seed(
+                    {
+                        key: Record(value=entry.value, stamp=entry.version, version=entry.version)
+                        for key, entry in self._listing.entries.items()
+                    }
+                )
         except (Unavailable, Malformed, ValueError, KeyError, TypeError) as error:
             log.warning("%s cannot be used and is ignored: %s", self._file, error)
 
     async def _save(self) -> None:
-        contents = self._shard.contents
+        listing = self._listing
+        contents = replace(self._shard.contents, index=listing.index, entries=listing.entries)
 
         def write() -> None:
             shard = b64encode(compress(to_json(contents))).decode()
@@ -102,4 +123,4 @@ class KubernetesRegistry(Registry):
             write_private(self._file, json.dumps(document))
 
         await asyncio.to_thread(write)
-        self._saved = contents
+        self._saved = listing

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import random
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from nodegate.common.backoff import Throttled
@@ -18,9 +17,9 @@ from nodegate.nodes.kubernetes import Api
 from nodegate.nodes.registry.kubernetes.contents import MAX_JSON_BYTES, Contents, compress, decode, to_json
 from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL, Resource, object_name
 
-log = logging.getLogger("nodegate.registry")
-
 DATA_KEY = "keys.json.gz"
+FILLED_ANNOTATION = "nodegate/filled"
+"""The index at which an empty object got data. Older releases keep an annotation, but not a field in the data."""
 MAX_BYTES = 2**20 - 1024
 """Kubernetes allows 1 MiB of data in an object."""
 MAX_BYTES_FOR_NEW_KEYS = 900 * 1024
@@ -40,10 +39,12 @@ _METADATA_ONLY = {"Accept": "application/json;as=PartialObjectMetadata;g=meta.k8
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """The object as of a resourceVersion; that is empty if the object does not exist."""
+    """The object as of a resourceVersion; that is empty if the object does not exist. `identity` changes when the
+    object is replaced, or filled after it was emptied; it is empty without data."""
 
     version: str
     contents: Contents
+    identity: str = ""
 
 
 class Shard:
@@ -72,6 +73,10 @@ class Shard:
         """The keys as last seen."""
         return self._stored.contents
 
+    @property
+    def identity(self) -> str:
+        return self._stored.identity
+
     def remember(self, contents: Contents) -> None:
         """Start from the copy of an earlier run."""
         self._stored = _Stored("", contents)
@@ -83,27 +88,18 @@ class Shard:
             await self._create()
 
     async def refresh(self) -> None:
-        """Read the object, so that `contents` has every change that was acknowledged before this call. An object that
-        was deleted or emptied is restored from the copy: unknown is not empty."""
-        while True:
-            before = self._stored
-            found = await self._read(before)
-            if self._stored is not before and found.contents.index <= self.contents.index:
-                break  # a concurrent request has seen the same or more
-            if found.contents.index or not self.contents.index:
-                self._accept(found)
-                break
-            with suppress(Conflict):  # another gateway has restored it
-                await self._write(found.version, self.contents)
-                log.warning(
-                    "the %s was deleted or emptied; it is restored from this gateway's copy", self._title
-                )
-                break
+        """Read the object, so that `contents` has every change that was acknowledged before this call."""
+        before = self._stored
+        found = await self._read(before)
+        # A concurrent request may have seen the same or more.
+        if self._stored is before or found.contents.index > self.contents.index:
+            self._accept(found)
         self.error = None
 
-    async def change(self, edit: Callable[[Contents], Contents]) -> Contents:
+    async def change(self, edit: Callable[[Contents], Contents], *, use_reserve: bool = False) -> Contents:
         """Replace the contents with `edit(contents)`, atomically, and return them. `edit` is called again after a
-        concurrent change. Raises what `edit` raises, and Refused if the result is too large."""
+        concurrent change. Raises what `edit` raises, and Refused if the result is too large; `use_reserve` allows new keys
+        up to the hard limit."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + CHANGE_TIMEOUT
         async with self._lock:
@@ -116,7 +112,7 @@ class Shard:
                 started = loop.time()
                 with suppress(Conflict):
                     adds_keys = len(edited.entries) > len(stored.contents.entries)
-                    await self._write(stored.version, edited, adds_keys=adds_keys)
+                    await self._write(stored, edited, adds_keys=adds_keys and not use_reserve)
                     return edited
                 await asyncio.sleep(random.random() * 2 * (loop.time() - started))
         raise Unavailable(f"the {self._title} is not changed: no write succeeded within {CHANGE_TIMEOUT:g} s")
@@ -141,7 +137,14 @@ class Shard:
             await asyncio.sleep(again_at - now())
 
     def _accept(self, stored: _Stored) -> None:
-        before, self._stored = self._stored, stored
+        before = self._stored
+        if before.contents.migration and not stored.contents.migration:
+            # After a data loss, the next write restores this, so that a finished migration does not start again.
+            contents = replace(
+                stored.contents, migration=before.contents.migration, tombstones=before.contents.tombstones
+            )
+            stored = replace(stored, contents=contents)
+        self._stored = stored
         if stored.contents.index != before.contents.index:
             self._changed()
 
@@ -155,7 +158,7 @@ class Shard:
             document = await api.request("GET", self._path)
             data = (document.get(self._field) or {}).get(DATA_KEY)
             contents = await asyncio.to_thread(decode, b64decode(data)) if data else Contents()
-            return _Stored(document["metadata"]["resourceVersion"], contents)
+            return _stored(document, contents)
         except NotFound:
             return _Stored("", Contents())
         except Malformed as error:
@@ -166,8 +169,9 @@ class Shard:
     async def _create(self) -> Any:
         return await (await self._api()).create(self._path, "v1", self._kind, self._labels)
 
-    async def _write(self, version: str, contents: Contents, *, adds_keys: bool = False) -> None:
-        """Write the object if it has that resourceVersion. Raises Conflict otherwise."""
+    async def _write(self, before: _Stored, contents: Contents, *, adds_keys: bool) -> None:
+        """Write the object if it is still as `before`. Raises Conflict otherwise."""
+        version = before.version
         text = await asyncio.to_thread(to_json, contents)
         data = await asyncio.to_thread(compress, text)
         limit = MAX_BYTES_FOR_NEW_KEYS if adds_keys else MAX_BYTES
@@ -182,7 +186,10 @@ class Shard:
             if (created.get(self._field) or {}).get(DATA_KEY):
                 raise Conflict("another gateway has created it")
             version = created["metadata"]["resourceVersion"]
-        patch = {"metadata": {"resourceVersion": version}, self._field: {DATA_KEY: b64encode(data).decode()}}
+        metadata: dict[str, object] = {"resourceVersion": version}
+        if not before.identity:
+            metadata["annotations"] = {FILLED_ANNOTATION: str(contents.index)}
+        patch = {"metadata": metadata, self._field: {DATA_KEY: b64encode(data).decode()}}
         pause = max(MIN_WRITE_INTERVAL, len(data) / WRITE_BYTES_PER_SECOND)
         started = asyncio.get_running_loop().time()
         try:
@@ -197,7 +204,14 @@ class Shard:
             ) from error
         self._next_write_at = started + pause
         if contents.index >= self.contents.index:
-            self._accept(_Stored(written["metadata"]["resourceVersion"], contents))
+            self._accept(_stored(written, contents))
+
+
+def _stored(document: Any, contents: Contents) -> _Stored:
+    metadata = document["metadata"]
+    filled = (metadata.get("annotations") or {}).get(FILLED_ANNOTATION, "")
+    identity = f"{metadata['uid']}/{filled}" if contents.index else ""
+    return _Stored(metadata["resourceVersion"], contents, identity)
 
 
 def _version_in(event: bytes) -> str | None:

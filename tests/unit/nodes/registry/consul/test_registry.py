@@ -10,7 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
 
 from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable
@@ -49,7 +48,7 @@ def secured() -> Iterator[ConsulAgent]:
 @pytest.fixture
 def agent(secured: ConsulAgent) -> Iterator[ConsulAgent]:
     yield secured
-    secured.clear(NODES_PREFIX)
+    secured.clear("nodegate/")
 
 
 @pytest.fixture
@@ -70,6 +69,7 @@ async def open_(agent: ConsulAgent, tmp_path: Path) -> AsyncIterator[Open]:
             ConsulRegistry(
                 client, SteadyClock(), RegistrySettings(**settings), FabioSettings(),
                 cache_file=tmp_path / memory if memory else None,
+                copy_file=tmp_path / f"{memory}.db" if memory else None,
             )
         )  # fmt: skip
         return opened[-1]
@@ -101,14 +101,14 @@ async def test_a_token_that_may_not_read_the_keys_is_refused_and_not_believed(
 
 async def test_a_listing_that_was_overtaken_on_its_way_is_no_sign_of_lost_data(agent: ConsulAgent) -> None:
     async with ConsulClient((agent.url,), agent.acl) as client:
-        records = RecordKeys(client)
-        records.apply(await records.verify(await records.listing()))
+        records = RecordKeys(client, SteadyClock())
+        await records.update(await records.listing())
         late = await records.listing()
         await records.put(a_node("new"), "")
-        records.apply(await records.verify(await records.listing()))
-        assert records.apply(await records.verify(late)) is DataChange.NONE
+        await records.update(await records.listing())
+        assert await records.update(late) is DataChange.NONE
         assert set(records.records.stored) == {"new"}
-        assert not records.lost
+        assert records.shared.report.current is None
 
 
 def lose_data(agent: ConsulAgent) -> None:
@@ -120,6 +120,13 @@ def lost(inventory: Inventory) -> tuple[str, ...]:
     return inventory.loss.nodes if inventory.loss is not None else ()
 
 
+async def read_with_report(registry: ConsulRegistry) -> Inventory:
+    """A daemon calls `maintain` every second."""
+    await registry.read()
+    await registry.shared.maintain()
+    return await registry.read()
+
+
 async def test_what_consul_has_lost_is_kept_by_all_gateways_over_restarts_until_one_confirms(
     agent: ConsulAgent, open_: Open
 ) -> None:
@@ -127,25 +134,29 @@ async def test_what_consul_has_lost_is_kept_by_all_gateways_over_restarts_until_
     here, there, away = open_(memory="here.json"), open_(memory="there.json"), open_(memory="away.json")
     node = await here.put(a_node())
     for registry in (here, there, away):
-        assert len((await registry.read()).nodes) == 2
+        assert len((await read_with_report(registry)).nodes) == 2
     await away.close()
     lose_data(agent)
     for registry in (here, there):
-        found = await registry.read()
+        found = await read_with_report(registry)
         assert lost(found) == ("n1", "theirs")
-        assert found.nodes[0] == replace(node, version=0)
+        assert replace(found.nodes[0], version=node.version) == node
     await here.close()
     here = open_(memory="here.json", vanish_hold=0)
-    assert lost(await here.read()) == ("n1", "theirs")
+    assert lost(await read_with_report(here)) == ("n1", "theirs")
     await here.put(a_node("new"))
     assert lost(await there.read()) == ("n1", "theirs")
     assert await there.confirm() == ("n1", "theirs")
-    for registry in (here, there, open_(memory="away.json")):
-        found = await registry.read()
+    for registry in (here, there):
+        found = await read_with_report(registry)
         assert ([one.id for one in found.nodes], found.loss) == (["new"], None)
+    returned = open_(memory="away.json")
+    for registry in (returned, there, returned):
+        found = await read_with_report(registry)
+    assert [one.id for one in found.nodes] == ["new"]
 
 
-async def test_records_that_consul_has_lost_are_restored_and_services_return_by_themselves(
+async def test_records_that_consul_has_lost_are_written_back_and_services_return_by_themselves(
     agent: ConsulAgent, open_: Open
 ) -> None:
     register(agent)
@@ -155,9 +166,10 @@ async def test_records_that_consul_has_lost_are_restored_and_services_return_by_
     await there.read()
     lose_data(agent)
     await there.read()
-    assert lost(await here.read()) == ("n1", "theirs")
+    assert [node.intent for node in (await open_(memory=None).read()).nodes] == [Intent.DRAIN]
+    assert lost(await read_with_report(here)) == ("n1", "theirs")
     assert await here.restore() == ("n1",)
-    assert lost(await there.read()) == ("theirs",)
+    assert lost(await read_with_report(there)) == ("theirs",)
     register(agent)
     for registry in (here, there):
         found = await registry.read()
@@ -165,7 +177,7 @@ async def test_records_that_consul_has_lost_are_restored_and_services_return_by_
         assert [replace(one, version=0) for one in found.nodes] == [replace(one, version=0) for one in before]
 
 
-async def test_records_that_were_lost_obey_orders_and_do_not_return_after_them(
+async def test_nodes_that_are_changed_after_a_loss_no_longer_count_as_lost(
     agent: ConsulAgent, open_: Open
 ) -> None:
     registry = open_()
@@ -174,15 +186,24 @@ async def test_records_that_were_lost_obey_orders_and_do_not_return_after_them(
     await registry.read()
     lose_data(agent)
     a, b, _ = (await registry.read()).nodes
-    drained = await registry.put(replace(a, intent=Intent.DRAIN))
-    assert lost(await registry.read()) == ("b", "c")
-    await registry.delete("a", drained.version)
+    await registry.put(replace(a, intent=Intent.DRAIN))
     await registry.delete("b", b.version)
-    found = await registry.read()
-    assert {node.id: node.intent for node in found.nodes} == {"b": Intent.REMOVE, "c": Intent.SERVE}
-    await registry.delete("b", found.nodes[0].version)
-    found = await registry.read()
-    assert ([node.id for node in found.nodes], lost(found)) == (["c"], ("c",))
+    assert lost(await registry.read()) == ("c",)
+    assert await registry.confirm() == ("c",)
+    assert [node.id for node in (await registry.read()).nodes] == ["a"]
+
+
+async def test_nodes_in_the_cache_of_a_release_without_a_copy_are_written_back(
+    agent: ConsulAgent, open_: Open, tmp_path: Path
+) -> None:
+    first = open_()
+    await first.put(a_node())
+    await first.read()
+    await first.close()
+    (tmp_path / "inventory.json.db").unlink()
+    agent.clear("nodegate/")
+    assert lost(await open_().read()) == ("n1",)
+    assert [node.id for node in (await open_(memory=None).read()).nodes] == ["n1"]
 
 
 async def test_what_is_removed_on_purpose_is_no_loss_whoever_does_it(agent: ConsulAgent, open_: Open) -> None:
@@ -203,14 +224,11 @@ async def test_an_old_snapshot_of_consul_takes_nothing_newer_away(tmp_path: Path
         registry = ConsulRegistry(client, SteadyClock(), RegistrySettings(), FabioSettings())
         await registry.put(a_node("old"))
         await registry.read()
-        async with aiohttp.ClientSession() as session:
-            async with session.get(f"{agent.url}/v1/snapshot") as answer:
-                snapshot = await answer.read()
-            await registry.put(a_node("new"))
-            register(agent, "service")
-            assert len((await registry.read()).nodes) == 3
-            async with session.put(f"{agent.url}/v1/snapshot", data=snapshot) as answer:
-                assert answer.status == 200
+        snapshot = agent.snapshot()
+        await registry.put(a_node("new"))
+        register(agent, "service")
+        assert len((await registry.read()).nodes) == 3
+        agent.restore(snapshot)
         found = await registry.read()
         assert [node.id for node in found.nodes] == ["new", "old", "service"]
         # The service's own agent may have registered it again by now.
@@ -227,13 +245,16 @@ async def test_another_consul_is_not_taken_for_the_one_that_was_known_until_some
     await first.close()
     document = json.loads((tmp_path / "inventory.json").read_text())
     (tmp_path / "inventory.json").write_text(json.dumps({**document, "origin": ["http://10.0.0.1:8500"]}))
-    lose_data(agent)
+    agent.clear("nodegate/")
     stranger = open_(memory=None)
     await stranger.read()
     await stranger.put(a_node("strange"))
     registry = open_()
     with pytest.raises(Refused, match="has other data than the one at http://10"):
         await registry.read()
+    with pytest.raises(Refused, match="has other data"):
+        await registry.shared.maintain()
+    assert [one.id for one in (await stranger.read()).nodes] == ["strange"]
     kept = registry.cached()
     assert kept is not None
     assert kept.nodes == (node,)

@@ -1,0 +1,13 @@
+"""Documents about the recovery from a registry's data loss."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from nodegate.core.views.models import View
+
+
+class RolledBack(View):
+    """The result of returning to the registry's older state."""
+
+    reverted: tuple[str, ...] = Field(description="what was changed back, such as `node eu-1`")

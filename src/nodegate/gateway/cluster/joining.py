@@ -1,0 +1,63 @@
+"""A new gateway has no copy by which to tell that the registry has lost data, so it asks the other gateways."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Set
+from dataclasses import dataclass
+
+from nodegate.common.errors import NodegateError, Unavailable
+from nodegate.nodes.registry.recovery.checkpoints import Checkpoint
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
+
+MAX_WAIT = 60.0
+"""Seconds to wait for a live gateway. It may have been downgraded to a release that does not respond."""
+
+
+def reason_to_wait(
+    own_key: str, checkpoints: Mapping[str, Checkpoint], live: Set[str], *, waited: float, join_wait: float
+) -> str | None:
+    """Why the gateway whose checkpoint is at `own_key` cannot trust the store yet; None if it can. `live` has the other
+    gateways' names, and `waited` the seconds for which the store has had that checkpoint. Pure."""
+    peers = [each for key, each in checkpoints.items() if key != own_key]
+    responses = [each for each in peers if own_key in each.verified_for]
+    expected = {each.gateway for each in peers if not each.joining} & live
+    silent = expected - {each.gateway for each in responses}
+    if silent and waited < MAX_WAIT:
+        return f"these gateways have yet to check the registry for lost data: {', '.join(sorted(silent))}"
+    if all(each.joining for each in responses) and waited < join_wait:
+        return f"another gateway may have a newer copy of the registry; cluster.join_wait is {join_wait:g} s"
+    return None
+
+
+@dataclass(eq=False)
+class Joining:
+    """`live` returns the names of the other live gateways. `join_wait` is the setting."""
+
+    keys: RecoveringKeys
+    live: Callable[[], Set[str]]
+    join_wait: float
+    _asked_at: float | None = None
+
+    async def require_verified(self) -> None:
+        """Raises Unavailable until the other gateways have compared the store with their copies."""
+        try:
+            checkpoints = await self.keys.read_checkpoints()
+            if self.keys.checkpoint_key not in checkpoints:
+                self._asked_at = None
+                await self.keys.write_checkpoint()
+        except NodegateError:
+            self._asked_at = None  # the others may not have reached the store either
+            raise
+        now = asyncio.get_running_loop().time()
+        if self._asked_at is None:
+            self._asked_at = now
+        reason = reason_to_wait(
+            self.keys.checkpoint_key,
+            checkpoints,
+            self.live(),
+            waited=now - self._asked_at,
+            join_wait=self.join_wait,
+        )
+        if reason is not None:
+            raise Unavailable(reason)

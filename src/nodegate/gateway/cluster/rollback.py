@@ -1,0 +1,42 @@
+"""Returns to the older state that the registry had before the gateways wrote their changes back.
+
+It covers nodes, policies and bans. API keys stay as they are, so that a revoked key never works again."""
+
+from __future__ import annotations
+
+from nodegate.common.errors import NotFound, Refused
+from nodegate.common.model import Instant
+from nodegate.common.ports import Clock
+from nodegate.gateway.cluster.lost_changes import subject_of
+from nodegate.gateway.cluster.records import BANS, POLICIES, BanRecord, PolicyRecord, record_json
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
+from nodegate.nodes.registry.recovery.losses import NODES_PREFIX, revert
+
+
+async def roll_back(keys: RecoveringKeys, clock: Clock) -> tuple[str, ...]:
+    """Undo the write-back and end the alert; return what was reverted, such as "node eu-1". Raises NotFound without an
+    open report, Refused if that lacks the older values, and Unavailable. After an error it can be repeated."""
+    report = await keys.read_report()
+    if report is None:
+        raise NotFound("the registry has no open data loss to roll back")
+    if not report.complete:
+        raise Refused(
+            "the older state was too large to keep, or its record is damaged; `nodegate registry restore` ends the alert"
+        )
+    values = {
+        key: _value_for_missing(key, keys.gateway, clock.now()) if older is None else older
+        for key, older in sorted(keys.report.older_values().items())
+        if key.startswith((NODES_PREFIX, POLICIES, BANS))
+    }
+    await revert(keys, values)
+    await keys.report.close()
+    return tuple(subject_of(key) or key for key in values)
+
+
+def _value_for_missing(key: str, gateway: str, now: Instant) -> bytes | None:
+    """Gateways keep a policy or a ban whose key is deleted, so these need a record that ends them."""
+    if key.startswith(POLICIES):
+        return record_json(PolicyRecord(by=gateway, at=now))
+    if key.startswith(BANS):
+        return record_json(BanRecord(until=Instant(0.0), by=gateway, at=now))
+    return None

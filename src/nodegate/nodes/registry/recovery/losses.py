@@ -1,0 +1,67 @@
+"""A reported loss as operators see it, and their decisions about it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+
+from nodegate.common.errors import Conflict, NotFound
+from nodegate.common.model import Loss
+from nodegate.nodes.registry.embedded.losses import format_ids
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
+from nodegate.nodes.registry.recovery.store import ROOT, prefix_of
+
+NODES_PREFIX = "nodegate/nodes/"
+
+
+def describe_loss(keys: RecoveringKeys, store: str) -> Loss | None:
+    """The open report of the store with this name; None without one."""
+    if keys.report.current is None:
+        return None
+    counts = Counter(prefix_of(key).removeprefix(ROOT).rstrip("/") for key in keys.report.current.keys)
+    listed = ", ".join(f"{name}: {count}" for name, count in sorted(counts.items()))
+    text = (
+        f"{store} has lost data or gone back in time, and the gateways have written back the changes that they know of"
+        f"{f' ({listed})' if listed else ''}. `nodegate registry restore` keeps them and ends this alert; "
+        "`nodegate registry rollback` returns to the older state"
+    )
+    nodes = _lost_nodes(keys.report.older_values())
+    if nodes:
+        text += f"; `nodegate registry confirm` only drops the nodes that were missing ({format_ids(nodes)})"
+    return Loss(nodes=nodes, text=text, recovered=True)
+
+
+async def keep_lost_nodes(keys: RecoveringKeys) -> tuple[str, ...]:
+    """Close the report, and return the ids of the nodes that the store had lacked."""
+    await keys.read_report()
+    nodes = _lost_nodes(keys.report.older_values())
+    await keys.report.close()
+    return nodes
+
+
+async def drop_lost_nodes(keys: RecoveringKeys) -> tuple[str, ...]:
+    """Delete the nodes that the store had lacked, close the report, and return their ids. Access rules stay."""
+    await keys.read_report()
+    nodes = _lost_nodes(keys.report.older_values())
+    await revert(keys, {NODES_PREFIX + node: None for node in nodes})
+    await keys.report.close()
+    return nodes
+
+
+async def revert(keys: RecoveringKeys, values: Mapping[str, bytes | None]) -> None:
+    """Replace written-back keys with these values (None: delete), except those that somebody changes meanwhile."""
+    for key, value in values.items():
+        entry = await keys.get(key)
+        if not keys.report.is_as_written_back(key):
+            continue
+        version = entry.version if entry else 0
+        with suppress(Conflict, NotFound):
+            await (
+                keys.delete(key, version=version) if value is None else keys.put(key, value, version=version)
+            )
+
+
+def _lost_nodes(older: Mapping[str, bytes | None]) -> tuple[str, ...]:
+    missing = (key for key, value in older.items() if value is None and key.startswith(NODES_PREFIX))
+    return tuple(sorted(key.removeprefix(NODES_PREFIX) for key in missing))

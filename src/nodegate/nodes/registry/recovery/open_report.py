@@ -1,0 +1,67 @@
+"""Reads and writes the report of a data loss in the store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from nodegate.common.errors import Conflict, NotFound, Unavailable
+from nodegate.common.ports import Clock, Entry
+from nodegate.nodes.registry.recovery import report
+from nodegate.nodes.registry.recovery.copy import Copy
+from nodegate.nodes.registry.recovery.report import Report
+from nodegate.nodes.registry.recovery.store import MAX_ATTEMPTS, Repair, Store, put_own
+
+
+class OpenReport:
+    """`current` is the report as last read, or None; `changed` is set when it changes. Errors are the store's."""
+
+    def __init__(self, store: Store, copy: Copy, clock: Clock) -> None:
+        self._store = store
+        self._copy = copy
+        self._clock = clock
+        self._entry: Entry | None = None
+        self.current: Report | None = None
+        self.changed = asyncio.Event()
+
+    def older_values(self) -> dict[str, bytes | None]:
+        """What the store had before the write-back, for the reported keys that have not been changed since."""
+        lost = self.current.keys if self.current else {}
+        return {key: each.older for key, each in lost.items() if self.is_as_written_back(key)}
+
+    def is_as_written_back(self, key: str) -> bool:
+        lost = self.current.keys.get(key) if self.current else None
+        known = self._copy.get(key)
+        if lost is None or (known is not None and known.stamp > lost.stamp):
+            return False
+        return lost.older != (known and known.value)
+
+    async def close(self) -> None:
+        """End the alert on all gateways."""
+        with suppress(NotFound):
+            await self._store.delete(report.KEY)
+        self.update(None)
+
+    async def add(self, repairs: Sequence[Repair]) -> None:
+        """Open the report if necessary, and add the repairs. This precedes their write-back, so that there is none
+        without an alert."""
+        stamped = [(each, (each.found and self._store.stamp_of(each.found)) or 0) for each in repairs]
+        for _ in range(MAX_ATTEMPTS):
+            entry = await self._store.get(report.KEY)
+            self.update(entry)
+            new = (self.current or Report(at=self._clock.now())).including(stamped)
+            if new == self.current:
+                return
+            value = await asyncio.to_thread(report.encode, new)
+            with suppress(Conflict):
+                self.update(await put_own(self._store, report.KEY, value, entry.version if entry else 0))
+                return
+        raise Unavailable("the report of the registry's data loss keeps changing")
+
+    def update(self, entry: Entry | None) -> None:
+        """Take over the report's key as it was read."""
+        if entry != self._entry:
+            self._entry = entry
+            self.current = None if entry is None else report.decode(entry.value)
+            self.changed.set()

@@ -1,0 +1,59 @@
+"""The record of a data loss. It is in the store, so that every gateway raises the alert until an operator decides. Pure."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from nodegate.nodes.registry.recovery.store import Repair
+
+KEY = "nodegate/recovery/loss"
+MAX_BYTES = 300 * 1024
+"""Compressed. Consul allows 512 KiB in a transaction, in base64."""
+MAX_JSON_BYTES = 64 * 2**20
+
+
+class _Model(BaseModel):
+    model_config = ConfigDict(frozen=True, ser_json_bytes="base64", val_json_bytes="base64")
+
+
+class LostKey(_Model):
+    """The `older` value that the store had (None: none), and the `stamp` of the change that was written back."""
+
+    older: bytes | None
+    stamp: int
+
+
+class Report(_Model):
+    """`at` is when the loss was detected, in seconds since the epoch. `keys` is empty if nothing that a gateway knows of
+    was lost, or if the report is not `complete`: too large, or damaged."""
+
+    at: float
+    keys: dict[str, LostKey] = {}
+    complete: bool = True
+
+    def including(self, repairs: Iterable[tuple[Repair, int]]) -> Report:
+        """Add these repairs, each with the stamp of what it replaces."""
+        keys = dict(self.keys)
+        for repair, found_stamp in repairs:
+            known = keys.get(repair.key)
+            if known is not None and found_stamp <= known.stamp:
+                # This replaces what a gateway with an older copy has written back.
+                keys[repair.key] = LostKey(older=known.older, stamp=max(known.stamp, repair.stamp))
+            else:
+                keys[repair.key] = LostKey(older=repair.found and repair.found.value, stamp=repair.stamp)
+        return Report(at=self.at, keys=keys) if self.complete else self
+
+
+def encode(report: Report) -> bytes:
+    value = zlib.compress(report.model_dump_json().encode())
+    return value if len(value) <= MAX_BYTES else encode(Report(at=report.at, complete=False))
+
+
+def decode(value: bytes) -> Report:
+    try:
+        return Report.model_validate_json(zlib.decompressobj().decompress(value, MAX_JSON_BYTES))
+    except (zlib.error, ValidationError):
+        return Report(at=0.0, complete=False)
