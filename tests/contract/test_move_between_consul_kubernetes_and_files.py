@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,8 @@ from contract.registry_contract import a_node
 from nodegate.common.errors import Conflict
 from nodegate.common.model import Instant, Intent, Source
 from nodegate.common.settings import RegistrySettings, Settings
+from nodegate.core.api_keys import KeyRecord, KeySettings
+from nodegate.gateway.cluster.records import BanRecord, record_json
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.registry_move import Contents, changes_for, move
@@ -89,6 +92,38 @@ async def test_other_state_in_the_target_is_only_replaced_on_request(single: Sta
     await copy("sqlite", "gateways://gw:14269", overwrite=True)
     moved = await copy("gateways://gw:14269", "sqlite", dry_run=True)
     assert moved.counts(CLOCK.now()) == COUNTS | {"policies": 0}
+
+
+KEY = KeyRecord(name="one", settings=KeySettings(), hash="0" * 64, ends_with="abcd", created_at=1)
+
+
+@pytest.mark.parametrize(
+    ("later", "stays"),
+    [
+        (KEY.changed(revoked_at=2), True),
+        (KEY.rotated(hash="1" * 64, ends_with="efgh", now=2, grace=60), True),
+        (KEY.changed(settings=KeySettings(methods=("eth_*",))), True),
+        (KEY.changed(settings=KeySettings(expires_at=datetime(2100, 1, 1, tzinfo=UTC))), True),
+        (KEY.changed(settings=KeySettings(note="only a note")), False),
+        (KEY.changed(revoked_at=2, created_at=0), False),
+    ],
+)
+def test_a_move_does_not_undo_a_later_restriction_of_a_key(later: KeyRecord, stays: bool) -> None:
+    source, target = (
+        Contents(nodes={}, values={"nodegate/api-keys/one": each.model_dump_json().encode()})
+        for each in (KEY, later)
+    )
+    assert changes_for(source, target).values == ({} if stays else source.values)
+    assert changes_for(target, source).values == target.values
+
+
+@pytest.mark.parametrize(("lifted_until", "stays"), [(1000, True), (2000, False)])
+def test_a_move_lifts_only_the_bans_that_the_source_has_lifted(lifted_until: float, stays: bool) -> None:
+    records = BanRecord(until=Instant(0), replaced=Instant(lifted_until)), BanRecord(until=Instant(2000))
+    source, target = (
+        Contents(nodes={}, values={"nodegate/bans/192.0.2.1": record_json(each)}) for each in records
+    )
+    assert changes_for(source, target).values == ({} if stays else source.values)
 
 
 async def test_the_command_counts_what_it_copies_and_refuses_a_bad_target(single: StateDir) -> None:

@@ -9,6 +9,7 @@ from aiohttp import ClientSession
 
 from support.consul import ConsulAgent
 from support.gateway import AFFINE, Gateway, quick_lab, run
+from support.keys import outcome
 from support.kubernetes import ApiServer
 
 pytestmark = pytest.mark.scenario
@@ -60,3 +61,56 @@ async def test_nodes_keys_policies_and_bans_survive_the_loss_of_the_host(registr
                 ] == version
                 assert "192.0.2.9" in (await new.cli("clients", "--json")).out
                 assert not (await new.status())["registry"]["lost"]
+
+
+async def test_a_restore_keeps_later_revocations_rotations_tokens_passwords_and_bans(tmp_path):
+    file = str(tmp_path / "backup.tar.gz")
+    async with Gateway(toml=f'{AFFINE}kind = "evm"\n', strict=True) as gateway, ClientSession() as session:
+        state = ("--state", str(gateway.state))
+        secrets = {
+            name: (await gateway.api("POST", "/api/v1/keys", {"name": name}))["secret"]
+            for name in ("revoked", "rotated", "unchanged")
+        }
+        assert (await run("password", "set", *state, stdin="a leaked password\n")).code == 0
+        assert (await run("backup", file, *state)).code == 0
+        await gateway.api("DELETE", "/api/v1/keys/revoked")
+        new_secret = (await gateway.api("POST", "/api/v1/keys/rotated/rotate", {}))["secret"]
+        await gateway.api("POST", "/api/v1/bans", {"client": "192.0.2.9", "seconds": 3600})
+        token = (await run("token", "--new", *state)).out
+        assert (await run("password", "remove", *state)).code == 0
+        await gateway.interrupt()
+
+        restored = await run("restore", file, *state, "--replace", "--json")
+        assert (len(restored.json["kept"]), restored.json["warnings"]) == (5, [])
+        await gateway.start()
+        assert await outcome(session, f"{gateway.url}/{secrets['revoked']}") == "key-revoked"
+        assert await outcome(session, f"{gateway.url}/{secrets['rotated']}") == "key-unknown"
+        for secret in (new_secret, secrets["unchanged"]):
+            assert not (await outcome(session, f"{gateway.url}/{secret}")).startswith("key-")
+        assert (await run("token", *state)).out == token
+        assert "operator: not set" in (await run("password", "list", *state)).out
+        assert "192.0.2.9" in (await gateway.cli("clients", "--json")).out
+
+
+async def test_a_restore_in_a_cluster_takes_revocations_from_the_registry_and_writes_none_back_undone(
+    tmp_path,
+):
+    file = str(tmp_path / "backup.tar.gz")
+    with ConsulAgent() as consul:
+        toml = f'{AFFINE}kind = "evm"\n\n[registry]\nurl = "consul://{consul.url.removeprefix("http://")}"\n'
+        async with Gateway(toml=toml, strict=True) as gateway:
+            await gateway.api("POST", "/api/v1/keys", {"name": "acme"})
+            assert (await run("backup", file, "--state", str(gateway.state))).code == 0
+            await gateway.api("DELETE", "/api/v1/keys/acme")
+
+        restore = ("restore", file, "--json", "--state", str(tmp_path / "new"))
+        assert (await run(*restore)).json["kept"] == ["the revocation of the API key acme"]
+        consul.clear("nodegate/")
+        assert (await run(*restore, "--replace", "--registry")).code == 0
+        assert consul.get("/v1/kv/nodegate/api-keys/acme?raw")["revoked_at"] is not None
+
+        consul.kill()
+        restored = await run("restore", file, "--state", str(tmp_path / "other"))
+        assert restored.code == 0
+        assert "the registry cannot be read" in restored.err
+        assert "after the backup: acme;" in restored.err

@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession
 
+from nodegate.nodes.registry.kubernetes.layout import shard_of, shards_below
+from nodegate.nodes.registry.kubernetes.shard import DATA_KEY
 from support import free_port, until
 from support.consul import ConsulAgent
 from support.gateway import QUICK, Gateway
@@ -153,6 +155,20 @@ async def test_a_ban_survives_a_restart_without_the_registry_until_it_is_lifted(
             return not (await b.api("GET", "/api/v1/bans"))["bans"]
 
         await until(is_lifted, every=0.1)
+
+
+async def test_an_unreadable_secret_does_not_hold_back_the_revocation_of_a_key_in_another(
+    server: ApiServer,
+) -> None:
+    cluster = server.cluster()
+    other = min(set(shards_below("nodegate/api-keys/")) - {shard_of("nodegate/api-keys/acme")})
+    async with two_gateways(cluster.toml) as (a, b):
+        secret = await add_key(a)
+        await until_confirmed(a, "keys", "set", "acme", "--per-day", "1000")
+        server.call("PATCH", cluster.path("secrets", other), {"data": {DATA_KEY: "AAAA"}})
+        await b.until_fault("API keys cannot be read")
+        await a.api("DELETE", "/api/v1/keys/acme")
+        await until_refused(b, "key-revoked", secret)
 
 
 def throttle(cluster: KubernetesCluster) -> None:

@@ -7,8 +7,9 @@ import json
 import os
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import aclosing, suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Annotated
 
@@ -17,19 +18,26 @@ from typer import Argument, Option
 from nodegate.cli.common.options import AsJson, JsonOptions, State
 from nodegate.cli.common.output import note
 from nodegate.common.documents import load
-from nodegate.common.errors import BadDocument, Conflict, Unavailable
+from nodegate.common.errors import BadDocument, Conflict, NodegateError, Unavailable
+from nodegate.common.model import Instant
 from nodegate.common.settings import RegistrySettings, load_settings
 from nodegate.common.settings.load import relative_files
 from nodegate.common.systemfile.private import read_private
+from nodegate.core.health.formats import listed
 from nodegate.core.views.formats import plural
-from nodegate.gateway import backup as archive
-from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.gateway.api_keys import store as api_keys
+from nodegate.gateway.backup import archive
+from nodegate.gateway.backup.restrictions import MAX_LISTED, LaterRestrictions
+from nodegate.gateway.cluster import confirmations
+from nodegate.gateway.daemon.clock import SteadyClock, SystemClock
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.nodes.consul.kv import KeyValues
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.make import make_client
 
 KEY_PREFIX = "nodegate/"
+TRANSIENT_PREFIXES = (confirmations.PREFIX, "nodegate/recovery/")
+"""Keys that describe the running cluster, and mean nothing in a backup."""
 CONFIG_NAME = "nodegate.toml"
 
 Config = Annotated[
@@ -59,9 +67,15 @@ def backup(
     if config is None and (recorded := (read_private(directory.config) or "").strip()):
         config = Path(recorded)
     extra = {} if config is None else _config_files(config)
-    registry = load_settings(config, os.environ, try_files=False).registry
+    registry = _registry_of(config)
     if store := _store_name(registry):
-        extra[archive.SHARED_KEYS] = json.dumps(asyncio.run(_read_keys(registry))).encode()
+        values = asyncio.run(_read_keys(registry, KEY_PREFIX))
+        encoded = {
+            key: b64encode(value).decode()
+            for key, value in values.items()
+            if not key.startswith(TRANSIENT_PREFIXES)
+        }
+        extra[archive.SHARED_KEYS] = json.dumps(encoded).encode()
     manifest = archive.create(
         directory, file, extra, created=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     )
@@ -104,7 +118,8 @@ def restore(
 ) -> None:
     """Restore a backup into the state directory of a stopped gateway.
 
-    Nothing is changed unless the backup is intact.
+    Nothing is changed unless the backup is intact. Later revocations, tokens, passwords and bans are kept as far as the
+    existing state or the cluster's registry has them; otherwise there is a warning.
     """
     directory = StateDir(state or default_state_dir(os.environ))
     aside = directory.path / time.strftime(".replaced-%Y%m%d-%H%M%S", time.gmtime())
@@ -114,18 +129,24 @@ def restore(
             archive.check_vacant(directory)
         saved_config = root / archive.CONFIG / CONFIG_NAME
         has_config, has_keys = saved_config.exists(), archive.SHARED_KEYS in manifest.files
+        settings_file = config or (saved_config if has_config else None)
         if shared:
-            registry = load_settings(
-                config or (saved_config if has_config else None), os.environ, try_files=False
-            ).registry
+            registry = _registry_of(settings_file)
             if not has_keys or not _store_name(registry):
                 raise BadDocument.at(
                     "--registry",
                     "needs a backup of a gateway on Consul or Kubernetes, and settings that name one of them",
                 )
-            written = asyncio.run(
-                _write_keys(registry, json.loads((root / archive.SHARED_KEYS).read_bytes()))
-            )
+        later = LaterRestrictions(
+            backup=StateDir(root / archive.STATE),
+            previous=directory,
+            scratch=root / ".previous",
+            created=_instant_of(manifest.created),
+            clock=SystemClock(),
+        )
+        values = _carry_over(later, root / archive.SHARED_KEYS, settings_file)
+        if shared:
+            written = asyncio.run(_write_keys(registry, values))
             notes.append(f"{plural(written, 'key')} written to {_store_name(registry)}")
         elif has_keys:
             notes.append(
@@ -136,9 +157,51 @@ def restore(
         notes.append(f"the configuration is in {directory.path / archive.RESTORED_CONFIG / CONFIG_NAME}")
     if aside.exists():
         notes.append(f"the previous state is in {aside}")
-    document = {"state": str(directory.path), "at": manifest.created, "files": sorted(manifest.files)}
+    if later.kept:
+        notes.append(f"kept from after the backup: {listed(later.kept, limit=MAX_LISTED)}")
+    document = {
+        "state": str(directory.path),
+        "at": manifest.created,
+        "files": sorted(manifest.files),
+        "kept": later.kept,
+        "warnings": later.warnings,
+    }
     if not JsonOptions(as_json=as_json).printed(document):
         note("\n".join([f"{directory.path}: restored to {manifest.created}", *notes]))
+    _warn(later.warnings)
+
+
+def _warn(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        note(f"warning: {warning}")
+
+
+def _carry_over(later: LaterRestrictions, keys_file: Path, config: Path | None) -> dict[str, bytes]:
+    """As `later.carry_over`. If the backup has a cluster's `keys_file`, this reads the registry that `config` names."""
+    if not keys_file.exists():
+        return asyncio.run(later.carry_over({}, {}))
+    saved = {key: b64decode(value) for key, value in json.loads(keys_file.read_bytes()).items()}
+    current: dict[str, bytes] = {}
+    try:
+        if _store_name(registry := _registry_of(config)):
+            current = asyncio.run(_read_keys(registry, api_keys.PREFIX))
+    except NodegateError as error:
+        later.warnings.append(
+            f"the registry cannot be read, so its revocations apply only once the gateway reaches it: {error}"
+        )
+    return asyncio.run(later.carry_over(saved, current))
+
+
+def _instant_of(text: str) -> Instant:
+    """The time of a manifest; the epoch if it is invalid."""
+    try:
+        return Instant(datetime.fromisoformat(text).timestamp())
+    except ValueError:
+        return Instant(0)
+
+
+def _registry_of(config: Path | None) -> RegistrySettings:
+    return load_settings(config, os.environ, try_files=False).registry
 
 
 def _store_name(registry: RegistrySettings) -> str:
@@ -146,20 +209,19 @@ def _store_name(registry: RegistrySettings) -> str:
     return "Kubernetes" if registry.kubernetes else "Consul" if registry.consul_urls else ""
 
 
-async def _read_keys(registry: RegistrySettings) -> dict[str, str]:
-    """All of nodegate's keys, with their values in base64. Those in Consul are as of one index."""
+async def _read_keys(registry: RegistrySettings, prefix: str) -> dict[str, bytes]:
+    """The values of the keys with `prefix`. Those in Consul are as of one index."""
     if registry.kubernetes:
         async with aclosing(KubernetesKeys(registry, SteadyClock())) as keys:
-            listing = await keys.below(KEY_PREFIX)
+            listing = await keys.below(prefix)
     else:
         async with make_client(registry, os.environ) as client:
-            listing = await KeyValues(client).below(KEY_PREFIX, consistent=True)
-    return {key: b64encode(entry.value).decode() for key, entry in listing.entries.items()}
+            listing = await KeyValues(client).below(prefix, consistent=True)
+    return {key: entry.value for key, entry in listing.entries.items()}
 
 
-async def _write_keys(registry: RegistrySettings, encoded: Mapping[str, str]) -> int:
+async def _write_keys(registry: RegistrySettings, values: Mapping[str, bytes]) -> int:
     """Create the keys that are missing, and return their number."""
-    values = {key: b64decode(value) for key, value in encoded.items()}
     if registry.kubernetes:
         async with aclosing(KubernetesKeys(registry, SteadyClock())) as keys:
             return await keys.put_missing(values)

@@ -5,6 +5,7 @@ Only a hash of the secret is stored. A revoked key keeps its record for as long 
 
 from __future__ import annotations
 
+import math
 import re
 from datetime import UTC, date, datetime
 from functools import cached_property
@@ -127,6 +128,20 @@ class KeyRecord(BaseModel):
         """True if this is a later version of the same key. Of concurrent changes, a revocation wins over new settings."""
         return self.created_at == other.created_at and self._order > other._order
 
+    def restricts(self, older: KeyRecord) -> bool:
+        """True if this is a later version that ends a secret, now or sooner, or allows fewer pools, methods or origins.
+        Copying state must not replace it with `older`. Rate limits and quotas do not count."""
+        if not self.supersedes(older):
+            return False
+        new, old = self.enforced, older.enforced
+        expires_sooner = 0 < new.expires < (old.expires or math.inf)
+        return (
+            self.revoked_at is not None
+            or new.hashes != old.hashes
+            or expires_sooner
+            or _is_narrower(new, old)
+        )
+
     @property
     def _order(self) -> tuple[int, bool, int]:
         return self.generation, self.revoked_at is not None, self.revision
@@ -159,6 +174,10 @@ def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now:
     """True if a connection that was admitted `then` might be refused `now`."""
     if new is None or not set(valid_hashes(old, then)) <= set(valid_hashes(new, now)):
         return True
+    return _is_narrower(new, old)
+
+
+def _is_narrower(new: EnforcedKey, old: EnforcedKey) -> bool:
     lists = zip((old.pools, old.methods, old.origins), (new.pools, new.methods, new.origins), strict=True)
     return any(after and not (before and set(before) <= set(after)) for before, after in lists)
 

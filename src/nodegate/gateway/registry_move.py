@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import unquote
@@ -16,7 +16,7 @@ from nodegate.common.ports import Clock, KeyValues, Registry
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.gateway.api_keys import shared_usage, store
-from nodegate.gateway.cluster.bans import ban_key
+from nodegate.gateway.cluster.bans import ROUNDING, ban_key
 from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.cluster.lost_changes import subject_of
 from nodegate.gateway.cluster.records import (
@@ -96,12 +96,24 @@ def changes_for(source: Contents, target: Contents) -> Changes:
     values: dict[str, bytes | None] = {}
     for key in sorted({*source.values, *target.values}):
         new, old = source.values.get(key), target.values.get(key)
+        if _is_later_restriction(key, old, new):
+            continue
         if key.startswith(_COMPARED) and _meaning(key, new) != _meaning(key, old):
             values[key] = new
             conflicts += [subject_of(key) or key] if _meaning(key, old) is not None else []
         elif new is not None and (old is None or (key.startswith(BANS) and new != old)):
             values[key] = new
     return Changes(nodes=tuple(nodes), removed=removed, values=values, conflicts=tuple(conflicts))
+
+
+def _is_later_restriction(key: str, target: bytes | None, source: bytes | None) -> bool:
+    """True if the target has a revocation or a ban that the source has not seen, and that the move must not undo."""
+    if key.startswith(BANS) and target and source:
+        with suppress(Malformed):
+            known = read_record(BanRecord, key, source)
+            return read_record(BanRecord, key, target).until > max(known.until, known.replaced) + ROUNDING
+    later, earlier = store.parse_record(key, target), store.parse_record(key, source)
+    return later is not None and earlier is not None and later.restricts(earlier)
 
 
 def _meaning(key: str, value: bytes | None) -> object:

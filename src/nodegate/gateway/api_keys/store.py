@@ -201,6 +201,14 @@ class KeyStore:
         return record
 
 
+def parse_record(key: str, value: bytes | None) -> KeyRecord | None:
+    """The API key in an entry of a store; None if the entry is something else, or invalid."""
+    if value is not None and key.startswith(PREFIX):
+        with suppress(ValidationError):
+            return KeyRecord.model_validate_json(value)
+    return None
+
+
 def _newest(own: KeyRecord | None, stored: KeyRecord | None) -> KeyRecord | None:
     return own if own is not None and (stored is None or own.supersedes(stored)) else stored
 

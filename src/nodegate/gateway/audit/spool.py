@@ -22,6 +22,7 @@ log = logging.getLogger("nodegate.daemon")
 
 POLL_INTERVAL = 1.0
 _NAME = "audit-{}.v1.json"
+PATTERN = _NAME.format("*")
 _EVENT = TypeAdapter(Event)
 
 
@@ -41,7 +42,7 @@ async def collect_forever(directory: Path, alerting: Alerting) -> None:
 def collect(directory: Path) -> list[Event]:
     """Read and delete the spooled entries, oldest first. An invalid file is renamed."""
     entries = []
-    for path in sorted(directory.glob(_NAME.format("*"))):
+    for path in sorted(directory.glob(PATTERN)):
         try:
             try:
                 entry = _EVENT.validate_json(path.read_bytes())

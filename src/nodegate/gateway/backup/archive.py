@@ -44,7 +44,7 @@ _NOT_STATE = re.compile(
     rf"(?:cache|haproxy|{RESTORED_CONFIG})/.*|access\.log.*|lock|admin|config|(?:.*/)?\..*"
 )
 """Caches, logs, files of running processes, and drafts. Everything else is state, so new files are never forgotten."""
-_DERIVED = re.compile(r".*\.db-(?:wal|shm|journal)|backup-registry\.db|.*\.damaged-[0-9]+")
+_DERIVED = re.compile(r".*\.db-(?:wal|shm|journal)|(?:backup|shared)-registry\.db|.*\.damaged-[0-9]+")
 """Files that belong to the current state, but that a backup does not need."""
 _ALIAS_KEY = Paths(directory=Path("haproxy")).alias_key.as_posix()
 

@@ -1,0 +1,199 @@
+"""Keeps a restore from giving back access that was taken away after the backup.
+
+Later revocations, credentials and bans are carried over into the extracted backup, from the state that it replaces and from
+the cluster's registry. What neither of them can vouch for becomes a warning."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Instant, Seconds
+from nodegate.common.ports import Clock
+from nodegate.core.api_keys import KeyRecord
+from nodegate.core.health.formats import listed
+from nodegate.gateway.api_keys.store import PREFIX, parse_record
+from nodegate.gateway.audit import spool
+from nodegate.gateway.daemon.state import StateDir
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.runtime.firewall import BanFile
+from nodegate.monitoring.alerting.store import MAX_ROWS, EventStore, Query
+from nodegate.monitoring.telemetry.events import Event, Kind
+from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.web.dashboard import passwords
+
+KEYS_FILE = "api-keys.db"
+EVENTS_FILE = "events.db"
+MAX_LISTED = 20
+
+_CREDENTIALS = (
+    # File, description, and the start of the subject of its audit entries.
+    ("token", "the admin token", "token/admin"),
+    ("metrics-token", "the metrics token", "token/metrics"),
+    (passwords.FILE, "the dashboard's passwords", "password/"),
+)
+
+
+@dataclass(kw_only=True)
+class LaterRestrictions:
+    """Changes `backup`, the extracted state as of `created`. `previous` is the state that it will replace; that may be empty
+    or damaged, and is only read, through copies in the folder `scratch`.
+
+    Afterwards, `kept` describes what was carried over, and `warnings` what may be open again."""
+
+    backup: StateDir
+    previous: StateDir
+    scratch: Path
+    created: Instant
+    clock: Clock
+    kept: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+    async def carry_over(self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]) -> dict[str, bytes]:
+        """`saved` has the cluster's keys in the backup, and `registry` those of today. Returns `saved` with the later
+        restrictions. Raises OSError, and Unavailable if the backup cannot be changed."""
+        self.scratch.mkdir(mode=0o700)
+        newer_keys = await self._carry_over_keys(saved, registry)
+        await self._carry_over_credentials()
+        await self._carry_over_bans()
+        self._compare_policies()
+        return {key: newer_keys.get(key, value) for key, value in saved.items()}
+
+    async def _carry_over_keys(
+        self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]
+    ) -> dict[str, bytes]:
+        """Return the records that replace the backup's, by key."""
+        local: Mapping[str, bytes] = {}
+        try:
+            self._copy(f"{KEYS_FILE}*")
+            local = await self._read_keys(self.scratch)
+        except (Unavailable, OSError) as error:
+            self.warnings.append(f"the API keys of the previous state cannot be read: {error}")
+        old_records = _newest(_records(await self._read_keys(self.backup.path), saved))
+        known = _newest(_records(local, registry))
+        newer, unverified = {}, []
+        for identity, old in sorted(old_records.items()):
+            new = known.get(identity)
+            if new is not None and new.restricts(old):
+                newer[PREFIX + new.name] = new.model_dump_json().encode()
+                self.kept.append(
+                    f"the {'revocation' if new.revoked_at else 'later version'} of the API key {new.name}"
+                )
+            elif (new is None or old.supersedes(new)) and old.state(self.clock.now()) == "active":
+                unverified.append(old.name)
+        if newer:
+            keys = ReplicatedKeys(self.backup.path / KEYS_FILE, self.clock)
+            try:
+                await keys.put_all([(key, value, None) for key, value in newer.items()])
+            finally:
+                await keys.close()
+        if unverified:
+            self.warnings.append(
+                f"these API keys may work again even if they were revoked or rotated after the backup: {listed(unverified, limit=MAX_LISTED)}; "
+                "check `nodegate keys list`"
+            )
+        return newer
+
+    async def _carry_over_credentials(self) -> None:
+        """Only the audit log tells a replaced token from the one that a new installation has generated."""
+        changes = await self._credential_changes()
+        reverted = []
+        for name, description, subject in _CREDENTIALS:
+            restored, current = self.backup.path / name, self.previous.path / name
+            if _content(restored) == _content(current):
+                continue
+            entries = [entry for entry in changes if entry.subject.startswith(subject)]
+            if entries and current.exists():
+                shutil.copy(current, restored)
+                spool.spool(self.backup.path, entries[-1])  # for the audit log, and so for the next restore
+                self.kept.append(description)
+            elif restored.exists():
+                reverted.append(description)
+        if reverted:
+            self.warnings.append(
+                f"these are the backup's, so replace them again if you did after it: {', '.join(reverted)}"
+            )
+
+    async def _credential_changes(self) -> list[Event]:
+        """The previous state's audit entries about tokens and passwords since the backup, oldest first."""
+        kinds = (Kind.TOKEN_CHANGED.value, Kind.PASSWORD_CHANGED.value)
+        entries: list[Event] = []
+        store = EventStore(self.scratch / EVENTS_FILE, keep_events=MAX_ROWS, keep=Seconds(0))
+        with suppress(Unavailable, OSError):  # the credentials then get a warning
+            self._copy(f"{EVENTS_FILE}*")
+            entries += await store.events(Query(kinds=kinds, limit=MAX_ROWS))
+        await store.close()
+        with suppress(OSError):
+            self._copy(spool.PATTERN)
+        entries += spool.collect(self.scratch)
+        return [entry for entry in entries if entry.at >= self.created]
+
+    async def _carry_over_bans(self) -> None:
+        now = self.clock.now()
+        with suppress(OSError):
+            self._copy(_ban_file(self.previous.path).name)
+        current, restored = BanFile(_ban_file(self.scratch)), BanFile(_ban_file(self.backup.path))
+        await current.load()
+        await restored.load()
+        ends = {ban.client: ban.until for ban in restored.bans(now)}
+        for ban in current.bans(now):
+            if not ban.automatic and ban.until > ends.get(ban.client, 0):
+                restored.put(ban)
+                self.kept.append(f"the ban of {ban.client}")
+        await restored.save(now, at_once=True)
+        if restored.fault is not None:
+            raise Unavailable(restored.fault)
+
+    def _compare_policies(self) -> None:
+        """An older policy is often the purpose of a restore, so it only gets a warning."""
+        for current in sorted(self.previous.policies.glob("*.toml")):
+            if _content(current) != _content(self.backup.policies / current.name):
+                self.warnings.append(
+                    f"the policy of {current.stem} is the backup's, without the later restrictions, if any; "
+                    "check `nodegate policy show`"
+                )
+
+    def _copy(self, pattern: str) -> None:
+        for path in self.previous.path.glob(pattern):
+            shutil.copyfile(path, self.scratch / path.name)
+
+    async def _read_keys(self, directory: Path) -> dict[str, bytes]:
+        file = directory / KEYS_FILE
+        if not file.exists():
+            return {}
+        keys = ReplicatedKeys(file, self.clock)
+        try:
+            return {key: entry.value for key, entry in (await keys.below(PREFIX)).entries.items()}
+        finally:
+            await keys.close()
+
+
+def _records(*stores: Mapping[str, bytes]) -> Iterable[KeyRecord]:
+    """The valid API keys among the values."""
+    found = (parse_record(key, value) for store in stores for key, value in store.items())
+    return filter(None, found)
+
+
+def _newest(records: Iterable[KeyRecord]) -> dict[tuple[str, float], KeyRecord]:
+    """The latest version of each key, by its name and creation time."""
+    newest: dict[tuple[str, float], KeyRecord] = {}
+    for record in records:
+        identity = record.name, record.created_at
+        if identity not in newest or record.supersedes(newest[identity]):
+            newest[identity] = record
+    return newest
+
+
+def _ban_file(directory: Path) -> Path:
+    return Paths(directory=directory / "haproxy").bans
+
+
+def _content(file: Path) -> bytes | None:
+    try:
+        return file.read_bytes()
+    except OSError:
+        return None
