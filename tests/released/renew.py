@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
+import lzma
 import sys
 import tarfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import Any
 
 from nodegate import __version__
-from released import life
+from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
+from released import customers, life, verdicts
+from released.json_types import json_types
 from released.surface import surface
 from support.consul import ConsulAgent, consul_binary
 from support.gateway import Gateway
+from support.kubernetes import ApiServer
 from support.portal_rig import MailServer
 
 UNKEPT = ("admin", "lock")
@@ -21,13 +27,13 @@ UNKEPT = ("admin", "lock")
 
 
 def packed(state: Path) -> bytes:
-    """A state directory without its sockets and logs, and without whose it is."""
+    """A state directory without its sockets, logs, copies of the guard, and file owners."""
     buffer = io.BytesIO()
 
     def kept(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
         if (
             not (member.isdir() or member.isfile())
-            or member.name.endswith(".log")
+            or member.name.endswith((".log", ".so"))
             or Path(member.name).name in UNKEPT
         ):
             return None
@@ -67,6 +73,49 @@ async def renew(folder: Path) -> None:
         (folder / "keys.json").write_text(life.as_text(life.keys_of(agent)), "utf-8")
     (folder / "consul.tar.xz").write_bytes(state)
     (folder / "consul.json").write_text(knows, "utf-8")
+    await record_customers(folder)
+    await record_behaviour(folder)
+
+
+async def record_behaviour(folder: Path) -> None:
+    """Write the files that `test_verdicts.py` and `test_json_types.py` read."""
+    for name, document in (("verdicts", list(verdicts.record())), ("json-types", await json_types())):
+        text = json.dumps(document, indent=1)
+        (folder / f"{name}.json.xz").write_bytes(lzma.compress(text.encode()))
+
+
+async def record_customers(folder: Path) -> None:
+    """Write the files that `test_customers.py` reads."""
+    async with customers.gateway_on() as gateway:
+        recorded = await _with_customers(gateway)
+        recorded["audit log"] = await customers.audit_log(gateway)
+        backup = await gateway.cli("backup", str(gateway.home / "backup.tar.gz"))
+        assert backup.code == 0, backup.err
+        await gateway.terminate()
+        (folder / "customers-backup.tar.gz").write_bytes((gateway.home / "backup.tar.gz").read_bytes())
+        (folder / "customers.tar.xz").write_bytes(packed(gateway.state))
+    (folder / "customers.json").write_text(life.as_text(recorded), "utf-8")
+
+    with ConsulAgent() as agent:
+        async with customers.gateway_on(customers.consul_table(agent.url)) as gateway:
+            recorded = await _with_customers(gateway)
+            recorded["registry"] = life.keys_of(agent)
+    (folder / "customers-consul.json").write_text(life.as_text(recorded), "utf-8")
+
+    with ApiServer() as server:
+        cluster = server.cluster()
+        async with customers.gateway_on(cluster.toml) as gateway:
+            recorded = await _with_customers(gateway)
+            await gateway.terminate()
+            recorded["registry"] = customers.read_objects(cluster)
+    (folder / "customers-kubernetes.json").write_text(life.as_text(recorded), "utf-8")
+
+
+async def _with_customers(gateway: Gateway) -> dict[str, Any]:
+    await gateway.start()
+    secrets = await customers.fill(gateway)
+    await asyncio.sleep(2 * SYNC_INTERVAL)  # nothing reports that the last usage has reached the registry
+    return {"secrets": secrets, "state": await customers.shared_state(gateway, secrets)}
 
 
 if __name__ == "__main__":

@@ -11,6 +11,8 @@ to judge, not for this test.
 the `.json` files beside them say what it knew when it was started again on them, and `keys.json` what lay in Consul. A
 change to a stored format comes with a migration, and these tests show that it works.
 
+Later releases also have the files of `test_customers.py`, `test_verdicts.py` and `test_json_types.py`.
+
 At a release, after the version in `nodegate/__init__.py` is set, run this in the commit that is released, and commit
 what it writes:
 
@@ -24,23 +26,21 @@ from __future__ import annotations
 import base64
 import json
 import tarfile
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from nodegate.haproxy.guard.decision import Outcome
 from nodegate.relay.requests.dispatch import Guards
 from released import life
+from released.records import lost, of_each_release_with, releases_with, unpack
 from released.surface import ASKS, surface
 from support import free_port, until
 from support.consul import ConsulAgent, consul_binary
-from support.gateway import Gateway
 from support.portal_rig import MailServer
 
-RELEASES = sorted(path for path in Path(__file__).parent.iterdir() if (path / "surface.txt").exists())
-of_each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+RELEASES = releases_with("surface.txt")
+of_each_release = of_each_release_with("surface.txt")
 
 
 def test_there_is_a_release() -> None:
@@ -57,29 +57,16 @@ def test_nothing_that_was_promised_is_gone_and_nobody_is_asked_for_more(release:
     assert sorted(new) == [], f"what worked with {release.name} fails without these"
 
 
-def unpack(archive: Path, gateway: Gateway) -> None:
-    with tarfile.open(archive) as files:
-        files.extractall(gateway.state, filter="data")
-
-
-def test_the_relay_reads_the_compiled_policies_of_the_running_release(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "release", RELEASES[2:], ids=lambda path: path.name
+)  # the native guard came with 0.3.0
+def test_the_relay_reads_the_compiled_policies_of_the_running_release(release: Path, tmp_path: Path) -> None:
     """During an upgrade the relay is replaced before HAProxy gets the new policies."""
-    with tarfile.open(RELEASES[-1] / "alone.tar.xz") as files:
+    with tarfile.open(release / "alone.tar.xz") as files:
         files.extractall(tmp_path, filter="data")
     guard = Guards(tmp_path / "haproxy/maps/guard.map").for_policy("iri")
     assert guard.validate_body(b'{"command":"getNodeInfo"}').outcome is Outcome.ALLOWED
     assert guard.validate_body(b'{"command":"getTips"}').outcome is Outcome.REFUSED
-
-
-def lost(before: Any, now: Any, place: str = "") -> list[str]:
-    """What stands in one document and not in the other, which may say more."""
-    if isinstance(before, Mapping) and isinstance(now, Mapping):
-        return [
-            line for key in before for line in lost(before[key], now.get(key), f"{place}/{key}")
-        ]  # fmt: skip
-    if isinstance(before, list) and isinstance(now, list):
-        return [f"{place}: {one}" for one in before if not any(not lost(one, other) for other in now)]
-    return [] if before == now else [f"{place}: {before}, now {now}"]
 
 
 @pytest.mark.scenario

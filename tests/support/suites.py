@@ -20,10 +20,11 @@ EXTENDED = (
     # Consul, from Debian.
     "contract/test_*consul*.py", "released/test_released.py", "unit/nodes/consul/*", "unit/nodes/registry/consul/*",
     # The Kubernetes API server, from conda-forge.
-    "contract/test_*kubernetes*.py",
+    "released/test_customers.py", "contract/test_*kubernetes*.py",
     # Programs from Debian or conda-forge that check what nodegate renders.
     "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
     "unit/test_chart.py",
+    "released/test_json_types.py",  # slow: it runs about fifty commands
     "guard/test_fuzz.py",  # libFuzzer
 )  # fmt: skip
 """Patterns of the other files that are extended, relative to `tests`."""

@@ -1,0 +1,137 @@
+"""A gateway with API keys, their usage, a policy history and an audit log, on each kind of registry."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime
+from typing import Any
+
+import aiohttp
+
+from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL
+from released.life import NOBODY
+from support import until
+from support.gateway import Gateway, quick_lab
+from support.keys import calls_by_method, outcome
+from support.kubernetes import NAMESPACE, KubernetesCluster
+from support.rpc_nodes import rpc
+
+SETTINGS = """
+[alerts]
+keep_days = 3650
+
+[pools.main]
+kind = "evm"
+"""
+POLICY = 'kind = "evm"\n[client]\nkey_required = true\n[methods.eth_gasPrice]\ncost = {cost}\n'
+KEYS: dict[str, dict[str, Any]] = {
+    "acme": {"note": "Müller & Söhne", "calls_per_month": 100_000, "per_10s": 500, "pools": ["main"]},
+    "limited": {"methods": ["eth_chainId", "net_*"], "origins": ["https://*.example"], "quorum": 2},
+    "rotated": {"expires_at": "2100-01-01T00:00:00Z"},
+    "revoked": {},
+}
+CALLS = 7
+_RESOURCES = ("secrets", "configmaps")
+
+
+def gateway_on(registry: str = "") -> Gateway:
+    """A gateway that is not started yet. `registry` is its `[registry]` table; empty: the embedded one."""
+    cluster = '\n[cluster]\nname = "gw1"\n' if registry else ""
+    return Gateway(toml=SETTINGS + registry + cluster, strict=True, start=False)
+
+
+def consul_table(url: str) -> str:
+    return f'\n[registry]\nurl = "consul://{url.removeprefix("http://")}"\n'
+
+
+async def fill(gateway: Gateway) -> dict[str, str]:
+    """Issue, use, rotate and revoke keys on a running gateway, and change its policy. Returns the secrets by name."""
+    secrets = {}
+    for name, settings in KEYS.items():
+        secrets[name] = (await gateway.api("POST", "/api/v1/keys", {"name": name, **settings}))["secret"]
+    for cost in (7, 9):
+        await gateway.api(
+            "PUT", "/api/v1/policies/evm", {"toml": POLICY.format(cost=cost), "file": "evm.toml"}
+        )
+    await _use(gateway, secrets["acme"])
+    secrets["before rotation"] = secrets["rotated"]
+    secrets["rotated"] = (await gateway.api("POST", "/api/v1/keys/rotated/rotate", {"grace_seconds": 0}))[
+        "secret"
+    ]
+    await gateway.api("DELETE", "/api/v1/keys/revoked")
+    node = {"id": "eu-1", "url": f"http://{NOBODY}", "kind": "evm", "labels": {"region": "eu"}}
+    await gateway.api("POST", "/api/v1/nodes", node)
+    return secrets
+
+
+async def _use(gateway: Gateway, secret: str) -> None:
+    async with quick_lab() as lab, aiohttp.ClientSession() as session:
+        (node,) = await lab.start(1, "evm")
+        await gateway.api("POST", "/api/v1/nodes", {"id": "lab", "url": node.url, "kind": "evm"})
+        await gateway.until_serving("lab")
+        assert [await outcome(session, f"{gateway.url}/{secret}") for _ in range(CALLS)] == [""] * CALLS
+
+        async def is_counted() -> bool:
+            return sum((await calls_by_method(gateway)).values()) == CALLS
+
+        await until(is_counted, what="the calls are counted")
+        await gateway.api("DELETE", "/api/v1/nodes/lab")
+
+        async def is_removed() -> bool:
+            return "lab" not in await gateway.nodes()
+
+        await until(is_removed, what="the node is removed")
+
+
+async def shared_state(gateway: Gateway, secrets: dict[str, str]) -> dict[str, Any]:
+    """What the registry holds, as the API reports it, and the rule that refuses each secret."""
+    keys = (await gateway.api("GET", "/api/v1/keys"))["keys"]
+    for key in keys:
+        del key["calls_today"], key["calls_this_month"]
+    nodes = await gateway.nodes()
+    async with aiohttp.ClientSession() as session:
+        unknown = rpc("no_such_method")  # refused after the key is checked, so it adds no usage
+        rules = {
+            name: await outcome(session, f"{gateway.url}/{key}", unknown) for name, key in secrets.items()
+        }
+        rules["none"] = await outcome(session, gateway.url)
+    return {
+        "keys": keys,
+        "refusals": rules,
+        "usage": (await gateway.api("GET", "/api/v1/usage?by=day&by=key&by=method&since=2020-01-01"))["rows"],
+        "policy history": (await gateway.api("GET", "/api/v1/policies/evm/history"))["revisions"],
+        "labels": {name: node["labels"] for name, node in nodes.items()},
+    }
+
+
+async def audit_log(gateway: Gateway) -> list[dict[str, Any]]:
+    events: list[dict[str, Any]] = (await gateway.api("GET", "/api/v1/events?actor=any&limit=1000"))["events"]
+    return events
+
+
+def without_expired_usage(state: dict[str, Any], days: int) -> dict[str, Any]:
+    """A recorded `shared_state` less the usage that a gateway which keeps it for `days` may have deleted by now."""
+    today = datetime.now(UTC).date()
+    usage = [row for row in state["usage"] if (today - date.fromisoformat(row["day"])).days < days - 1]
+    return state | {"usage": usage}
+
+
+def read_objects(cluster: KubernetesCluster) -> dict[str, list[dict[str, Any]]]:
+    """The cluster's Secrets and ConfigMaps by resource, without what the API server adds."""
+    found = {}
+    for resource in _RESOURCES:
+        path = f"/api/v1/namespaces/{NAMESPACE}/{resource}?labelSelector={CLUSTER_LABEL}={cluster.name}"
+        found[resource] = cluster.server.call("GET", path)["items"]
+        for item in found[resource]:
+            for field in ("uid", "resourceVersion", "creationTimestamp", "managedFields"):
+                del item["metadata"][field]
+    return found
+
+
+def write_objects(cluster: KubernetesCluster, objects: dict[str, list[dict[str, Any]]]) -> None:
+    """Create the result of `read_objects` under the name of `cluster`."""
+    for resource, items in objects.items():
+        for item in items:
+            metadata = item["metadata"]
+            metadata["name"] = metadata["name"].replace(metadata["labels"][CLUSTER_LABEL], cluster.name)
+            metadata["labels"][CLUSTER_LABEL] = cluster.name
+            cluster.server.call("POST", f"/api/v1/namespaces/{NAMESPACE}/{resource}", item)
