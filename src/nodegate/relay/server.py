@@ -24,6 +24,7 @@ from nodegate.haproxy.config.relay.headers import (
     CONNECTION,
     GRPC,
     HEIGHTS,
+    POLICY_VERSION,
     POOL,
     ROUTE,
     SUBSCRIPTION_LIMIT,
@@ -191,6 +192,7 @@ class Server:
             socket=socket, transport=request.transport, budget=self._budget,
             who=request.headers[CLIENT_KEY], pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2], worker=request.headers[WORKER],
+            policy_version=request.headers.get(POLICY_VERSION, ""),
             url=f"http://calls{request.path_qs}", headers={**call_headers(request.headers), CONNECTION: name},
         )  # fmt: skip
         self._connections[name] = connection

@@ -105,15 +105,16 @@ class Admission:
         """The connections whose state has changed since HAProxy admitted them."""
         versions = {policy: await self._version(policy) for policy in {each.policy for each in connections}}
         states = {each: AdmissionState(versions[each.policy], each.who in banned) for each in connections}
-        # An unknown connection was admitted since the last check.
         self._admitted = {
-            each: self._admitted.get(
-                each, AdmissionState(self._versions.get(each.policy, state.version), banned=False)
-            )
-            for each, state in states.items()
+            each: self._admitted.get(each) or self._first_state(each, state) for each, state in states.items()
         }
         self._versions |= versions
         return [(each, state) for each, state in states.items() if state != self._admitted[each]]
+
+    def _first_state(self, connection: Connection, now: AdmissionState) -> AdmissionState:
+        """The state of a connection that was admitted since the last check, possibly just before a policy change."""
+        version = connection.policy_version or self._versions.get(connection.policy, now.version)
+        return AdmissionState(version, banned=False)
 
     async def _version(self, policy: str) -> str:
         async with self._exporter.get(f"http://haproxy/policy/{policy}") as response:

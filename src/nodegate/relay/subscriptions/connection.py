@@ -49,7 +49,7 @@ CLOSE_TIMEOUT = 4.0
 class Connection:
     """`who` is the key under which the client is counted, `worker` the HAProxy process that carries the connection.
     `headers` go with its calls: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
-    id. `socket` must have `autoping` off."""
+    id. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
 
     socket: web.WebSocketResponse
     transport: asyncio.Transport
@@ -60,6 +60,7 @@ class Connection:
     worker: str
     url: str
     headers: Mapping[str, str]
+    policy_version: str = ""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     held: dict[str, list[bytes]] = field(default_factory=dict)
     dropped: bool = False

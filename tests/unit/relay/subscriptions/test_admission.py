@@ -28,10 +28,19 @@ class Haproxy:
         self.asked: list[str] = []
         self.connections: list[Mock] = []
 
-    def connect(self, who: str) -> Mock:
+    def connect(self, who: str, policy_version: str = "") -> Mock:
         """A new connection, which HAProxy would take again."""
         self.statuses[who] = 204
-        self.connections.append(Mock(spec=Connection, who=who, policy="evm", worker="1", dropped=False))
+        self.connections.append(
+            Mock(
+                spec=Connection,
+                who=who,
+                policy="evm",
+                worker="1",
+                policy_version=policy_version,
+                dropped=False,
+            )
+        )
         return self.connections[-1]
 
     async def runtime(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -123,3 +132,15 @@ async def test_a_ban_ends_the_connections_of_those_whom_it_concerns(haproxy: Hap
     await haproxy.pass_looks()
     trusted.drop.assert_not_called()
     assert haproxy.asked.count("trusted") == 1
+
+
+async def test_a_connection_that_was_admitted_just_before_a_policy_change_is_rechecked(
+    haproxy: Haproxy,
+) -> None:
+    haproxy.version = "b"
+    early = haproxy.connect("early", policy_version="a")
+    haproxy.connect("late", policy_version="b")
+    haproxy.statuses["early"] = 401
+    await haproxy.pass_looks()
+    early.drop.assert_called_with("the policy has changed")
+    assert "late" not in haproxy.asked

@@ -72,6 +72,9 @@ LOGGED = "x-nodegate-logged"
 WORKER = "x-nodegate-worker"
 """The process id of the HAProxy that carries the request."""
 
+POLICY_VERSION = "x-nodegate-policy-version"
+"""The version of the policy that admitted a WebSocket."""
+
 GRPC = "x-nodegate-grpc"
 """Why a gRPC call goes through the relay (`nodegate.haproxy.config.relay.grpc`)."""
 

@@ -20,6 +20,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_equals,
     if_found,
     if_lane,
+    if_outcome,
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
@@ -30,13 +31,14 @@ from nodegate.haproxy.config.relay.headers import (
     CLIENT,
     CLIENT_KEY,
     NODE,
+    POLICY_VERSION,
     POOL,
     RESPONDER,
     SERVER,
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
-from nodegate.haproxy.guard.decision import internal_call_line
+from nodegate.haproxy.guard.decision import Outcome, internal_call_line
 
 BACKEND = "subscriptions:"
 """The name prefix of the relay's backends, one per policy. Their servers are not nodes."""
@@ -69,6 +71,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     called = if_lane(SUBSCRIPTIONS_LANE)
     trusted = ("!", *cond(from_guard("account"), "-m", "found"))
+    version = f"%[lua.nodegate_policy({policy.name})]"
     headers = {
         CLIENT_KEY: f"%[var({gateway.client_key})]",
         POOL: f"%[var({Var.POOL})]",
@@ -87,6 +90,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
             for tracked in (TRACK_SHORT, TRACK_LONG)
         ),
         words("http-request", "set-header", SUBSCRIPTION_LIMIT, UNLIMITED, "if", *trusted),
+        words("http-request", "set-header", POLICY_VERSION, version, "if", *if_outcome(Outcome.UPGRADE)),
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
     return relay_backend(BACKEND + policy.name, gateway, headers, *lines)
