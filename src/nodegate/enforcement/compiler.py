@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from nodegate.common.model.lanes import (
@@ -35,10 +35,13 @@ BUFFER_RESERVE_BYTES = 2048
 """Bytes of HAProxy's buffer beyond head and body: its rewrite reserve and the request line."""
 
 
-def compile_policy(policy: Policy, name: str | None = None) -> EnforcedPolicy:
-    """Compile a policy for HAProxy, which knows it by `name` (by default, its kind)."""
+def compile_policy(
+    policy: Policy, name: str | None = None, *, keyless_pools: Sequence[str] | None = None
+) -> EnforcedPolicy:
+    """Compile a policy for HAProxy, which knows it by `name` (by default, its kind). Unless `keyless_pools` is None, all
+    other pools require an API key."""
     name = name or policy.kind
-    program = guard_entries(policy, name)
+    program = guard_entries(policy, name, keyless_pools)
     return EnforcedPolicy(
         name=name,
         style=_style(policy),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
@@ -49,18 +49,21 @@ def request_buffer_bytes(policy: Policy) -> int:
     )
 
 
-def guard_entries(policy: Policy, name: str | None = None) -> dict[str, str]:
+def guard_entries(
+    policy: Policy, name: str | None = None, keyless_pools: Sequence[str] | None = None
+) -> dict[str, str]:
     """The program: NAME → `VERSION COUNT`, and NAME/VERSION/0 to COUNT-1 → JSON. The version identifies the whole
-    policy: the digest also covers the limits and lists that are not in the program."""
+    policy: the digest also covers the limits and lists that are not in the program. `keyless_pools` is as in
+    `compile_policy`."""
     name = name or policy.kind
-    parts = program_parts(policy)
+    parts = program_parts(policy, keyless_pools)
     version = hashlib.sha256("\n".join([*parts, policy.model_dump_json()]).encode()).hexdigest()[:16]
     entries = {f"{name}/{version}/{number}": text for number, text in enumerate(parts)}
     return {name: f"{version} {len(parts)}", **entries}
 
 
-def program_parts(policy: Policy) -> list[str]:
-    return [json.dumps(part, separators=(",", ":")) for part in _parts(policy)]
+def program_parts(policy: Policy, keyless_pools: Sequence[str] | None = None) -> list[str]:
+    return [json.dumps(part, separators=(",", ":")) for part in _parts(policy, keyless_pools)]
 
 
 def milliseconds(seconds: float) -> int:
@@ -68,7 +71,7 @@ def milliseconds(seconds: float) -> int:
     return max(1, round(seconds * 1000))
 
 
-def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
+def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict[str, Any]]:
     head, body, client = policy.head, policy.body, policy.client
     yield {
         "t": "base",
@@ -104,6 +107,8 @@ def _parts(policy: Policy) -> Iterable[dict[str, Any]]:
         "key_required": client.key_required,
         **client.networks,
     }
+    if keyless_pools is not None:  # otherwise the program, and so its version, is that of the policy alone
+        rules["keyless_pools"] = sorted(keyless_pools)
     yield {"t": "client", **rules, "local": client.local, "numbers": _account_limits(policy, None)}
     for name, key in policy.keys.items():
         if not key.disabled:

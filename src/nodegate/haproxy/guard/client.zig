@@ -143,6 +143,8 @@ pub const Client = struct {
     account: AddressString = .{},
     trusted: bool = false,
     key: ?*const policies.Key = null,
+    /// The key as it was sent.
+    secret: ?[]const u8 = null,
     /// What `key` points to for a stored key.
     stored: policies.Key = undefined,
     /// Methods that no `*` of the key matches.
@@ -171,7 +173,8 @@ pub const Client = struct {
         const in_header = keys.next();
         if (in_header != null and keys.next() != null) return reason.refuse("header-repeated", .{ .text = "x-api-key" });
         const secret = in_url orelse credentials.fromAuthorization(policy, headers) orelse in_header orelse
-            return if (policy.client.key_required and !preflight) reason.refuse("key-required", .none);
+            return if (requiresKey(policy, pool) and !preflight) reason.refuse("key-required", .none);
+        self.secret = secret;
         const match = stored_keys.find(secret) orelse {
             self.key = credentials.policyKey(policy, secret) orelse return reason.refuse("key-unknown", .none);
             self.is_privileged = true;
@@ -204,6 +207,14 @@ pub const Client = struct {
         return if (self.key) |key| key.methods != null else false;
     }
 };
+
+/// True if the policy or the gateway requires a key. The relay names no pool: HAProxy has checked its requests.
+fn requiresKey(policy: *const policies.Policy, pool: []const u8) bool {
+    if (policy.client.key_required) return true;
+    const keyless_pools = policy.client.keyless_pools orelse return false;
+    for (keyless_pools) |name| if (std.mem.eql(u8, name, pool)) return false;
+    return pool.len > 0;
+}
 
 /// Walk X-Forwarded-For from right to left while the current hop is a trusted proxy. An invalid entry ends the walk,
 /// and the last valid hop is the client.

@@ -14,6 +14,7 @@ const policies = @import("policy.zig");
 const Client = @import("client.zig").Client;
 const Address = @import("client.zig").Address;
 const Headers = @import("headers.zig").Headers;
+const Leaks = @import("keys/leaks.zig").Leaks;
 const target = @import("target.zig");
 const Output = @import("decision.zig").Output;
 const Tally = @import("keys/usage.zig").Tally;
@@ -139,6 +140,8 @@ pub const Validator = struct {
         try self.client.identify(self.policy, request.peer, &self.headers, &self.reason);
         const url = credentials.splitTarget(self.policy, request.target);
         try self.client.authenticate(self.policy, self.pool, url.secret, &self.headers, eql(request.verb, "OPTIONS"), &self.reason);
+        var leaks: Leaks = .init(self.policy, &self.headers, self.client.secret);
+        if (leaks.next() != null) self.headers.needs_stripping = true;
         return url.target;
     }
 

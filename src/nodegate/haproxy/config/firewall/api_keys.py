@@ -45,6 +45,12 @@ def moving_lines() -> Iterator[Words]:
     yield words("http-request", "set-header", HEADER, f"%[var({Var.URL_KEY})]", "if", *in_url)
 
 
+def redaction_line() -> Words:
+    """Redact the other headers that contain a key, for nodes and for the relay. It needs the request's key in X-Api-Key."""
+    leaking = cond(_for_pool("req.hdrs", "leaking_headers"), "-m", "found")
+    return words("http-request", "lua.nodegate_redact_keys", "if", *leaking)
+
+
 def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Remove the key from requests for nodes; the relay needs it for the calls that it sends back. WebSockets that go to a
     node are tracked like other streams."""

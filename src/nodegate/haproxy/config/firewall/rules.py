@@ -92,6 +92,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from _keyed_exit(gateway, returned=returned)
     yield from tokens.issuer_lines(gateway.guarded)
     further = if_outcome(Outcome.EXTRA_RULES)
+    yield api_keys.redaction_line()
     yield from api_keys.removal_lines(gateway)
     yield _mark_proxied()
     yield from sanitize_headers(forwarded=gateway.services is not None)

@@ -5,6 +5,7 @@
 --   lua.nodegate_url_key             from TARGET|POOL to the key in the path or query, if any
 --   lua.nodegate_url_without_key     from TARGET|POOL to the target for the node
 --   lua.nodegate_authorization_key   from HEADERS|POOL to the key in the Authorization header, if any
+--   lua.nodegate_leaking_headers     from HEADERS|POOL to the names of the other headers that contain a key (leaks.zig)
 --   lua.nodegate_logged_path         from a path to its start, with anything that may be a key masked
 --   lua.nodegate_charge              counts a decision's calls for its key: "charged", or the rule of an exhausted quota
 
@@ -12,10 +13,16 @@ local DIRECTORY = string.match(LIBRARY, "^(.*)/")
 local KEYS_FILE = DIRECTORY .. "/api-keys" -- as in paths.py
 
 if not native then
-  for _, name in ipairs({ "url_key", "url_without_key", "authorization_key", "logged_path", "charge" }) do
+  for _, name in ipairs({ "url_key", "url_without_key", "authorization_key", "leaking_headers", "logged_path", "charge" }) do
     core.register_converters("nodegate_" .. name, function(text) return guard.convert_key(text or "", name) end)
   end
 end
+
+-- The headers stay, because their presence matters: a request with Origin or Via is never local, in the relay either.
+core.register_action("nodegate_redact_keys", { "http-req" }, function(txn)
+  local names = guard.convert_key(txn.f:req_hdrs() .. "|" .. txn:get_var("txn.pool"), "leaking_headers")
+  for name in string.gmatch(names or "", "%S+") do txn.http:req_set_header(name, "redacted") end
+end)
 
 guard.count_keys_in(DIRECTORY)
 guard.refresh_keys(KEYS_FILE)

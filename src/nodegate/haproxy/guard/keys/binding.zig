@@ -9,13 +9,15 @@ const pools = @import("../pools.zig");
 const table = @import("table.zig");
 const usage = @import("usage.zig");
 const Headers = @import("../headers.zig").Headers;
+const Leaks = @import("leaks.zig").Leaks;
+const Policy = @import("../policy.zig").Policy;
 const Lua = api.Lua;
 
 const max_logged_path_bytes = 256;
 threadlocal var logged_path: [max_logged_path_bytes]u8 = undefined;
 
 /// Each is a converter, `lua.nodegate_NAME`; `binding.lua` describes them.
-const Converter = enum(usize) { url_key = 1, url_without_key, authorization_key, logged_path, charge };
+const Converter = enum(usize) { url_key = 1, url_without_key, authorization_key, leaking_headers, logged_path, charge };
 
 const Conversion = struct {
     converter: Converter,
@@ -38,11 +40,23 @@ const Conversion = struct {
         if (self.converter == .url_key) return credentials.splitTarget(policy, text).secret;
         var headers: Headers = .{};
         headers.parse(text);
+        if (self.converter == .leaking_headers) return leakingHeaders(policy, &headers);
         const secret = credentials.fromAuthorization(policy, &headers) orelse return null;
         for (secret) |char| if (!std.ascii.isPrint(char)) return null; // no header may carry it, and no key has it
         return secret;
     }
 };
+
+threadlocal var names: std.ArrayList(u8) = .empty;
+
+/// The names of the headers that leak a key, each followed by a space. The request's own key is in X-Api-Key by now.
+fn leakingHeaders(policy: *const Policy, headers: *const Headers) []const u8 {
+    var keys = headers.values("x-api-key");
+    var leaks: Leaks = .init(policy, headers, keys.next());
+    names.clearRetainingCapacity();
+    while (leaks.next()) |name| names.print(std.heap.c_allocator, "{s} ", .{name}) catch @panic("no memory");
+    return names.items;
+}
 
 fn convert(converter: Converter, input: []const u8) []const u8 {
     if (converter == .logged_path and input.len == 1) return input;

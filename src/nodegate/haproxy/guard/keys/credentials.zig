@@ -14,7 +14,7 @@ const ascii = std.ascii;
 pub const prefix = "ngk_";
 pub const stored_length = prefix.len + 32;
 /// The length of a key from `nodegate policy keygen`.
-const generated_length = 43;
+pub const generated_length = 43;
 const min_random_length = 20;
 const query_names = [_][]const u8{ "apikey", "api_key", "api-key" };
 
@@ -140,7 +140,7 @@ pub fn fromAuthorization(policy: *const Policy, headers: *const Headers) ?[]cons
 }
 
 /// A JWT is long enough to contain the prefix by chance.
-fn isJwt(text: []const u8) bool {
+pub fn isJwt(text: []const u8) bool {
     return std.mem.startsWith(u8, text, "eyJ") and std.mem.count(u8, text, ".") == 2;
 }
 

@@ -1,0 +1,146 @@
+//! Finds API keys in headers that would reach a node, such as Referer or a proxy's copy of the original URL.
+//!
+//! A header leaks a key if its value, as sent or percent-decoded, contains
+//!   - text with the shape of a stored key, valid or not;
+//!   - a word that is one of the policy's generated keys; or
+//!   - the request's own key, as text or in base64.
+
+const std = @import("std");
+const credentials = @import("credentials.zig");
+const json = @import("../json.zig");
+const Headers = @import("../headers.zig").Headers;
+const find = @import("../headers.zig").find;
+const Policy = @import("../policy.zig").Policy;
+const ascii = std.ascii;
+
+/// A shorter key occurs in headers by chance.
+const min_secret_length = 8;
+/// Letters and digits after the prefix from which text counts as a stored key, which may be truncated.
+const min_stored_rest = 20;
+/// Bytes of a key that are searched for in base64.
+const max_encoded_bytes = 24;
+
+/// Iterates over the names of the headers that leak a key. `secret` is the request's own key.
+pub const Leaks = struct {
+    policy: *const Policy,
+    headers: *const Headers,
+    secret: ?[]const u8,
+    /// The lines that have not been searched yet.
+    rest: []const u8,
+
+    pub fn init(policy: *const Policy, headers: *const Headers, secret: ?[]const u8) Leaks {
+        const block = headers.block;
+        // Most requests have no key. Two searches through all their headers at once are enough to clear them.
+        const is_clear = secret == null and policy.keys.len == 0 and find(block, 0, '%') == null and !hasStoredKey(block);
+        return .{ .policy = policy, .headers = headers, .secret = secret, .rest = if (is_clear) "" else block };
+    }
+
+    pub fn next(self: *Leaks) ?[]const u8 {
+        while (find(self.rest, 0, '\n')) |end| {
+            const line = self.rest[0..end];
+            self.rest = self.rest[end + 1 ..];
+            const colon = find(line, 0, ':') orelse continue;
+            const name = line[0..colon];
+            const value = line[colon + 1 ..];
+            if (value.len >= min_secret_length and !self.isExempt(name, value) and self.leaks(value)) return name;
+        }
+        return null;
+    }
+
+    /// HAProxy's rules remove the headers in which a key is meant to be sent. A body's length must stay intact, and so
+    /// must a JWT for the node, which is long enough to contain the prefix by chance.
+    fn isExempt(self: *const Leaks, name: []const u8, value: []const u8) bool {
+        if (json.eql(name, "x-api-key") or json.eql(name, "content-length")) return true;
+        if (!json.eql(name, "authorization")) return false;
+        const token = value[std.mem.lastIndexOfScalar(u8, value, ' ') orelse 0 ..];
+        return credentials.isJwt(token[1..]) or credentials.fromAuthorization(self.policy, self.headers) != null;
+    }
+
+    fn leaks(self: *const Leaks, value: []const u8) bool {
+        if (self.hasKey(value)) return true;
+        return find(value, 0, '%') != null and self.hasKey(percentDecoded(value));
+    }
+
+    fn hasKey(self: *const Leaks, text: []const u8) bool {
+        if (hasStoredKey(text) or hasGeneratedKey(self.policy, text)) return true;
+        return hasSecret(text, self.secret orelse return false);
+    }
+};
+
+fn hasStoredKey(text: []const u8) bool {
+    const prefix = credentials.prefix;
+    if (text.len < prefix.len + min_stored_rest) return false;
+    var at: usize = prefix.len - 1;
+    while (find(text[0 .. text.len - min_stored_rest], at, '_')) |found| : (at = found + 1) {
+        if (!ascii.eqlIgnoreCase(text[found + 1 - prefix.len ..][0..prefix.len], prefix)) continue;
+        for (text[found + 1 ..][0..min_stored_rest]) |char| {
+            if (!ascii.isAlphanumeric(char)) break;
+        } else return true;
+    }
+    return false;
+}
+
+/// A policy has only its keys' hashes, so each candidate costs a hash. Candidates are the words of a generated key's length.
+fn hasGeneratedKey(policy: *const Policy, text: []const u8) bool {
+    if (policy.keys.len == 0) return false;
+    const length = credentials.generated_length;
+    var start: usize = 0;
+    while (start + length <= text.len) {
+        // Searching backwards skips most of ordinary text.
+        var word = start + length;
+        while (word > start and isWordChar(text[word - 1])) word -= 1;
+        if (word > start) {
+            start = word;
+            continue;
+        }
+        var end = start + length;
+        while (end < text.len and isWordChar(text[end])) end += 1;
+        if (end - start == length and credentials.policyKey(policy, text[start..end]) != null) return true;
+        start = end;
+    }
+    return false;
+}
+
+fn isWordChar(char: u8) bool {
+    return ascii.isAlphanumeric(char) or char == '_' or char == '-';
+}
+
+fn hasSecret(text: []const u8, secret: []const u8) bool {
+    if (secret.len < min_secret_length or text.len < secret.len) return false;
+    if (contains(text, secret)) return true;
+    // Base64 encodes groups of three bytes, and the key may begin anywhere in a group.
+    for (0..3) |skipped| {
+        const bytes = @min(max_encoded_bytes, (secret.len - skipped) / 3 * 3);
+        var encoded: [max_encoded_bytes / 3 * 4]u8 = undefined;
+        if (contains(text, std.base64.standard.Encoder.encode(&encoded, secret[skipped..][0..bytes]))) return true;
+    }
+    return false;
+}
+
+fn contains(text: []const u8, part: []const u8) bool {
+    var at: usize = 0;
+    while (find(text, at, part[0])) |found| : (at = found + 1) {
+        if (std.mem.startsWith(u8, text[found..], part)) return true;
+    }
+    return false;
+}
+
+threadlocal var decoded: std.ArrayList(u8) = .empty;
+
+/// `text` decoded as often as it was encoded: a URL in a query parameter is encoded twice. Valid until this thread's next call.
+fn percentDecoded(text: []const u8) []const u8 {
+    decoded.clearRetainingCapacity();
+    decoded.ensureTotalCapacity(std.heap.c_allocator, text.len) catch @panic("no memory");
+    for (text) |char| {
+        decoded.appendAssumeCapacity(char);
+        while (decoded.items.len >= 3) {
+            const escape = decoded.items[decoded.items.len - 3 ..];
+            if (escape[0] != '%') break;
+            const high = json.hex(escape[1]) orelse break;
+            const low = json.hex(escape[2]) orelse break;
+            escape[0] = high << 4 | low;
+            decoded.items.len -= 2;
+        }
+    }
+    return decoded.items;
+}
