@@ -143,3 +143,8 @@ def test_no_truncation_of_a_compressed_body_causes_a_panic() -> None:
     before, body = panics(), gzip.compress(_BODY)
     assert {classify("batch", 200, body[:cut]).is_fault for cut in range(len(body))} == {False}
     assert panics() == before
+
+
+def test_only_a_server_error_of_a_rest_node_is_a_defect() -> None:
+    statuses = (200, 202, 304, 400, 401, 403, 404, 415, 429, 500, 501, 502, 503, 504)
+    assert [status for status in statuses if library.classify_status(status).is_defect] == [500, 502, 503]

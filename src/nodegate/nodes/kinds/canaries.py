@@ -57,10 +57,15 @@ GENERAL_CANARIES = 4
 def canaries(kind: str, methods: Collection[str], height: int) -> dict[str, Question]:
     """The calls that show whether a node really fails `methods`, by their method; none for other kinds of node. `height` is
     the network's head, which on a beacon chain is the current slot."""
-    known = {method: _rpc_request(method, params) for method, params in _RPC_CANARIES.get(kind, {}).items()}
-    known |= {method: _rest_request(path, height) for method, path in _REST_CANARIES.get(kind, {}).items()}
-    general = list(known)[:GENERAL_CANARIES] if any(method not in known for method in methods) else []
-    return {method: request for method, request in known.items() if method in methods or method in general}
+    known = {}
+    for method, params in _RPC_CANARIES.get(kind, {}).items():
+        known[method] = _rpc_request(method, params)
+    for method, path in _REST_CANARIES.get(kind, {}).items():
+        known[method] = _rest_request(path, height)
+    wanted = set(methods)
+    if not wanted <= known.keys():
+        wanted.update(list(known)[:GENERAL_CANARIES])
+    return {method: request for method, request in known.items() if method in wanted}
 
 
 def _rpc_request(method: str, params: list[object]) -> Question:

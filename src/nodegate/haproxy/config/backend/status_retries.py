@@ -19,13 +19,12 @@ def rules(lane: LaneConfig | None) -> tuple[Words, ...]:
     methods: dict[tuple[int, ...], list[str]] = {}
     for method, statuses in lane.retry_statuses if lane else ():
         methods.setdefault(statuses, []).append(method)
-    return tuple(
-        failover.elsewhere(*cond("status", *statuses), *cond(from_guard("method"), "-m", "str", *some))
-        for statuses, names in methods.items()
-        for some in (
-            names[start : start + METHODS_PER_LINE] for start in range(0, len(names), METHODS_PER_LINE)
-        )
-    )
+    lines = []
+    for statuses, names in methods.items():
+        for start in range(0, len(names), METHODS_PER_LINE):
+            is_method = cond(from_guard("method"), "-m", "str", *names[start : start + METHODS_PER_LINE])
+            lines.append(failover.elsewhere(*cond("status", *statuses), *is_method))
+    return tuple(lines)
 
 
 def retries(configured: int, lane: LaneConfig | None) -> int:

@@ -1,4 +1,4 @@
-"""Failover on what a response contains, such as a JSON-RPC error that is the node's fault.
+"""Failover on what a response contains, such as a JSON-RPC error that is the node's fault, or status 500 for REST.
 
 HAProxy retries only on a response's status, and drops its copy of the request once it has seen that. But `tcp-response`
 rules run earlier and can wait for the body. There `failover.lua` replaces the status with one that HAProxy retries on.
@@ -38,22 +38,24 @@ def lane_lines(
 ) -> tuple[Words, ...]:
     """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules."""
     policy = gateway.guarded.of(pool)
-    is_json_rpc = policy is not None and policy.style is Style.JSON_RPC
     if policy is None or lane in {HISTORY_LANE, UPGRADE_LANE}:
         return tuple(slow)
-    pinned = words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED))
-    if not (is_json_rpc or more):
-        return (*slow, pinned) if policy.style is Style.BEACON else tuple(slow)
-    inspect = (
-        words("tcp-response", "content", "accept", "if", *cond(INSPECTED, "-m", "found")),
-        words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found")),
-    )
+    failover = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found"))
+    inspected = cond(INSPECTED, "-m", "found")
+    if policy.style is Style.JSON_RPC:
+        rules = (*more, words("tcp-response", "content", "accept", "if", *inspected), failover)
+    elif policy.is_rest and not gateway.traffic_of(pool).grpc:
+        # The response is counted first, because `more` may replace its status.
+        rules = ((*failover, "!", *inspected), *more)
+    elif more:
+        rules = tuple(more)
+    else:
+        return tuple(slow)
     return (
-        *more,
-        *(inspect if is_json_rpc else ()),
+        *rules,
         *_with_delay(slow),
         words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),
-        pinned,
+        words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED)),
     )
 
 

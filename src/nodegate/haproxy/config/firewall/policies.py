@@ -65,6 +65,7 @@ class EnforcedPolicy:
     suspect: tuple[str, ...]
     maps: Mapping[str, Mapping[str, str]]
     buffer: int
+    is_rest: bool = False
     proxied: bool = False
     cached: frozenset[str] = frozenset()
     """The lanes that have cached methods."""
