@@ -75,6 +75,7 @@ def test_what_it_keeps_to_itself_is_unknown() -> None:
         ({"is_optimistic": True}, "healthy"),
         ({"sync_distance": "3"}, "lag"),
         ({"is_syncing": True, "sync_distance": "900"}, "syncing"),
+        ({"is_syncing": True, "sync_distance": "1"}, "syncing"),
     ],
 )
 def test_a_node_that_cannot_serve_validators_is_down(state: dict[str, Any], rule: str) -> None:
