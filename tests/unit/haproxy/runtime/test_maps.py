@@ -80,3 +80,14 @@ async def test_a_height_that_changes_after_a_quiet_time_is_told_at_once(
     haproxy.said.clear()
     await changes.set_heights({"main": Heights(head=6)}, 7)
     assert haproxy.heard("nodegate") == ["nodegate heights main 6|0|0|0|0|0|0|-1|-1"]
+
+
+async def test_a_new_gap_in_the_history_is_sent_at_once_but_continuous_pruning_is_not(
+    haproxy: HaproxyDouble, changes: MapChanges
+) -> None:
+    await changes.set_heights({"main": Heights(head=500, blocks=Retention(old=100))}, 7)
+    haproxy.said.clear()
+    await changes.set_heights({"main": Heights(head=501, blocks=Retention(old=101))}, 7)
+    assert haproxy.said == []
+    await changes.set_heights({"main": Heights(head=501, blocks=Retention(old=400))}, 7)
+    assert haproxy.heard("nodegate") == ["nodegate heights main 501|0|0|400|0|0|0|-1|-1"]

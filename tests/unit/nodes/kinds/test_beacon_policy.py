@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from nodegate.common.model import Heights, Retention
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
 
@@ -61,3 +62,35 @@ def test_anybody_reads_and_publishes_signed_messages_but_changes_no_node(
         for route in routes.split()
     }
     assert rules == dict.fromkeys(routes.split(), rule)
+
+
+@pytest.mark.parametrize(
+    ("route", "result"),
+    [
+        ("v2/beacon/blocks/0", "read"),
+        ("v2/beacon/blocks/319", "old-blocks"),
+        ("v2/beacon/blocks/320", "blocks"),
+        ("v2/beacon/blocks/639", "blocks"),
+        ("v2/beacon/blocks/%36%33%39", "blocks"),
+        ("v2/beacon/blocks/640", "read"),
+        ("v2/beacon/blocks/head", "read"),
+        (f"v2/beacon/blocks/0x{400:064x}", "read"),
+        (f"v2/beacon/blocks/{'9' * 30}", "read"),
+        ("v1/beacon/headers", "read"),
+        ("v1/beacon/headers/400", "blocks"),
+        ("v1/beacon/states/400/validators/1", "blocks"),
+        ("v1/beacon/states/head/validators/400", "read"),
+        ("v2/debug/beacon/states/400", "blocks"),
+        ("v1/beacon/rewards/blocks/400", "blocks"),
+        ("v1/beacon/rewards/attestations/19", "blocks"),
+        ("v1/beacon/rewards/attestations/20", "attestation_rewards"),
+        ("v1/validator/duties/proposer/9", "old-blocks"),
+        ("v1/validator/duties/proposer/19", "blocks"),
+        ("v1/validator/duties/proposer/20", "read"),
+    ],
+)
+def test_a_request_for_an_old_slot_goes_to_the_nodes_that_have_it(route: str, result: str) -> None:
+    heights = Heights(head=1000, blocks=Retention(old=640, first=320))
+    request = GuardRequest(method="GET", target=f"/eth/{route}".encode(), heights=heights)
+    decision = validate_request(POLICY, request)
+    assert (decision.facts.lane if decision.facts else decision.rule) == result
