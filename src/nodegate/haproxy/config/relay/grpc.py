@@ -25,7 +25,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.relay.headers import (
@@ -108,6 +108,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     lines = (
         words("timeout", "server", "1d"),
         words("http-reuse", "always"),
+        NO_DELAY,
         *http_errors(Style.GRPC),
     )
     headers = {
