@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Set
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -19,6 +20,7 @@ from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.controls import exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
+from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import (
     EnforcedPolicy,
@@ -28,6 +30,7 @@ from nodegate.haproxy.config.firewall.policies import (
 )
 from nodegate.haproxy.runtime.alive import until
 from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.kinds.policies import closed_policy, load_policy
 
@@ -130,6 +133,10 @@ class Policies(active.Policies):
                     log.error("the policy of %s could not be rolled back immediately: %s", kind, error)
                 raise
             self._faults.pop(kind, None)
+            if revoked := _revoked_keys(before.loaded.policy, loaded.policy):
+                # The reconciler replaces an HAProxy that does not respond, which ends its streams too.
+                with suppress(Unavailable):
+                    await KeyFiles(self._driver.paths).close_tunnels(revoked)
             return PolicyApplied(
                 kind=kind,
                 version=after.enforcement.version,
@@ -204,6 +211,15 @@ class Policies(active.Policies):
             loaded = closed_policy(kind)
             enforcement = compile_policy(loaded.policy, name)
         return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
+
+
+def _revoked_keys(before: Policy, after: Policy) -> set[str]:
+    """The API keys of a policy whose open streams may no longer be allowed."""
+
+    def access(policy: Policy) -> set[tuple[object, ...]]:
+        return {(name, key.hash, key.methods) for name, key in policy.keys.items() if not key.disabled}
+
+    return {str(name) for name, *_ in access(before) - access(after)}
 
 
 def _write(file: Path, text: str | None) -> None:
