@@ -122,6 +122,9 @@ def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Ite
     if before.body.max_batch or after.body.max_batch:
         yield from _compare("allowed in a batch", _format_value(old.batchable), _format_value(new.batchable))
     yield from _compare("nodes called in parallel", str(old.nodes), str(new.nodes))
+    yield from _compare(
+        "validator registrations", _format_value(old.registrations), _format_value(new.registrations)
+    )
     yield from _compare("nodes that must agree", str(old.quorum), str(new.quorum))
     yield from _compare(
         "concurrency per node", _format_concurrency(before, old), _format_concurrency(after, new)

@@ -305,6 +305,9 @@ class Method(Section):
     """Send the call only to nodes that are known to offer `feature`, and fail with `no-node` if there is none. It
     has no effect in pools of more than 1,000 nodes."""
 
+    registrations: bool = False
+    """The gateway stores the method's [validator registrations](reference/validator-registrations.md) and sends them
+    to all nodes, or to the node that is asked for a block. Beacon API only."""
     subscription: bool = False
     """The gateway serves the method itself, from its own [subscriptions and filters](concepts/subscriptions.md). EVM
     JSON-RPC only."""

@@ -174,11 +174,11 @@ def changed_values(
     return {
         key: encode(items) if items else b""
         for key, items in shards.items()
-        if not items or _has_news(items, theirs.get(key, ()))
+        if not items or _is_outdated(theirs.get(key, ()), items)
     }
 
 
-def _has_news(own: Iterable[Registration], theirs: Iterable[Registration]) -> bool:
+def _is_outdated(theirs: Iterable[Registration], own: Iterable[Registration]) -> bool:
     shared = {each.key: each for each in theirs}
     return any(
         (known := shared.get(each.key)) is None

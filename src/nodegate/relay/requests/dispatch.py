@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -38,6 +39,9 @@ from nodegate.relay.requests.validators.handler import ValidatorRequests, is_val
 from nodegate.relay.requests.validators.lane import RelayRefusal
 
 log = logging.getLogger("nodegate.subscriptions")
+
+_OWN_FORWARDING_HEADERS = re.compile(rb"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)
+"""HAProxy has removed the client's, or set these itself for service routes. So they are no sign of a proxy: `Via` is."""
 
 
 class Guards:
@@ -109,6 +113,12 @@ class Dispatcher:
                     return await self._refuse(request, "body-late")
                 return await self._dispatch(request, body, reservation)
         except OverBudget:
+            if request.method == "GET":
+                decision = await self._validate(request, b"")
+                if is_validator_request(
+                    request, decision
+                ):  # a block must not be lost to other clients' traffic
+                    return await self._forward_admitted(request, decision, b"")
             return await self._refuse(request, "body-room")
 
     async def _dispatch(
@@ -142,8 +152,13 @@ class Dispatcher:
             return await forward(sender.request, self._socket_path, decision.refused(error.refusal), b"")
         if response is not None:
             return await sender.relay(response)
-        admitted = decision.admitted(rates_counted=bool(sender.request.headers.get(RATED)))
-        return await forward(sender.request, self._socket_path, admitted, body)
+        return await self._forward_admitted(sender.request, decision, body)
+
+    async def _forward_admitted(
+        self, request: web.BaseRequest, decision: Decision, body: bytes
+    ) -> web.StreamResponse:
+        admitted = decision.admitted(rates_counted=bool(request.headers.get(RATED)))
+        return await forward(request, self._socket_path, admitted, body)
 
     async def _fan_out(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
         """Handle a call that HAProxy has admitted, and that may need several nodes or expects no response."""
@@ -178,7 +193,11 @@ class Dispatcher:
         if "x-api-key" in request.headers:
             refresh_keys(self._api_keys)
         guard = self._guards.for_policy(request.headers[ROUTE].rpartition("/")[2])
-        headers = [(name.decode("latin-1"), value) for name, value in client_headers(request)]
+        headers = [
+            (name.decode("latin-1"), value)
+            for name, value in client_headers(request)
+            if not _OWN_FORWARDING_HEADERS.match(name)
+        ]
         return guard, {"headers": headers, "heights": heights_of(request), "peer": request.headers[CLIENT]}
 
     async def _refuse(self, request: web.BaseRequest, rule: str) -> web.StreamResponse:

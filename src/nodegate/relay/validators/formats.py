@@ -184,13 +184,13 @@ class TooMany(Malformed):
 def parse(topic: Topic, body: bytes, content_type: str, now: float) -> list[Registration]:
     """The registrations in a request body; of two with the same key, the later one. Raises Malformed and TooMany."""
     if topic.ssz is not None and content_type == SSZ:
-        body = _ssz_as_json(body, topic.ssz)
+        body = _ssz_as_json(body, topic.ssz, topic.capacity)
     try:
         items = msgspec.json.decode(body, type=list[topic.schema])  # type: ignore[name-defined]
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Malformed(str(error)) from None
     if len(items) > topic.capacity:
-        raise TooMany(f"{len(items)} items")
+        raise TooMany
     registrations = (_registration(topic, _canonical(msgspec.to_builtins(item)), now) for item in items)
     return list({each.key: each for each in registrations}.values())
 
@@ -203,7 +203,11 @@ def batches(registrations: Iterable[Registration]) -> Iterator[bytes]:
         by_slot.setdefault(each.last_slot or 0, []).append(each.item)
     for _, items in sorted(by_slot.items()):
         for start in range(0, len(items), BATCH_SIZE):
-            yield f"[{','.join(items[start : start + BATCH_SIZE])}]".encode()
+            yield json_body(items[start : start + BATCH_SIZE])
+
+
+def json_body(items: Iterable[str]) -> bytes:
+    return f"[{','.join(items)}]".encode()
 
 
 def error_message(status: int, body: bytes | bytearray) -> str:
@@ -236,7 +240,9 @@ def _canonical(value: Any) -> Any:
     return str(int(value))
 
 
-def _ssz_as_json(body: bytes, layout: SignedLayout) -> bytes:
+def _ssz_as_json(body: bytes, layout: SignedLayout, capacity: int) -> bytes:
+    if len(body) > capacity * layout.packing.size:
+        raise TooMany
     if len(body) % layout.packing.size:
         raise Malformed(f"the length of the SSZ list is no multiple of {layout.packing.size} bytes")
     items = []

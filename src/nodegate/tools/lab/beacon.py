@@ -366,6 +366,7 @@ _ROUTES: Final = (
     _Route("GET", "/eth/v1/node/syncing", BeaconNode._syncing),
     _Route("GET", "/eth/v1/node/version", lambda *_: _data(version="Lighthouse/v8.0.1-lab/x86_64-linux")),
     _Route("GET", "/eth/v1/node/peer_count", lambda *_: _data(connected="64", disconnected="3")),
+    _Route("GET", "/eth/v1/config/spec", lambda *_: _data(SLOTS_PER_EPOCH=str(SLOTS_PER_EPOCH))),
     _Route("GET", "/eth/v1/config/deposit_contract", BeaconNode._contract),
     _Route("GET", "/eth/v1/beacon/headers/{block}", BeaconNode._header),
     _Route("GET", "/eth/v2/beacon/blocks/{block}", BeaconNode._block),

@@ -75,7 +75,7 @@ LARGE_BODY_ERRORS = {
 
 REGISTRATION_ERRORS = {
     "registration-invalid": (400, INVALID_REQUEST, "the validator registrations are malformed: {}"),
-    "registration-limit": (413, INVALID_REQUEST, "a pool can have at most {}"),
+    "registration-limit": (413, INVALID_REQUEST, "too many validator registrations: the limit is {}"),
 }
 """The same for validator registrations that the relay refuses."""
 

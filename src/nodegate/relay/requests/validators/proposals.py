@@ -10,6 +10,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Any
 
@@ -38,7 +39,13 @@ MAX_NODES = 8
 MAX_WITHOUT_LOOKUP = 256
 """Up to this many fee recipients, sending all is cheaper than asking the node who proposes."""
 
+FEE_RECIPIENT_BYTES = 250
+"""The memory for one that was read from the store."""
+
 _ACCEPT_JSON = {"accept": "application/json"}
+
+_UNCOMPRESSED = {"Cache-Control": "no-store, no-transform"}
+"""Keeps HAProxy from compressing a block, which takes too long for megabytes of blobs."""
 
 _CLIENT_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_ACCEPTABLE})
 """Statuses after which no further node is asked."""
@@ -57,7 +64,7 @@ class Proposal:
         self._target = target
 
     async def produce(self) -> HttpResponse:
-        """The first block, or else the most telling error. Raises RelayRefusal and OverBudget."""
+        """The first block, or else an error. Raises RelayRefusal and OverBudget."""
         untried = list(range(min(await self._lane.size(), MAX_NODES)))
         attempts: set[asyncio.Task[HttpResponse]] = set()
         errors: list[HttpResponse] = []
@@ -71,7 +78,7 @@ class Proposal:
                 for attempt in done:
                     response = attempt.result()
                     if response.status == HTTPStatus.OK:
-                        return response
+                        return replace(response, headers={**response.headers, **_UNCOMPRESSED})
                     errors.append(response)
                     if response.status in _CLIENT_ERRORS:
                         untried.clear()
@@ -82,28 +89,36 @@ class Proposal:
         return next((each for each in errors if RESPONDER in each.headers), errors[0])
 
     async def _attempt(self, index: int) -> HttpResponse:
-        prepared: set[str] = set()
-        for body in batches(await self._fee_recipients(index)):
-            response = await self._post(index, FEE_RECIPIENTS, body)
-            if response.status != HTTPStatus.OK:
-                reason = error_message(response.status, response.body)
-                message = f"no block was built, because the node did not accept the fee recipient ({reason})"
-                return error_response(HTTPStatus.SERVICE_UNAVAILABLE, message)
-            prepared.add(response.headers.get(RESPONDER, ""))
+        preparations = await self._prepare(index)
+        if preparations and (last := preparations[-1]).status != HTTPStatus.OK:
+            reason = error_message(last.status, last.body)
+            message = f"no block was built, because the node did not accept the fee recipient ({reason})"
+            return error_response(HTTPStatus.SERVICE_UNAVAILABLE, message)
         preferences = await self._read(PROPOSER_PREFERENCES)
-        for body in batches(each for each in preferences if each.last_slot == self._slot):
-            await self._post(index, PROPOSER_PREFERENCES, body)  # a node that has them may reject them
+        # A node that already has them may reject them.
+        await self._post(
+            index, PROPOSER_PREFERENCES, [each for each in preferences if each.last_slot == self._slot]
+        )
         response = await self._lane.send(index, "GET", self._target)
-        if response.status == HTTPStatus.OK and prepared - {response.headers.get(RESPONDER)}:
+        builder = response.headers.get(RESPONDER)
+        if response.status == HTTPStatus.OK and any(
+            each.headers.get(RESPONDER) != builder for each in preparations
+        ):
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, "the node failed before it built the block")
         return response
 
-    async def _fee_recipients(self, index: int) -> list[Registration]:
-        """Those that node `index` needs: the proposer's, or all if there are few or the proposer is unknown."""
+    async def _prepare(self, index: int) -> list[HttpResponse]:
+        """Send all fee recipients if there are few, and otherwise the proposer's. Returns as `_post` does."""
         few = await self._read(FEE_RECIPIENTS, limit=MAX_WITHOUT_LOOKUP + 1)
         if len(few) <= MAX_WITHOUT_LOOKUP:
-            return few
-        return await self._read(FEE_RECIPIENTS, key=await self._proposer(index))
+            responses = await self._post(index, FEE_RECIPIENTS, few)
+            # A rejection may be due to another validator's item.
+            if not responses or responses[-1].status != HTTPStatus.BAD_REQUEST:
+                return responses
+        needed = await self._read(FEE_RECIPIENTS, key=await self._proposer(index))  # all, if it is unknown
+        with self._lane.reservation.budget.reserve(self._lane.reservation.client) as reservation:
+            await reservation.grow(len(needed) * FEE_RECIPIENT_BYTES, within=0)
+            return await self._post(index, FEE_RECIPIENTS, needed)
 
     async def _proposer(self, index: int) -> str | None:
         """The index of the slot's proposer, in the view of the node that will build the block."""
@@ -121,9 +136,15 @@ class Proposal:
         response = await self._lane.send(index, "GET", path, headers=_ACCEPT_JSON, free=True)
         return json.loads(response.body)["data"]
 
-    async def _post(self, index: int, topic: Topic, body: bytes) -> HttpResponse:
+    async def _post(self, index: int, topic: Topic, registrations: list[Registration]) -> list[HttpResponse]:
+        """The responses to the requests for these, up to the first error."""
         headers = {**_ACCEPT_JSON, **topic.headers}
-        return await self._lane.send(index, "POST", topic.path, body, headers, free=True)
+        responses = []
+        for body in batches(registrations):
+            responses.append(await self._lane.send(index, "POST", topic.path, body, headers, free=True))
+            if responses[-1].status != HTTPStatus.OK:
+                break
+        return responses
 
     async def _read(self, topic: Topic, *, key: str | None = None, limit: int = -1) -> list[Registration]:
         try:

@@ -13,7 +13,7 @@ from nodegate.common.offload import offload
 from nodegate.haproxy.config.backend.error_responses import REGISTRATION_ERRORS
 from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response
-from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, parse
+from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, json_body, parse
 from nodegate.relay.validators.store import RegistrationStore, Scope
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -24,8 +24,16 @@ GRACE_SECONDS = 0.5
 PARSED_SIZE_FACTOR = 3
 """The memory for parsed registrations, as a multiple of the size of their body."""
 
+MAX_BODY_MIB = 12
+"""About 28,000 builder registrations as JSON. With its copies, such a body fills a client's share of the memory budget."""
+
+_SSZ_UNSUPPORTED = frozenset({HTTPStatus.UNSUPPORTED_MEDIA_TYPE, HTTPStatus.BAD_REQUEST})
+"""Only JSON is mandatory for nodes. Prysm parses every body as JSON, and so responds with 400."""
+
 
 class Registrar:
+    """Owns the requests to nodes that are still in flight after their client has its response."""
+
     def __init__(self, store: RegistrationStore) -> None:
         self._store = store
         self._tasks: set[asyncio.Future[Any]] = set()
@@ -36,16 +44,25 @@ class Registrar:
 
     async def register(self, lane: Lane, scope: Scope, content_type: str, body: bytes) -> HttpResponse:
         """The response for the client. Raises RelayRefusal and OverBudget."""
+        if len(body) > MAX_BODY_MIB * 2**20:
+            raise _refusal("registration-limit", f"{MAX_BODY_MIB} MiB per request")
         await lane.reservation.grow(PARSED_SIZE_FACTOR * len(body))
         registrations = await self._validated(scope, content_type, body)
         size = await lane.size()
         # The rest goes on if the client leaves, or nodes could have newer registrations than the store.
         lane = await lane.detached(len(body) + size * REQUEST_BYTES)
-        headers = {"content-type": SSZ} if content_type == SSZ and scope.topic.ssz else {}
-        copies = [
-            asyncio.create_task(lane.send(index, "POST", scope.topic.path, body, headers))
-            for index in range(size)
-        ]
+        is_ssz = content_type == SSZ and scope.topic.ssz is not None
+
+        async def send_to(index: int) -> HttpResponse:
+            if not is_ssz:
+                return await lane.send(index, "POST", scope.topic.path, body)
+            response = await lane.send(index, "POST", scope.topic.path, body, {"content-type": SSZ})
+            if response.status not in _SSZ_UNSUPPORTED:
+                return response
+            as_json = json_body(each.item for each in registrations)
+            return await lane.send(index, "POST", scope.topic.path, as_json)
+
+        copies = [asyncio.create_task(send_to(index)) for index in range(size)]
         outcome = asyncio.create_task(self._conclude(copies, scope, registrations))
         everything = asyncio.gather(outcome, *copies, return_exceptions=True)
         self._tasks.add(everything)
@@ -55,7 +72,7 @@ class Registrar:
 
     async def _validated(self, scope: Scope, content_type: str, body: bytes) -> list[Registration]:
         topic = scope.topic
-        full = _refusal("registration-limit", f"{topic.capacity:,} {topic.label}")
+        full = _refusal("registration-limit", f"{topic.capacity:,} {topic.label} per pool")
         try:
             registrations = await offload(len(body), parse, topic, body, content_type, scope.now)
         except TooMany:
