@@ -187,6 +187,22 @@ def test_other_credentials_are_not_keys(authorization: str) -> None:
     assert rule_of(decide(guard=WITH_KEY, authorization=authorization)) == ""
 
 
+@pytest.mark.parametrize(
+    ("value", "key", "rule"),
+    [
+        ("0123456789abcdef" * 2, "-", ""),
+        ("short", "own", ""),
+        (GENERATED, "-", "key-unknown"),
+        (OLD, "-", "key-unknown"),
+    ],
+)
+def test_a_nodes_own_key_may_stay_in_the_query(tmp_path: Path, value: str, key: str, rule: str) -> None:
+    publish(tmp_path)
+    guard = guard_of("beacon", f'[keys.own]\nhash = "{key_hash(b"short")}"')
+    decision = guard.validate("GET", f"/eth/v1/beacon/headers?apikey={value}".encode(), [], b"")
+    assert (decision.key, rule_of(decision)) == (key, rule)
+
+
 def test_the_rest_of_the_path_and_query_is_validated_as_without_a_key(tmp_path: Path) -> None:
     publish(tmp_path, record())
     path = "/eth/v1/beacon/states/head/pending_partial_withdrawals"

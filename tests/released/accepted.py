@@ -28,6 +28,7 @@ VERDICTS = {
             "0.3.0 denied these routes too. Where two releases disagree about a denial, it holds."
         ),
         r'("timeout": "(120s|1h)"|"stylusTracer").* was 200 arg-value': "Served again, as in 0.3.0.",
+        r"apikey=for-the-node : was 401 key-unknown": "A node's own key is forwarded again, as in 0.3.0.",
         r'^evm, tracer pattern, .*"ownTracer".* is allow$': "Served again, as in 0.3.0.",
     },
 }

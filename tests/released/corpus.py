@@ -12,7 +12,7 @@ from nodegate.core.policy.patterns import Atom, parse_path, parse_pattern
 from nodegate.core.policy.values import ArgRule, ItemRule, Method, Policy, key_hash
 from nodegate.nodes.kinds.policies import default_document
 
-KINDS = ("beacon", "evm", "hornet", "http", "iri", "rebased", "rebased_graphql", "rebased_grpc")
+KINDS = ("beacon", "evm", "hornet", "http", "iri", "rebased", "rebased-graphql", "rebased-grpc")
 MAX_BODY_BYTES = 1000
 
 
@@ -47,6 +47,7 @@ _BEACON_GETS = """
     v1/beacon/states/head/fork v1/beacon/states/head/finality_checkpoints v1/beacon/states/head/validators?id=1
     v1/beacon/blocks/head/root v1/config/spec v1/node/syncing v1/node/version v1/node/peer_count v1/events?topics=head
     v1/debug/fork_choice v2/debug/beacon/heads v1/debug/beacon/data_column_sidecars/head
+    v1/beacon/headers?apikey=for-the-node
 """
 _REQUESTS = {
     "beacon": [

@@ -4,6 +4,7 @@
 //! policy's keys or has the shape of a key. The shape survives a typo, which keeps a mistyped key away from nodes and logs.
 
 const std = @import("std");
+const compare = @import("../compare.zig");
 const policies = @import("../policy.zig");
 const Headers = @import("../headers.zig").Headers;
 const find = @import("../headers.zig").find;
@@ -65,7 +66,11 @@ fn isRandom(text: []const u8) bool {
 }
 
 fn resemblesGenerated(policy: *const Policy, text: []const u8) bool {
-    return policy.keys.len > 0 and isNear(text.len, generated_length) and find(text, 0, '.') == null and isRandom(text);
+    return policy.keys.len > 0 and hasGeneratedShape(text);
+}
+
+fn hasGeneratedShape(text: []const u8) bool {
+    return isNear(text.len, generated_length) and find(text, 0, '.') == null and isRandom(text);
 }
 
 /// A path segment is a policy's key only if `maskPath` hides it.
@@ -75,12 +80,14 @@ fn isKeySegment(policy: *const Policy, segment: []const u8, is_first: bool) bool
     return resemblesGenerated(policy, segment) or policyKey(policy, segment) != null;
 }
 
-/// The key in a query parameter, `NAME=VALUE`.
-fn keyOfParameter(parameter: []const u8) ?[]const u8 {
+/// The key in a query parameter, `NAME=VALUE`. Where a query may reach nodes, `apikey` can also be a node's own.
+fn keyOfParameter(policy: *const Policy, parameter: []const u8) ?[]const u8 {
     const equals = find(parameter, 0, '=') orelse return if (resemblesStored(parameter)) parameter else null;
     const value = parameter[equals + 1 ..];
-    for (query_names) |name| if (ascii.eqlIgnoreCase(parameter[0..equals], name)) return value;
-    return if (resemblesStored(value)) value else null;
+    if (resemblesStored(value)) return value;
+    if (!compare.containsIgnoreCase(&query_names, parameter[0..equals])) return null;
+    const forwards_queries = policy.form == .rest or policy.query;
+    return if (!forwards_queries or hasGeneratedShape(value) or policyKey(policy, value) != null) value else null;
 }
 
 /// The first key in a request's target, and the target without any key.
@@ -107,7 +114,7 @@ pub fn splitTarget(policy: *const Policy, target: []const u8) Split {
     var separator: u8 = '?';
     while (start <= target.len) {
         const end = find(target, start, '&') orelse target.len;
-        if (keyOfParameter(target[start..end])) |found| {
+        if (keyOfParameter(policy, target[start..end])) |found| {
             secret = secret orelse found;
         } else {
             rest.appendAssumeCapacity(separator);
