@@ -84,6 +84,16 @@ class Node:
         return str(self.options.get(FEATURES_OPTION, "")).replace(",", " ").split()
 
     @property
+    def is_provider(self) -> bool:
+        """True if it has a key or a provider's limits, and so is taken for somebody else's service."""
+        return self.key is not None or self.provider is not None
+
+    @property
+    def is_third_party(self) -> bool:
+        """True if its owner has added it through the registration page."""
+        return self.address is not None and self.source is Source.REGISTRY
+
+    @property
     def transactions_only(self) -> bool:
         """True for an endpoint such as a sequencer or a private relay: all its `provider.methods` send transactions."""
         methods = self.provider.methods if self.provider is not None else ()

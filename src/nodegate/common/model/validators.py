@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from nodegate.common.model.inventory import Node, Source
+from nodegate.common.model.inventory import Node
 
 VALIDATORS_FEATURE = "validators"
 """The feature of the lanes for registrations and block production. Nodes do not report it: see `validator_nodes`."""
@@ -32,11 +32,7 @@ class NodeRegistrations:
 def validator_nodes(pool: Sequence[Node]) -> list[Node]:
     """The nodes of a pool that get registrations and build blocks: the operator's own, and those that declare the
     feature. An operator who has no own node in the pool has chosen the providers of the first tier."""
-    chosen = [node for node in pool if node.kind == "beacon" and not _is_registered_by_owner(node)]
-    own = [node for node in chosen if node.key is None and node.provider is None]
+    chosen = [node for node in pool if node.kind == "beacon" and not node.is_third_party]
+    own = [node for node in chosen if not node.is_provider]
     ids = {node.id for node in own or (node for node in chosen if node.tier == 1)}
     return [node for node in pool if node.id in ids or VALIDATORS_FEATURE in node.declared_features]
-
-
-def _is_registered_by_owner(node: Node) -> bool:
-    return node.address is not None and node.source is Source.REGISTRY

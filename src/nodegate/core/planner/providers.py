@@ -160,7 +160,7 @@ def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traff
         path,
         socket,
         cut,
-        int(node.key is not None or node.provider is not None),
+        int(node.is_provider),
         websocket_port(node, facts) or server.port,
         *([upstream.query] if upstream.query else []),
     )

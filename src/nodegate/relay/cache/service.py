@@ -15,7 +15,7 @@ from pathlib import Path
 from msgspec.structs import replace as replace_fields
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import WRONG_DATA_RULES, Heights, Node, Reading, Source
+from nodegate.common.model import WRONG_DATA_RULES, Heights, Node, Reading
 from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.active import ActivePolicy
@@ -150,7 +150,7 @@ class CacheService:
             consensus.finalized.height if consensus and consensus.identity and consensus.finalized else None
         )
         # Checks cannot keep a third party's node from lying about a single call, which all clients would then be served.
-        own = [node.id for node in nodes if node.address is None or node.source is not Source.REGISTRY]
+        own = [node.id for node in nodes if not node.is_third_party]
         heights = {
             node_id: facts.judgement.verdicts[node_id].height for node_id in own if node_id in verified
         }

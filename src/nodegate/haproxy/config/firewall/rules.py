@@ -54,6 +54,8 @@ def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]
     if gateway.proxied:
         yield set_var(Var.CLIENT, from_guard("client"))
         yield set_var(Var.CLIENT_KEY, f"var({Var.CLIENT}),ipmask(32,64),concat()")
+    if gateway.services is not None:  # then all requests are about to get forwarding headers
+        yield _mark_proxied()
 
 
 def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -94,7 +96,8 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     further = if_outcome(Outcome.EXTRA_RULES)
     yield api_keys.redaction_line()
     yield from api_keys.removal_lines(gateway)
-    yield _mark_proxied()
+    if gateway.services is None:
+        yield _mark_proxied()
     yield from sanitize_headers(forwarded=gateway.services is not None)
     yield from trailers.refusal_lines(gateway)
     # The request counts for its method only if nothing else refuses it.
