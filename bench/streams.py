@@ -92,7 +92,8 @@ class Tap:
 
     async def serve(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
         from_node, to_node = await asyncio.open_connection("127.0.0.1", self._port)
-        await asyncio.gather(self._copy(from_client, to_node), self._copy(from_node, to_client))
+        with suppress(asyncio.CancelledError):  # asyncio would log it when the benchmark ends
+            await asyncio.gather(self._copy(from_client, to_node), self._copy(from_node, to_client))
 
     async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError, RuntimeError):  # the other side has closed
