@@ -16,7 +16,7 @@ from support.policy_rig import PolicyRig, rule, running_relay
 
 pytestmark = pytest.mark.scenario
 
-POOL = "/eth/v1/beacon/pool/attestations"
+DUTIES = "/eth/v1/validator/duties/attester/1"
 TRAILER = b"content-encoding: gzip\r\n"
 
 
@@ -31,7 +31,7 @@ async def beacon(request: pytest.FixtureRequest) -> AsyncIterator[PolicyRig]:
 async def post_chunked(
     rig: PolicyRig, body: bytes, trailers: bytes = b"", content_type: str = "application/json"
 ) -> Response:
-    head = f"POST {POOL} HTTP/1.1\r\nhost: x\r\ncontent-type: {content_type}\r\ntransfer-encoding: chunked\r\n\r\n"
+    head = f"POST {DUTIES} HTTP/1.1\r\nhost: x\r\ncontent-type: {content_type}\r\ntransfer-encoding: chunked\r\n\r\n"
     parts = (body[start : start + 4096] for start in range(0, len(body), 4096))
     chunks = b"".join(b"%x\r\n%b\r\n" % (len(part), part) for part in parts)
     async with rig.client() as client, asyncio.timeout(PATIENCE):

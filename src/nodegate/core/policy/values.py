@@ -236,7 +236,7 @@ class Method(Section):
     """The call is safe to repeat, so it may be [retried on another node](concepts/failover.md)."""
     nodes: int = Field(1, ge=1, le=9)
     """Minimum number of nodes to which the call is broadcast; the first good response is returned. Use it for
-    transactions, so that one stuck node does not delay them. EVM JSON-RPC only."""
+    transactions, so that one stuck node does not delay them. EVM JSON-RPC and REST only."""
     quorum: Quorum = 1
     """Number of nodes that must return the same result ([quorum reads](concepts/failover.md#quorum-reads)).
     Idempotent JSON-RPC methods only."""

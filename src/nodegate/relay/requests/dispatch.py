@@ -1,5 +1,5 @@
 """Dispatches requests that HAProxy cannot send to a node as they are: reads the whole body, runs the guard, and picks
-`forwarding` (a large body or a refusal), `batches`, `block_ranges`, `broadcasts`, `iri_transactions` or
+`forwarding` (a large body or a refusal), `batches`, `block_ranges`, `broadcasts`, `rest_broadcasts`, `iri_transactions` or
 `validators`."""
 
 from __future__ import annotations
@@ -7,6 +7,7 @@ from __future__ import annotations
 import json
 import logging
 import re
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -33,7 +34,8 @@ from nodegate.relay.requests.forwarding import NoResponse, client_headers, forwa
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
 from nodegate.relay.requests.large_batches import LargeBatches, is_large_batch
 from nodegate.relay.requests.quorum import handle_quorum_read
-from nodegate.relay.requests.responses import REQUEST_BYTES
+from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.rest_broadcasts import RestBroadcasts, is_rest_broadcast
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
 from nodegate.relay.requests.validators.handler import ValidatorRequests, is_validator_request
 from nodegate.relay.requests.validators.lane import RelayRefusal
@@ -42,6 +44,8 @@ log = logging.getLogger("nodegate.subscriptions")
 
 _OWN_FORWARDING_HEADERS = re.compile(rb"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)
 """HAProxy has removed the client's, or set these itself for service routes. So they are no sign of a proxy: `Via` is."""
+
+Handler = Callable[[Sender, Decision, bytes], Awaitable[HttpResponse | None]]
 
 
 class Guards:
@@ -83,10 +87,12 @@ class Dispatcher:
         self._finalized = FinalizedRequests(paths, gateway, self._ranges)
         self._batches = LargeBatches()
         self._broadcasts = Broadcasts(paths.reads_socket)
+        self._rest_broadcasts = RestBroadcasts(gateway)
         self._validators = ValidatorRequests(paths.directory.parent, gateway)
 
     async def close(self) -> None:
         await self._broadcasts.close()
+        self._rest_broadcasts.close()
         await self._finalized.close()
         await self._validators.close()
 
@@ -135,7 +141,9 @@ class Dispatcher:
             parse = partial(self._parse_calls, sender, body)
             return await self._batches.handle(sender, decision, body, parse, partial(self._validate, request))
         if is_validator_request(request, decision):
-            return await self._for_validator(sender, decision, body)
+            return await self._at_chosen_nodes(self._validators.handle, sender, decision, body)
+        if decision.outcome is Outcome.FAN_OUT and is_rest_broadcast(decision):
+            return await self._at_chosen_nodes(self._rest_broadcasts.handle, sender, decision, body)
         if decision.allowed and decision.allowed.nodes == 0:
             return await self._finalized.handle(sender, decision, body, partial(self._validate, request))
         if decision.outcome is Outcome.FAN_OUT:
@@ -145,9 +153,12 @@ class Dispatcher:
             body = b""  # HAProxy needs the body only to refuse each call of a batch
         return await forward(request, self._socket_path, decision, body)
 
-    async def _for_validator(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+    async def _at_chosen_nodes(
+        self, handle: Handler, sender: Sender, decision: Decision, body: bytes
+    ) -> web.StreamResponse:
+        """Respond with the result of `handle`. If it has none, the request goes to a node like any other."""
         try:
-            response = await self._validators.handle(sender, decision, body)
+            response = await handle(sender, decision, body)
         except RelayRefusal as error:
             return await forward(sender.request, self._socket_path, decision.refused(error.refusal), b"")
         if response is not None:

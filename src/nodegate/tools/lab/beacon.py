@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
@@ -38,7 +39,7 @@ GENESIS_BALANCE: Final = 32_000_000_000
 EVENTS_PATH: Final = "/eth/v1/events"
 
 _BLOB: Final = "0x" + "00" * 131_072
-_ROOT_LOOKUP_SLOTS: Final = 4 * SLOTS_PER_EPOCH  # older blocks are not found by their roots
+_ROOT_LOOKUP_SLOTS: Final = 4 * SLOTS_PER_EPOCH  # of older blocks, only recently named parents are found
 
 
 class BeaconChain(Chain):
@@ -88,6 +89,7 @@ class BeaconNode(ChainNode):
         self.events = events
         self.registrations = Registrations()
         self.published = Gossip()
+        self._named_parents: deque[int] = deque(maxlen=_ROOT_LOOKUP_SLOTS)
 
     def set_fault(self, fault: Fault | None, now: Instant) -> None:
         super().set_fault(fault, now)
@@ -174,7 +176,8 @@ class BeaconNode(ChainNode):
         if _is_number(name) and int(name) <= head:
             return int(name)
         if name.startswith("0x"):
-            for slot in range(head, head - _ROOT_LOOKUP_SLOTS, -1):
+            known: list[int] = [*self._named_parents, *range(head, head - _ROOT_LOOKUP_SLOTS, -1)]
+            for slot in known:
                 if self.hash_of(slot, now) == name:
                     return slot
         raise Rejected(error(404, "Not found"))
@@ -190,10 +193,12 @@ class BeaconNode(ChainNode):
         return {"execution_optimistic": False, "finalized": slot <= self._finalized_slot(now), "data": data}
 
     def _message(self, slot: int, now: Instant) -> dict[str, Any]:
+        parent = self.chain.last_block(slot - 1)
+        self._named_parents.appendleft(parent)
         return {
             "slot": str(slot),
             "proposer_index": str(proposer_of(self.chain.seed, slot)),
-            "parent_root": self.hash_of(self.chain.last_block(slot - 1), now),
+            "parent_root": self.hash_of(parent, now),
         }
 
     def _header(self, call: _Call) -> Reply:

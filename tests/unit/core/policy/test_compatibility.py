@@ -106,3 +106,10 @@ def test_a_malformed_document_gets_errors_that_name_its_file(toml: str) -> None:
     with pytest.raises(BadDocument) as caught:
         policy_of("beacon", toml)
     assert {fault.file for fault in caught.value.faults} == {"own.toml"}
+
+
+def test_shipped_retries_and_broadcasts_give_way_to_keys_that_contradict_them() -> None:
+    toml = '[methods.rewards]\nidempotent = false\n[methods.submit_block]\nfeature = "own"\nfeature_only = true\n'
+    methods = policy_of("beacon", f'kind = "beacon"\n{toml}').methods
+    assert methods["rewards"].retry_statuses == methods["attestation_rewards"].retry_statuses == ()
+    assert methods["submit_block"].nodes == 1

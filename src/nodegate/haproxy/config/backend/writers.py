@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import set_var
+from nodegate.haproxy.config.language.conditions import set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 
@@ -27,5 +27,6 @@ def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
     )
     if lane != WRITE_LANE:
         return (stay,)
+    # The copies of a broadcast would move the client to whichever node responds last.
     record = f"srv_id,concat(|,{gateway.client_key}),{of_pool},lua.nodegate_record_write"
-    return (stay, words("http-response", f"set-var({Var.STORED})", record))
+    return (stay, words("http-response", f"set-var({Var.STORED})", record, "if", *unless_found(Var.PICK)))

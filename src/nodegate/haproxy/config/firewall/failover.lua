@@ -2,7 +2,7 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: failover on what a response contains. failover.py has the rules, and explains the mechanism.
 --
---   ${NODEGATE_INSPECTED}    a sample: present if the native binding has found no fault in the current JSON-RPC response
+--   ${NODEGATE_INSPECTED}    a sample: present if the native binding has found no fault in the current response
 --   lua.nodegate_failover    an action on any other response: after a fault, retries the request on another node
 --   lua.nodegate_elsewhere   the same for any response, without blaming its node
 --   lua.nodegate_settle      an action on the last response after either: confirms the faults, or restores its status
@@ -155,14 +155,17 @@ do
     end
   end)
 
-  -- txn.pick is `SEED INDEX`. Sets txn.pinned; if the lane has too few nodes that are not in txn.tried, txn.pick becomes
-  -- their number instead.
+  -- txn.pick is `SEED INDEX`, or `SEED INDEX primary` to leave out backups while there are other nodes. Sets txn.pinned; if
+  -- the lane has too few nodes that are not in txn.tried, txn.pick becomes their number instead.
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
-    local seed, index = string.match(txn:get_var("txn.pick"), "^(%d+) (%d+)$")
+    local seed, index, tier = string.match(txn:get_var("txn.pick"), "^(%d+) (%d+) ?(%a*)$")
     local main, tried = "pool_" .. txn:get_var("txn.pool"), tried_by(txn)
     local lane = main .. ":" .. (guard.cut(txn:get_var("txn.line"), "lane") or "")
     local servers = servers_of(core.backends[lane] and lane or main)
     local untried = ranked(servers, tonumber(seed), function(each) return not tried[each.name] end)
+    while tier == "primary" and #untried > 0 and untried[#untried].is_backup and not untried[1].is_backup do
+      table.remove(untried)
+    end
     local server = untried[tonumber(index) + 1]
     if server then txn:set_var("txn.pinned", server.name) else txn:set_var("txn.pick", tostring(#untried)) end
   end)

@@ -37,7 +37,8 @@ RESPONDER = "x-nodegate-answered"
 """The id and name of the server that responded to one of the gateway's own requests."""
 
 PICK = "x-nodegate-pick"
-"""`SEED INDEX`: the call is for that node of its lane, counted from 0 in an order that depends on the seed."""
+"""`SEED INDEX`: the call is for that node of its lane, counted from 0 in an order that depends on the seed. With
+` primary` appended, backups count only if there is no other node."""
 
 TRIED = "x-nodegate-tried"
 """The servers that have failed a request which HAProxy could not retry. With `PICK`, they are skipped."""

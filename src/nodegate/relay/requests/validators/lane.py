@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 
 import aiohttp
@@ -39,7 +40,8 @@ def error_response(status: int, message: str) -> HttpResponse:
 
 class Lane:
     """The nodes that serve the lane of `decision`, numbered from 0 in an order that depends on the client. Responses
-    count against `reservation`. The client is charged once, for the first request that is not `free`."""
+    count against `reservation`. The client is charged once, for the first request that is not `free`. Without `backups`, those
+    are left out while there are other nodes."""
 
     def __init__(
         self,
@@ -47,12 +49,15 @@ class Lane:
         request: web.BaseRequest,
         decision: Decision,
         reservation: Reservation,
+        *,
+        backups: bool = True,
     ) -> None:
         self._gateway = gateway
         self._headers = request.headers
         self._decision = decision.admitted(rates_counted=bool(request.headers.get(RATED)))
         self.reservation = reservation
         self._seed = zlib.crc32(request.headers[CLIENT_KEY].encode())
+        self._tier = "" if backups else " primary"
 
     async def detached(self, size: int) -> Lane:
         """A copy that may outlive the client's request, with `size` bytes that the caller releases. Raises OverBudget."""
@@ -84,7 +89,7 @@ class Lane:
         if not free:
             self._decision = decision.without_cost()
         own = {name.lower(): text for name, text in call_headers(self._headers, decision).items()}
-        own |= {PICK: f"{self._seed} {index}", **(headers or {})}
+        own |= {PICK: f"{self._seed} {index}{self._tier}", **(headers or {})}
         try:
             async with (
                 self._gateway.request(
@@ -95,3 +100,14 @@ class Lane:
                 return response
         except (aiohttp.ClientError, OSError):
             return error_response(HTTPStatus.BAD_GATEWAY, error_responses.MESSAGES[HTTPStatus.BAD_GATEWAY])
+
+
+async def first_accepted(copies: Sequence[asyncio.Task[HttpResponse]]) -> HttpResponse | None:
+    """The first response with status 200; None once all have another."""
+    pending = set(copies)
+    while pending:
+        done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            if task.result().status == HTTPStatus.OK:
+                return task.result()
+    return None

@@ -12,7 +12,7 @@ from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.offload import offload
 from nodegate.haproxy.config.backend.error_responses import REGISTRATION_ERRORS
 from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
-from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response
+from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response, first_accepted
 from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, json_body, parse
 from nodegate.relay.validators.store import RegistrationStore, Scope
 
@@ -90,7 +90,7 @@ class Registrar:
     async def _conclude(
         self, copies: Sequence[asyncio.Task[HttpResponse]], scope: Scope, registrations: list[Registration]
     ) -> HttpResponse:
-        accepted = await _first_accepted(copies)
+        accepted = await first_accepted(copies)
         if accepted is None:
             return min((copy.result() for copy in copies), key=lambda response: response.status)
         try:
@@ -106,16 +106,6 @@ class Registrar:
         reason = error_message(rejections[0].status, rejections[0].body)
         message = f"{len(rejections)} of {len(copies)} nodes rejected the {scope.topic.label} ({reason})"
         return error_response(HTTPStatus.BAD_REQUEST, f"{message}; they are in effect on those that accepted")
-
-
-async def _first_accepted(copies: Sequence[asyncio.Task[HttpResponse]]) -> HttpResponse | None:
-    pending = set(copies)
-    while pending:
-        done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-        for copy in done:
-            if copy.result().status == HTTPStatus.OK:
-                return copy.result()
-    return None
 
 
 def _refusal(rule: str, detail: str) -> RelayRefusal:

@@ -1,0 +1,57 @@
+"""Broadcasts of REST requests, such as a signed beacon block, so that a failing or badly peered node cannot lose them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+import aiohttp
+
+from nodegate.haproxy.guard.decision import Decision
+from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.sender import Sender
+from nodegate.relay.requests.validators.lane import Lane, first_accepted
+
+
+def is_rest_broadcast(decision: Decision) -> bool:
+    """A JSON-RPC call has an id."""
+    return decision.allowed is not None and decision.allowed.nodes > 1 and not decision.id
+
+
+class RestBroadcasts:
+    """Owns the copies that are still in flight after their client has its response. `gateway` opens a new connection to
+    HAProxy for each one."""
+
+    def __init__(self, gateway: aiohttp.ClientSession) -> None:
+        self._gateway = gateway
+        self._tasks: set[asyncio.Future[Any]] = set()
+
+    def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
+        """Send the request to the decided number of nodes at once. Returns the first response with status 200, or else the
+        one with the lowest status; None if the lane has only one node. Raises RelayRefusal and OverBudget."""
+        assert decision.allowed is not None
+        request = sender.request
+        # HAProxy must not retry a copy on a node that gets its own.
+        once = replace(decision, allowed=replace(decision.allowed, idempotent=False))
+        lane = Lane(self._gateway, request, once, sender.reservation, backups=False)
+        count = min(decision.allowed.nodes, await lane.size())
+        if count == 1:
+            return None
+        lane = await lane.detached(len(body) + count * REQUEST_BYTES)
+        headers = {"content-type": request.headers.get("content-type", "application/json")}
+        copies = [
+            asyncio.create_task(lane.send(index, request.method, request.raw_path, body, headers))
+            for index in range(count)
+        ]
+        everything = asyncio.gather(*copies, return_exceptions=True)
+        self._tasks.add(everything)
+        everything.add_done_callback(self._tasks.discard)
+        everything.add_done_callback(lambda _: lane.reservation.release())
+        return await first_accepted(copies) or min(
+            (copy.result() for copy in copies), key=lambda each: each.status
+        )
