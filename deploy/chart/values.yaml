@@ -19,6 +19,12 @@ config: ""
 # Policies by pool, as TOML strings.
 policies: {}
 
+# API keys: see docs/guides/api-keys.md.
+# Refuses requests without a key in every pool.
+keyRequired: false
+# The exceptions. Each must be nodes.pool, or a pool that `config` names.
+keylessPools: []
+
 # Registry URL; empty: the Kubernetes API. For a kubernetes:// URL of your own, create its Role yourself.
 registry: ""
 

@@ -16,6 +16,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.access import Role
 from nodegate.core.api_keys import KeySettings
 from nodegate.core.policy.active import Policies
+from nodegate.core.policy.key_requirement import key_notes
 from nodegate.core.views.api_keys import Dimension, IssuedKey, KeyRow, UsageDocument
 from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument
@@ -215,6 +216,14 @@ class GatewayContext:
             ),
         )  # fmt: skip
 
+    def key_notes(self) -> tuple[str, ...]:
+        """Notes on pools that need no API key while others do, or that cannot check a required one."""
+        pools = {node.pool for node in self.snapshot().nodes}
+        pools |= {
+            node.pool for node in self.settings.nodes
+        }  # after a reload, the snapshot may still lack them
+        return key_notes(self.settings.gateway, self.policies.in_use(), pools)
+
     def status(self) -> StatusDocument:
         condition = self.condition()
         return status_document(
@@ -222,5 +231,5 @@ class GatewayContext:
             faults=condition.faults, cluster=self.gateways(),
             subscriptions=self.subscriptions.view(),
             panic_threshold=self.settings.safety.panic_threshold,
-            notes=(*self.reloader.notes(), *self.client_notes()),
+            notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes()),
         )  # fmt: skip

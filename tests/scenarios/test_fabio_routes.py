@@ -531,3 +531,16 @@ async def test_what_is_no_call_is_answered_without_an_id_also_where_proxies_name
             answer = await client.send("POST", "/", b"{", {"X-Request-Id": "of-the-proxy"})
         assert answer.headers["x-request-id"] == "of-the-proxy"
         assert (answer.json["id"], answer.json["error"]["code"]) == (None, -32700)
+
+
+async def test_a_gateway_that_requires_keys_serves_only_the_services_that_are_exempt() -> None:
+    settings = {
+        "gateway": {"key_required": True, "keyless_pools": ["status"]},
+        "pools": {"status": {"paths": []}},
+    }
+    async with FabioRig(settings) as rig:
+        await rig.serve({"status-1": ["urlprefix-/health"], "web-1": ["urlprefix-/"]})
+        assert (await rig.get("/health")).node == "status-1"
+        for place in ("/", "/status", "/health/../x"):
+            refused = await rig.get(place)
+            assert (refused.status, refused.headers["x-nodegate-rule"]) == (401, "key-required")

@@ -127,6 +127,13 @@ def test_an_existing_secret_replaces_the_generated_one_everywhere() -> None:
 
 
 @needs_helm
+def test_the_key_requirement_and_its_exceptions_reach_the_gateways(tmp_path: Path) -> None:
+    values = set_values("keyRequired=true", "nodes.pool=public", "keylessPools={public}")
+    gateway = settings_of(rendered(*values), tmp_path).gateway
+    assert gateway.requires_key("main")
+    assert not gateway.requires_key("public")
+
+
 def test_https_proxies_and_the_shared_cache_reach_the_gateways(tmp_path: Path) -> None:
     objects = rendered(*ALL)
     settings = settings_of(objects, tmp_path)

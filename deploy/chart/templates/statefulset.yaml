@@ -83,6 +83,12 @@ spec:
             {{- range $pool, $_ := .Values.policies }}
             - {name: NODEGATE_POOLS__{{ $pool }}__POLICY, value: /etc/nodegate/policy-{{ $pool }}.toml}
             {{- end }}
+            {{- if .Values.keyRequired }}
+            - {name: NODEGATE_GATEWAY__KEY_REQUIRED, value: "true"}
+            {{- end }}
+            {{- with .Values.keylessPools }}
+            - {name: NODEGATE_GATEWAY__KEYLESS_POOLS, value: {{ join "," . | quote }}}
+            {{- end }}
             {{- with .Values.trustedProxies }}
             - {name: NODEGATE_GATEWAY__TRUSTED_PROXIES, value: {{ join "," . | quote }}}
             {{- end }}

@@ -30,3 +30,5 @@ def reload(*, options: JsonOptions) -> None:
         note(f"  {change}")
     if document.needs_restart:
         note(f"not applied until nodegate is restarted: {', '.join(document.needs_restart)}")
+    for advice in document.notes:
+        note(f"note: {advice}")

@@ -8,7 +8,7 @@ log was written under a third policy.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass, field
 from functools import cache, lru_cache
 from typing import Any, NamedTuple
@@ -41,9 +41,11 @@ NO_PRICE = "cost unknown without the body; the logged cost or the base price was
 
 
 class Replay:
-    """Feed it log lines in order; `document` returns the result at any time."""
+    """Feed it log lines in order; `document` returns the result at any time. In `key_required_pools`, the gateway
+    requires an API key under either policy."""
 
-    def __init__(self, before: Policy, after: Policy) -> None:
+    def __init__(self, before: Policy, after: Policy, key_required_pools: Collection[str] = ()) -> None:
+        self._key_required_pools = frozenset(key_required_pools)
         self._before, self._after = before, after
         self._counters = (LimitSimulator(before), LimitSimulator(after))
         self._tallies: defaultdict[str, defaultdict[str, Tally]] = defaultdict(lambda: defaultdict(Tally))
@@ -108,6 +110,8 @@ class Replay:
         self, line: AccessLine, policy: Policy, caveats: set[str]
     ) -> tuple[str | None, str | None, int]:
         """The guard's rule that refuses the line, the method, and the cost. With no method, the logged verdict stands."""
+        if line.key is None and line.pool in self._key_required_pools:
+            return "key-required", None, 0
         if line.key is not None and line.key not in self._before.keys and line.key not in self._after.keys:
             if (line.rule or "").startswith("key-"):  # a stored key, whose restrictions no policy changes
                 return line.rule, None, 0

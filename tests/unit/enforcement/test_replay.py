@@ -209,3 +209,10 @@ def test_a_log_of_another_policy_shows_in_what_agrees():
     lines = [line(second, **TRYTES) for second in range(4)]
     found = replayed("", *lines, before="[methods.getTrytes]\ndeny = true")
     assert (found["agrees"], found["requests"]) == (0, 4)
+
+
+def test_a_policy_that_stops_requiring_keys_opens_only_the_pools_that_the_gateway_exempts() -> None:
+    run = Replay(policy("[client]\nkey_required = true\n"), policy(""), key_required_pools=["main"])
+    for pool in ("main", "main", "public"):
+        run.feed(line(0, pool=pool))
+    assert run.document()["now_allowed"] == 1

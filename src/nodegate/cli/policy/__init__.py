@@ -77,7 +77,7 @@ def show(
         pools = f"; pools: {', '.join(each.pools)}" if each.pools else ""
         screen.print(Text(f"{each.policy.kind}: {each.where}{pools}", style="bold"))
         output.show(tables.methods_listing(each.policy))
-        screen.print(output.facts_table(tables.policy_facts(each.policy)))
+        screen.print(output.facts_table(tables.policy_facts(each.policy, each.key_required_pools)))
 
 
 @policy.command("check")

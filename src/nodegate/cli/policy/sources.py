@@ -28,6 +28,8 @@ class ResolvedPolicy:
     where: str
     version: str | None = None
     pools: tuple[str, ...] = ()
+    key_required_pools: tuple[str, ...] = ()
+    """Those of the pools that `gateway.key_required` applies to."""
     document: Document | None = None
     """The operator's document of an active policy."""
 
@@ -64,7 +66,12 @@ def resolve_policy(
             else Document(file=found.source, data=dict(found.document), lines={})
         )
         return ResolvedPolicy(
-            policy=policy, where=where, version=found.version, pools=found.pools, document=own
+            policy=policy,
+            where=where,
+            version=found.version,
+            pools=found.pools,
+            key_required_pools=found.key_required_pools,
+            document=own,
         )
 
 

@@ -32,6 +32,7 @@ def policy_document(found: ResolvedPolicy) -> dict[str, Any]:
         "source": found.where,
         "version": found.version,
         "pools": list(found.pools),
+        "key_required_pools": list(found.key_required_pools),
         "default": policy.default,
         "methods": [_row(policy, name, method) for name, method in policy.methods.items()],
         "policy": policy.model_dump(mode="json", by_alias=True),
@@ -65,7 +66,8 @@ def _values(policy: Policy, name: str, method: Method) -> tuple[object, ...]:
     )
 
 
-def policy_facts(policy: Policy) -> dict[str, object]:
+def policy_facts(policy: Policy, key_required_pools: Sequence[str] = ()) -> dict[str, object]:
+    """`key_required_pools` are its pools that `gateway.key_required` applies to."""
     client, budget = policy.client, policy.budget
     networks = [(word, getattr(client, word)) for word in ("allowed", "denied", "trusted")]
     bans = f"after {budget.ban_after} refusals in a minute, for {budget.ban_seconds} s"
@@ -77,8 +79,16 @@ def policy_facts(policy: Policy) -> dict[str, object]:
         f"{policy.body.max_batch or 'no'} calls in a batch",
         "networks": ", ".join(f"{word} {' '.join(texts)}" for word, texts in networks if texts)
         or "everybody",
-        "API keys": ", ".join(policy.keys) + (" (required)" if client.key_required else ""),
+        "API keys": ", ".join(policy.keys) + _key_requirement(policy, key_required_pools),
     }
+
+
+def _key_requirement(policy: Policy, key_required_pools: Sequence[str]) -> str:
+    if policy.client.key_required:
+        return " (required)"
+    if key_required_pools:
+        return f" (required by gateway.key_required in {', '.join(key_required_pools)})"
+    return ""
 
 
 def print_differences(rows: Sequence[Mapping[str, str]]) -> None:

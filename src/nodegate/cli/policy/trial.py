@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 import sys
 from collections.abc import Collection
 from datetime import UTC, datetime
@@ -15,15 +16,19 @@ from typer import Argument, Option
 from nodegate.cli.common import output
 from nodegate.cli.common.options import DaemonOptions, JsonOptions
 from nodegate.cli.policy import tables
-from nodegate.cli.policy.sources import SHIPPED, load_file, resolve_policy
+from nodegate.cli.policy.sources import SHIPPED, ResolvedPolicy, load_file, resolve_policy
 from nodegate.common.errors import BadDocument, Malformed, Unavailable
 from nodegate.common.model import Heights
 from nodegate.core.access_line import parse_line
+from nodegate.core.policy.key_requirement import with_key_required
 from nodegate.core.policy.values import Policy
 from nodegate.core.views.formats import plural
 from nodegate.core.views.models import StatusDocument
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.enforcement.replay import Replay
+from nodegate.gateway.daemon.state import default_state_dir
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.guard.library import refresh_keys
 from nodegate.monitoring.telemetry.access_log import raw_lines
 from nodegate.nodes.kinds import conventions_of
 
@@ -34,6 +39,9 @@ EXIT_UNEXPECTED = 1
 def try_(
     *,
     kind: Annotated[str | None, Option("--kind", "-k", help="Kind of node, such as iri or evm.")] = None,
+    pool: Annotated[
+        str | None, Option(help="Pool of that kind whose active policy and key requirement apply.")
+    ] = None,
     body: Annotated[
         str,
         Option("--body", "-b", help="Request body; @FILE reads it from a file, and @- from standard input."),
@@ -74,8 +82,13 @@ def try_(
     if kind is None and file in {None, SHIPPED}:
         message = "name the kind of node, such as --kind iri, or give --policy FILE"
         raise BadDocument.at("--kind", message)
-    found = resolve_policy(kind or "", file, options)
-    policy = found.policy
+    if pool is not None and file is not None:
+        raise BadDocument.at("--pool", "a pool has its active policy: omit --policy")
+    found = resolve_policy(kind or "", file, options, pool)
+    pools = found.pools if pool is None else (pool,)
+    policy, where = _as_enforced(found, pools)
+    if file is None and options.admin is None:
+        _load_stored_keys(options)
     headers = []
     for text in header or []:
         name, colon, value = text.partition(":")
@@ -96,7 +109,7 @@ def try_(
         headers=headers,
         body=_body(body),
         peer=peer,
-        heights=Heights(head=_head(policy.kind, options, found.pools) if height is None else height),
+        heights=Heights(head=_head(policy.kind, options, pools) if height is None else height),
     )
     decision = validate_request(policy, request)
     document = decision.document()
@@ -104,7 +117,7 @@ def try_(
         document["budget"] = _budget(
             policy, decision.facts.cost, decision.client.key, decision.client.trusted
         )
-    document |= {"policy": found.where, "assumed": assumed}
+    document |= {"policy": where, "assumed": assumed}
     if not options.printed(document):
         output.console().print(output.facts_table(_facts(document)))
     if expect is not None and document["verdict"] != expect:
@@ -134,7 +147,7 @@ def replay(
     """
     loaded = load_file(new, kind)
     former = resolve_policy(loaded.policy.kind, against, options)
-    run = Replay(former.policy, loaded.policy)
+    run = Replay(former.policy, loaded.policy, former.key_required_pools)
     malformed = _feed(run, log)
     document = run.document(top=top) | {"malformed": malformed, "against": former.where}
     for name in ("first", "last"):
@@ -142,6 +155,20 @@ def replay(
         document[name] = at and datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds")
     if not options.printed(document):
         _print_replay(document)
+
+
+def _as_enforced(found: ResolvedPolicy, pools: Collection[str]) -> tuple[Policy, str]:
+    """The policy and its description, with `gateway.key_required` if that applies to any of `pools`."""
+    closed = [pool for pool in found.key_required_pools if pool in pools]
+    if not closed:
+        return found.policy, found.where
+    return with_key_required(found.policy), f"{found.where}, with gateway.key_required in {', '.join(closed)}"
+
+
+def _load_stored_keys(options: DaemonOptions) -> None:
+    """Let the guard recognise the local gateway's keys. Without them, it refuses each as unknown."""
+    state = options.state or default_state_dir(os.environ)
+    refresh_keys(Paths(directory=state / "haproxy").api_keys)
 
 
 def _head(kind: str, options: DaemonOptions, pools: Collection[str]) -> int | None:

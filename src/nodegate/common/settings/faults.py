@@ -15,6 +15,7 @@ from nodegate.common.settings.alerts import channel_class
 from nodegate.common.settings.fabio import read_htpasswd
 from nodegate.common.settings.pools import PoolSettings, routes_of
 from nodegate.common.settings.sections import Settings
+from nodegate.common.suggestions import did_you_mean
 from nodegate.common.systemfile.pem import check_plain, read_ca_bundle, read_chain, read_pem
 from nodegate.common.systemfile.text import UnusableFile, is_missing, read_text
 
@@ -24,7 +25,19 @@ Found = Iterator[tuple[KeyPath, str]]
 
 def cross_faults(settings: Settings, document: Document) -> list[Fault]:
     """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds."""
-    checks = (_kinds, _nodes, _routes, _policies, _pools, _ages, _portal, _listeners, _alerts, _gateways)
+    checks = (
+        _kinds,
+        _nodes,
+        _routes,
+        _policies,
+        _keyless_pools,
+        _pools,
+        _ages,
+        _portal,
+        _listeners,
+        _alerts,
+        _gateways,
+    )
     return [document.fault(key, message) for check in checks for key, message in check(settings, document)]
 
 
@@ -165,6 +178,23 @@ def _policies(settings: Settings, _: Document) -> Found:
                 f"pool {other!r} names another policy for {kind} nodes; all pools of a kind have one policy"
             )
             yield ("pools", name, "policy"), message
+
+
+def _keyless_pools(settings: Settings, _: Document) -> Found:
+    """An exception must name a declared pool. A mistyped one would open whichever pool later gets that name."""
+    gateway = settings.gateway
+    if gateway.keyless_pools and not gateway.key_required:
+        yield ("gateway", "keyless_pools"), "set gateway.key_required = true too: these are its exceptions"
+    declared = {"main", *settings.pools}
+    declared |= {node.pool for node in settings.nodes}
+    declared |= {source.pool for source in settings.sources}
+    for number, name in enumerate(gateway.keyless_pools):
+        if name not in declared:
+            advice = (
+                did_you_mean(name, declared)
+                or f"; for a pool from the registry, add the table [pools.{name}]"
+            )
+            yield ("gateway", "keyless_pools", number), f"this file has no pool {name!r}{advice}"
 
 
 def _pools(settings: Settings, _: Document) -> Found:

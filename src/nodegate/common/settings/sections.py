@@ -191,6 +191,12 @@ class GatewaySettings(Section):
     of addresses is read from the right, skipping at most four trusted proxies."""
     proxy_protocol: tuple[Network, ...] = ()
     """Networks of the load balancers that begin each connection with a PROXY protocol header (version 1 or 2)."""
+    key_required: bool = False
+    """Refuse requests without an [API key](guides/api-keys.md) in every pool, whatever its policy says. A
+    pool without a policy cannot check keys, and refuses all requests."""
+    keyless_pools: tuple[Name, ...] = ()
+    """Pools that are exempt from `key_required`. Their policies may still require a key. This file must name each of
+    them, in `[pools]`, `[[nodes]]` or `[[sources]]`, so that a typo is an error."""
     acme: Address | None = None
     """Address on which HAProxy serves ACME HTTP challenges, usually `"*:80"`. While it is set, `tls_certificate` may
     be missing until the first [certificate](guides/https.md) is issued. If unset, no challenges are served."""
@@ -231,6 +237,10 @@ class GatewaySettings(Section):
     """Size in bytes at which the access log is rotated. Three older files are kept."""
     log_bodies: int = Field(0, ge=0, le=2048)
     """Bytes of each request body to include in the access log; 0 logs none. Long runs of IOTA trytes are shortened."""
+
+    def requires_key(self, pool: str) -> bool:
+        """Whether `key_required` applies to the pool."""
+        return self.key_required and pool not in self.keyless_pools
 
     @property
     def listen_addresses(self) -> tuple[str, ...]:

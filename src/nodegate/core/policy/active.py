@@ -48,7 +48,7 @@ class PolicyRevision(BaseModel):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActivePolicy:
     """An active policy and its pools. `own`: nodegate.toml names this document for them, overriding the kind's.
-    `operator` is as in `Policies`."""
+    `operator` is as in `Policies`. `key_required_pools` are those of its pools that `gateway.key_required` applies to."""
 
     kind: str
     pools: tuple[str, ...]
@@ -56,6 +56,7 @@ class ActivePolicy:
     loaded: LoadedPolicy
     operator: Document | None
     version: str
+    key_required_pools: tuple[str, ...] = ()
 
 
 def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) -> ActivePolicy:

@@ -25,6 +25,9 @@ class PolicyRow(View):
     open: int = Field(description="methods that clients may call")
     closed: int = Field(description="methods that are listed and denied")
     pools: tuple[str, ...] = Field((), description="pools that use it")
+    key_required_pools: tuple[str, ...] = Field(
+        (), description="those of its pools in which `gateway.key_required` requires an API key"
+    )
 
 
 class PoliciesDocument(View):

@@ -17,3 +17,6 @@ class ReloadDocument(View):
     needs_restart: tuple[str, ...] = Field(
         description="changed keys that keep their old value until a restart"
     )
+    notes: tuple[str, ...] = Field(
+        (), description="advice on the new configuration, such as pools that need no API key"
+    )

@@ -95,6 +95,7 @@ class Policies(active.Policies):
                 loaded=item.loaded,
                 operator=item.operator,
                 version=item.enforcement.version,
+                key_required_pools=tuple(filter(self._settings.gateway.requires_key, pools[name])),
             )
             for name, item in sorted(self._active.items())
             if name in pools
@@ -109,7 +110,7 @@ class Policies(active.Policies):
             warnings = require_valid(loaded)
             file = self._file(kind)
             after = _ActivePolicy(
-                path=file, loaded=loaded, operator=document, enforcement=compile_policy(loaded.policy)
+                path=file, loaded=loaded, operator=document, enforcement=self._compile(loaded, kind)
             )
             old_text = await asyncio.to_thread(read_private, file)
             await asyncio.to_thread(_write, file, document.text if document is not None else None)
@@ -186,6 +187,12 @@ class Policies(active.Policies):
     def _file(self, kind: str) -> Path:
         return self._directory / f"{kind}.toml"
 
+    def _compile(self, loaded: LoadedPolicy, name: str) -> EnforcedPolicy:
+        """Every policy carries the gateway's key requirement, also one that stands in for an invalid document."""
+        gateway = self._settings.gateway
+        keyless_pools = gateway.keyless_pools if gateway.key_required else None
+        return compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
+
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
         """An invalid document falls back to the shipped policy: usually stricter, and always better than none."""
         path = named or self._file(kind)
@@ -195,21 +202,21 @@ class Policies(active.Policies):
             require_valid(loaded)
             for exposure in exposures(loaded.policy):
                 log.warning("%s: %s", path, exposure)
-            enforcement = compile_policy(loaded.policy, name)
+            enforcement = self._compile(loaded, name)
             return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
             self._faults[name] = f"the policy in {path} is not active: {error}"
             log.error("%s; using the shipped policy of %s", self._faults[name], kind)
         try:
             loaded = load_policy(kind)
-            enforcement = compile_policy(loaded.policy, name)
+            enforcement = self._compile(loaded, name)
         except BadDocument as error:
             self._faults[name] = (
                 f"the shipped policy of {kind} cannot be used, nearly all is refused: {error}"
             )
             log.error("%s", self._faults[name])
             loaded = closed_policy(kind)
-            enforcement = compile_policy(loaded.policy, name)
+            enforcement = self._compile(loaded, name)
         return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
 
 

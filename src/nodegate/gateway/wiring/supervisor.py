@@ -240,7 +240,10 @@ class Supervisor(Reloader):
             *(f"{path}: changed" for path in files if path != self._source.path),
         ]
         document = ReloadDocument(
-            file=str(self._source.path), changes=tuple(changes), needs_restart=self._waiting_for_restart()
+            file=str(self._source.path),
+            changes=tuple(changes),
+            needs_restart=self._waiting_for_restart(),
+            notes=self._context.key_notes(),
         )
         self._report_reload(document)
         return document

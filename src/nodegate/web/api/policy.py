@@ -164,6 +164,7 @@ def _row(found: ActivePolicy) -> PolicyRow:
         open=opened,
         closed=len(policy.methods) - opened,
         pools=found.pools,
+        key_required_pools=found.key_required_pools,
     )
 
 
@@ -184,17 +185,18 @@ async def preview(context: GatewayContext, kind: str, text: str, file: str = "do
     Raises BadDocument with all its errors, NotFound if no pool of the kind has a policy."""
     document = parse(text, file=file)
     _require_kind(document, kind)
-    before = context.policies.loaded(kind).policy
-    return await asyncio.to_thread(_preview, context.directory, before, load_policy(kind, document))
+    active = of_kind(context.policies.in_use(), kind)
+    return await asyncio.to_thread(_preview, context.directory, active, load_policy(kind, document))
 
 
-def _preview(directory: Path, before: Policy, loaded: LoadedPolicy) -> PolicyPreview:
+def _preview(directory: Path, active: ActivePolicy, loaded: LoadedPolicy) -> PolicyPreview:
+    before = active.loaded.policy
     after, warnings = loaded.policy, require_valid(loaded)
     try:
         lines = [line for line in newest(directory, size=REPLAY_BYTES) if line.kind == after.kind][::-1]
     except Unavailable:
         lines = []
-    run = Replay(before, after)
+    run = Replay(before, after, active.key_required_pools)
     for line in lines:
         run.feed(line)
     found = run.document()

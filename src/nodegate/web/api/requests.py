@@ -116,6 +116,10 @@ def explanation(
     if ban is not None and not ban.automatic:
         text = f"{ban.client} is banned by the {ban.by} until {ban.until}"
         remedy = f"`nodegate clients unban {ban.client}` ends it"
+    elif line.rule == "key-required" and line.kind is None:
+        remedy = "gateway.key_required in nodegate.toml sets it; give the pool a policy, or list it in gateway.keyless_pools"
+    elif line.rule == "key-required" and found is not None and line.pool in found.key_required_pools:
+        remedy = "gateway.key_required in nodegate.toml sets it; gateway.keyless_pools lists its exceptions"
     elif line.rule is not None and found is not None:
         limit = limit_of(found.loaded.policy, line.rule, method=line.method, key=line.key)
         where = (

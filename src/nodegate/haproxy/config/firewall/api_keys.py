@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
+from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.counters import TRACK_TUNNEL, TUNNELS
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -18,6 +19,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_found,
     if_lane,
     if_outcome,
+    if_pools,
     set_var,
     set_var_fmt,
     unless_found,
@@ -84,6 +86,24 @@ def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator
     is_new = ("!", *if_equals(Var.CHARGED, "charged"), *no_retry) if returned else ()
     yield set_var(Var.CHARGED, from_guard("charge"), *when, *is_new)
     yield set_var(Var.RULE, f"var({Var.CHARGED})", *cond(f"var({Var.CHARGED})", "-m", "beg", "key-"))
+
+
+def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Refuse all requests for a pool that requires a key, but has no policy to check it."""
+    requires_key = gateway.settings.gateway.requires_key
+    closed = [pool for pool in gateway.pools if requires_key(pool) and gateway.guarded.of(pool) is None]
+    if not closed:
+        return
+    for here in if_pools(closed):
+        yield set_var(Var.RULE, "str(key-required)", *here)
+    refused = if_found(Var.RULE)
+    reason = "an API key is required, but this pool has no policy that could check one"
+    body = error_responses.body(error_responses.Style.PLAIN, 401, f"{reason} (rule key-required)")
+    response = ("status", 401, "content-type", "application/json", "string", body)
+    headers = ("hdr", "Cache-Control", "no-store", "hdr", "X-Nodegate-Rule", "key-required")
+    yield set_var_fmt(Var.REASON, reason, *refused)
+    yield set_var(Var.VERDICT, "str(refused)", *refused)
+    yield words("http-request", "return", *response, *headers, "if", *refused)
 
 
 def unguarded_lines(gateway: GatewaySpec) -> Iterator[Words]:

@@ -20,6 +20,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_guard,
     if_lane,
     if_outcome,
+    if_pools,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
@@ -29,9 +30,6 @@ from nodegate.haproxy.guard.decision import DecisionField, Outcome
 
 DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
 """The pool's backend as a dynamic name, for lanes that some pools lack: HAProxy rejects a static name without a backend."""
-
-POOLS_PER_LINE = 50
-"""Pool names per condition: a line has at most `syntax.MAX_WORDS` words."""
 
 
 def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
@@ -110,8 +108,8 @@ def _once(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     """Send non-idempotent requests to their own lane, in pools that have no guard to do so."""
     known = f"var({Var.POOL}),concat(/,{Var.METHOD}),map_str({map_reference(METHODS)})"
     others = [name for name in gateway.pools if name not in gateway.guarded.plain]
-    for start in range(0, len(others), POOLS_PER_LINE):
-        yield _to(pool, *if_equals(Var.POOL, *others[start : start + POOLS_PER_LINE]))
+    for here in if_pools(others):
+        yield _to(pool, *here)
     named = ("or", *cond(known, "-m", "found")) if gateway.method_keys else ()
     yield words("use_backend", f"{pool}:{ONCE_LANE}", "unless", *cond("method", *SAFE_METHODS), *named)
 

@@ -37,6 +37,7 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
     yield from registration.frontend_lines(settings)
     # The pool determines the policy, and the path that the guard sees, which is the path sent to nodes.
     yield from pool_lookup.lookup_lines(gateway, returned=returned)
+    yield from api_keys.closed_pool_lines(gateway)
     if returned and gateway.policies:
         yield from failover.pick_lines(gateway)
     if gateway.policies:

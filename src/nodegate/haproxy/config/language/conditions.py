@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.guard.decision import DecisionField, Outcome
+
+POOLS_PER_LINE = 50
+"""Pool names per condition: a line has at most `syntax.MAX_WORDS` words."""
 
 
 def cond(sample: str, *match: object) -> Words:
@@ -23,6 +28,12 @@ def unless_found(name: Var) -> Words:
 
 def if_equals(name: Var, *values: object) -> Words:
     return cond(f"var({name})", "-m", "str", *values)
+
+
+def if_pools(pools: Sequence[str]) -> Iterator[Words]:
+    """Conditions, each for a rule of its own, that together match the requests for these pools."""
+    for start in range(0, len(pools), POOLS_PER_LINE):
+        yield if_equals(Var.POOL, *pools[start : start + POOLS_PER_LINE])
 
 
 def set_var(name: Var, sample: str, *when: str) -> Words:

@@ -12,11 +12,14 @@ from nicegui import ui
 from nodegate.common.errors import NodegateError
 from nodegate.core.policy.active import of_kind
 from nodegate.core.policy.difference import format_client_limits, is_open
+from nodegate.core.policy.key_requirement import with_key_required
 from nodegate.core.policy.limits import remedy, with_values
 from nodegate.core.policy.reasons import RULES
 from nodegate.core.policy.values import UNLISTED, Policy, Price, Rate
 from nodegate.core.views.formats import plural
 from nodegate.core.views.policy import PolicyPreview
+from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.guard.library import refresh_keys
 from nodegate.haproxy.runtime.tables import MethodCount, RuleCount
 from nodegate.web.api.policy import dry_run_request, ordinary_request, preview
 from nodegate.web.dashboard import actions
@@ -218,8 +221,12 @@ def _trial(frame: Frame, kind: str) -> None:
                     found = of_kind(context.policies.in_use(), kind)
                     pools = context.snapshot().judgement.pools
                     heads = [pools[pool].height for pool in found.pools if pool in pools]
+                    policy = found.loaded.policy
+                    if found.key_required_pools:
+                        policy = with_key_required(policy)
+                    refresh_keys(Paths(directory=context.directory / "haproxy").api_keys)
                     document = dry_run_request(
-                        found.loaded.policy, head=max(filter(None, heads), default=None), method=str(http.value), path=str(path.value or "/"), body=str(body.value or ""),
+                        policy, head=max(filter(None, heads), default=None), method=str(http.value), path=str(path.value or "/"), body=str(body.value or ""),
                         headers=str(headers.value or ""), client=str(client.value or ""),
                     )  # fmt: skip
                 except NodegateError as error:

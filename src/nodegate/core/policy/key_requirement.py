@@ -1,0 +1,53 @@
+"""Which pools require an API key. `gateway.key_required` and a policy's `client.key_required` each suffice."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from nodegate.common.settings import GatewaySettings
+from nodegate.core.policy.active import ActivePolicy
+from nodegate.core.policy.values import Policy
+
+MAX_NAMED_POOLS = 20
+"""Pools that a note names; a service catalogue may have thousands."""
+
+
+def with_key_required(policy: Policy) -> Policy:
+    """The policy as it acts in a pool under `gateway.key_required`, for dry runs."""
+    return policy.model_copy(update={"client": policy.client.model_copy(update={"key_required": True})})
+
+
+def key_notes(
+    gateway: GatewaySettings, in_use: Sequence[ActivePolicy], pools_with_nodes: Iterable[str]
+) -> tuple[str, ...]:
+    """Notes on the pools whose access is probably not what the operator intends."""
+    guarded = {pool for policy in in_use for pool in policy.pools}
+    unguarded = set(pools_with_nodes) - guarded
+    if gateway.key_required:
+        return _unusable_note({pool for pool in unguarded if gateway.requires_key(pool)})
+    closed = {pool for policy in in_use if policy.loaded.policy.client.key_required for pool in policy.pools}
+    return _open_note((guarded | unguarded) - closed) if closed else ()
+
+
+def _open_note(pools: set[str]) -> tuple[str, ...]:
+    if not pools:
+        return ()
+    return (
+        f"some pools require an API key, but these serve requests without one: {_names(pools)}; "
+        "set gateway.key_required = true, and list intended exceptions in gateway.keyless_pools",
+    )
+
+
+def _unusable_note(pools: set[str]) -> tuple[str, ...]:
+    if not pools:
+        return ()
+    return (
+        f"these pools refuse all requests, because they have no policy to check the required API key: {_names(pools)}; "
+        "set pools.NAME.policy, or list them in gateway.keyless_pools",
+    )
+
+
+def _names(pools: set[str]) -> str:
+    named = ", ".join(sorted(pools)[:MAX_NAMED_POOLS])
+    others = len(pools) - MAX_NAMED_POOLS
+    return f"{named} and {others} more" if others > 0 else named
