@@ -278,7 +278,12 @@ async def test_a_consul_that_comes_back_without_its_data_takes_nothing_down(
                 await gateway.until_serving(*ids(lab.nodes))
                 await flowing(stream)
                 register()
-                await gateway.until_status(lambda status: not status["faults"], "the services are back")
+                await gateway.until_status(
+                    lambda status: not status["registry"]["lost"], "the services are back"
+                )
+                await gateway.until_fault("gone back in time")
+                await gateway.api("POST", "/api/v1/registry/restore")
+                await gateway.until_status(lambda status: not status["faults"], "the alert has ended")
             unharmed(stream.report())
 
 

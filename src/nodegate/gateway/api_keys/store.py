@@ -1,7 +1,8 @@
 """The records of API keys: one value for each in a key-value store, so that concurrent changes of different keys all count.
 
-In a cluster that store is the shared one, and each gateway keeps a copy. It starts from the copy, and puts back records that
-the shared store lacks or has an older version of: after data loss, and when a single gateway joins a cluster.
+In a cluster that store is the shared one, and each gateway keeps a copy. It starts from the copy, and shares records that
+the cluster has never had: those of a single gateway that joins it, and revocations that a restored backup lacks. What the store
+itself loses, `nodes.registry.recovery` writes back before this module reads it.
 """
 
 from __future__ import annotations

@@ -93,9 +93,10 @@ class Cluster:
         if self.shared is not None:
             self.shared.gateway = self.me
             self.shared.is_joining = lambda: not self.first_sync.done
-            self._joining = Joining(
-                self.shared, lambda: self.live_gateways() - {self.me}, self._settings.join_wait
-            )
+            if not self.first_sync.has_moved:  # waiting would interrupt the clients that it already serves
+                self._joining = Joining(
+                    self.shared, lambda: self.live_gateways() - {self.me}, self._settings.join_wait
+                )
         self._lost = LostChanges(context.clock, context.alerting.emit)
         self._certificate: PeersCertificate | None = None
         if self._settings.peers is not None and self._settings.peers_certificate is None:

@@ -14,7 +14,7 @@ from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.settings import RegistrySettings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.gateway.cluster.membership import MEMBERS_FILE
-from nodegate.nodes.registry.make import CACHE_FILE, REPLICATED_FILE
+from nodegate.nodes.registry.make import CACHE_FILE, REPLICATED_FILE, SQLITE_FILE
 
 log = logging.getLogger("nodegate.cluster")
 
@@ -27,7 +27,8 @@ Fetch = Callable[[], Awaitable[None]]
 
 
 class FirstSync:
-    """`done` is True if the gateway in `directory` has had the state of a cluster on this type of registry."""
+    """`done` is True if the gateway in `directory` has had the state of a cluster on this type of registry.
+    `has_moved` is True if it has not, but has served from another registry until now."""
 
     def __init__(self, directory: Path, registry: RegistrySettings) -> None:
         self._file = directory / FILE
@@ -37,7 +38,9 @@ class FirstSync:
             text = read_private(self._file)
             self.done = _has_old_copy(directory, self._type) if text is None else self._is_done(text)
         except Unavailable:
+            text = None
             self.done = False
+        self.has_moved = not self.done and _has_served(directory, text)
 
     @property
     def fault(self) -> str | None:
@@ -84,6 +87,16 @@ class FirstSync:
             return document["registry"] == self._type and document["done"] is True
         except (ValueError, KeyError, TypeError):
             return False
+
+
+def _has_served(directory: Path, text: str | None) -> bool:
+    """True if the gateway has had the state of any registry. `text` is that of the file, if there is one."""
+    if text is None:
+        return any((directory / name).exists() for name in (SQLITE_FILE, REPLICATED_FILE, CACHE_FILE))
+    try:
+        return json.loads(text)["done"] is True
+    except (ValueError, KeyError, TypeError):
+        return False
 
 
 def _has_old_copy(directory: Path, registry: str) -> bool:

@@ -10,7 +10,8 @@ from nodegate.common.ports import Clock
 from nodegate.gateway.cluster.lost_changes import subject_of
 from nodegate.gateway.cluster.records import BANS, POLICIES, BanRecord, PolicyRecord, record_json
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
-from nodegate.nodes.registry.recovery.losses import NODES_PREFIX, revert
+from nodegate.nodes.registry.recovery.losses import revert
+from nodegate.nodes.registry.recovery.store import NODES_PREFIX
 
 
 async def roll_back(keys: RecoveringKeys, clock: Clock) -> tuple[str, ...]:

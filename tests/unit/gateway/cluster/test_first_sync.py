@@ -35,3 +35,14 @@ def test_an_upgraded_gateway_has_the_state_of_its_former_registry(tmp_path: Path
     leave_files(tmp_path)
     assert FirstSync(tmp_path, GATEWAYS).done
     assert not FirstSync(tmp_path, CONSUL).done
+
+
+async def test_only_a_gateway_that_has_served_from_another_registry_has_moved(tmp_path: Path) -> None:
+    assert not FirstSync(tmp_path, CONSUL).has_moved
+    (tmp_path / "registry.db").touch()
+    assert FirstSync(tmp_path, CONSUL).has_moved
+    await FirstSync(tmp_path, GATEWAYS).save()
+    assert not FirstSync(tmp_path, CONSUL).has_moved
+    await FirstSync(tmp_path, GATEWAYS).finish()
+    assert FirstSync(tmp_path, CONSUL).has_moved
+    assert not FirstSync(tmp_path, GATEWAYS).has_moved

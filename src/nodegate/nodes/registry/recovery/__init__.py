@@ -3,7 +3,7 @@
 Each gateway keeps a copy of the shared keys, and writes back what the store has lost before any reader sees it.
 
 - **store**: what recovery needs from a store.
-- **rules**: tells a lost change from a later one. Pure.
+- **rules**: distinguishes a lost change from a later one. Pure.
 - **copy**: the gateway's copy, in memory and on disk.
 - **checkpoints**: a counter per gateway in the store, which shows whether the store went back in time.
 - **report**: the record of a loss, which raises the alert and has the older values. Pure. **open_report** reads and

@@ -20,9 +20,9 @@ from nodegate.nodes.registry.recovery.report import Report
 from nodegate.nodes.registry.recovery.rules import Record
 from nodegate.nodes.registry.recovery.store import (
     MAX_ATTEMPTS,
+    NODES_PREFIX,
     NOT_COPIED,
     OWN_PREFIX,
-    STORE_MARKER,
     Store,
     Write,
     is_copied,
@@ -134,7 +134,8 @@ class RecoveringKeys:
         known = self._copy.get(key)
         await self.write_checkpoint()
         await self._store.delete(key, version=version)
-        if known is not None and (self._copy.get(key) or known).stamp == known.stamp:
+        current = self._copy.get(key)
+        if known is not None and (current is None or current.stamp == known.stamp):  # or it was created again
             self._copy.set(key, rules.tombstone(known, self._clock.now()))
             await self._copy.save()
 
@@ -165,9 +166,7 @@ class RecoveringKeys:
         peers = (await self._store.read_consistent(checkpoints.PREFIX)).entries
         prefixes = await self._store.prefixes(NOT_COPIED) | self._copy.prefixes
         # Nodes come last, so that nobody finds them without the policies.
-        for prefix in sorted(
-            filter(is_copied, prefixes), key=lambda prefix: prefix == prefix_of(STORE_MARKER)
-        ):
+        for prefix in sorted(filter(is_copied, prefixes), key=lambda prefix: prefix == NODES_PREFIX):
             await self._comparison.read_and_verify(prefix)
         self._copy.header.peers = self._peers_in(peers)
         self._copy.prune(self._clock.now())
@@ -193,7 +192,10 @@ class RecoveringKeys:
                 return  # a concurrent call has done it
             progress, version = await self._comparison.read_checkpoint()
             with suppress(Conflict):
-                await (self._recover() if progress.went_back else self._advance(progress.stored, version))
+                if progress.went_back:
+                    await self._recover()
+                else:
+                    await self._advance(progress.stored, version)
                 return
         raise Unavailable("this gateway's checkpoint in the registry keeps changing")
 
@@ -201,7 +203,8 @@ class RecoveringKeys:
         """Replace the checkpoint that has the number `stored` and this `version`. Raises Conflict."""
         header = self._copy.header
         changes = self._copy.changes
-        number = header.issued = max(header.issued, stored) + 1
+        number = max(header.issued, stored) + 1
+        header.issued = number
         await self._put_checkpoint(number, version)
         header.written = max(header.written, number)
         header.written_at = self._clock.now()

@@ -10,9 +10,7 @@ from nodegate.common.errors import Conflict, NotFound
 from nodegate.common.model import Loss
 from nodegate.nodes.registry.embedded.losses import format_ids
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
-from nodegate.nodes.registry.recovery.store import ROOT, prefix_of
-
-NODES_PREFIX = "nodegate/nodes/"
+from nodegate.nodes.registry.recovery.store import NODES_PREFIX, ROOT, prefix_of
 
 
 def describe_loss(keys: RecoveringKeys, store: str) -> Loss | None:
@@ -21,11 +19,11 @@ def describe_loss(keys: RecoveringKeys, store: str) -> Loss | None:
         return None
     counts = Counter(prefix_of(key).removeprefix(ROOT).rstrip("/") for key in keys.report.current.keys)
     listed = ", ".join(f"{name}: {count}" for name, count in sorted(counts.items()))
-    text = (
-        f"{store} has lost data or gone back in time, and the gateways have written back the changes that they know of"
-        f"{f' ({listed})' if listed else ''}. `nodegate registry restore` keeps them and ends this alert; "
-        "`nodegate registry rollback` returns to the older state"
-    )
+    text = f"{store} has lost data or gone back in time, and the gateways have written back the changes that they know of"
+    if listed:
+        text += f" ({listed})"
+    text += ". `nodegate registry restore` keeps them and ends this alert"
+    text += "; `nodegate registry rollback` returns to the older state"
     nodes = _lost_nodes(keys.report.older_values())
     if nodes:
         text += f"; `nodegate registry confirm` only drops the nodes that were missing ({format_ids(nodes)})"
@@ -57,9 +55,10 @@ async def revert(keys: RecoveringKeys, values: Mapping[str, bytes | None]) -> No
             continue
         version = entry.version if entry else 0
         with suppress(Conflict, NotFound):
-            await (
-                keys.delete(key, version=version) if value is None else keys.put(key, value, version=version)
-            )
+            if value is None:
+                await keys.delete(key, version=version)
+            else:
+                await keys.put(key, value, version=version)
 
 
 def _lost_nodes(older: Mapping[str, bytes | None]) -> tuple[str, ...]:

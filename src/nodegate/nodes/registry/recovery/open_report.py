@@ -35,7 +35,8 @@ class OpenReport:
         known = self._copy.get(key)
         if lost is None or (known is not None and known.stamp > lost.stamp):
             return False
-        return lost.older != (known and known.value)
+        current = None if known is None else known.value
+        return current != lost.older
 
     async def close(self) -> None:
         """End the alert on all gateways."""
@@ -46,7 +47,7 @@ class OpenReport:
     async def add(self, repairs: Sequence[Repair]) -> None:
         """Open the report if necessary, and add the repairs. This precedes their write-back, so that there is none
         without an alert."""
-        stamped = [(each, (each.found and self._store.stamp_of(each.found)) or 0) for each in repairs]
+        stamped = [(repair, self._found_stamp(repair)) for repair in repairs]
         for _ in range(MAX_ATTEMPTS):
             entry = await self._store.get(report.KEY)
             self.update(entry)
@@ -58,6 +59,12 @@ class OpenReport:
                 self.update(await put_own(self._store, report.KEY, value, entry.version if entry else 0))
                 return
         raise Unavailable("the report of the registry's data loss keeps changing")
+
+    def _found_stamp(self, repair: Repair) -> int:
+        """The stamp of what the repair replaces; 0 if there is none."""
+        if repair.found is None:
+            return 0
+        return self._store.stamp_of(repair.found) or 0
 
     def update(self, entry: Entry | None) -> None:
         """Take over the report's key as it was read."""

@@ -43,7 +43,8 @@ class Report(_Model):
                 # This replaces what a gateway with an older copy has written back.
                 keys[repair.key] = LostKey(older=known.older, stamp=max(known.stamp, repair.stamp))
             else:
-                keys[repair.key] = LostKey(older=repair.found and repair.found.value, stamp=repair.stamp)
+                older = None if repair.found is None else repair.found.value
+                keys[repair.key] = LostKey(older=older, stamp=repair.stamp)
         return Report(at=self.at, keys=keys) if self.complete else self
 
 

@@ -17,9 +17,11 @@ NOT_COPIED = (
     "nodegate/confirmations/",
     "nodegate/key-usage/",
     "nodegate/usage/",
+    "nodegate/validators/",
 )
-"""Besides recovery's own keys, these are status records that change often, and that gateways publish again anyway."""
-STORE_MARKER = "nodegate/nodes/.store"
+"""Besides recovery's own keys, these change often, and gateways keep publishing them from their own state."""
+NODES_PREFIX = "nodegate/nodes/"
+STORE_MARKER = f"{NODES_PREFIX}.store"
 """Identifies Consul's data set, so it must not be written back."""
 
 MAX_ATTEMPTS = 10
