@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES
 from support import PATIENCE
 from support.dataplane_support import Response, http
@@ -39,7 +40,7 @@ async def post_chunked(
         return await client.response()
 
 
-async def test_trailers_and_chunked_bodies_over_the_limit_reach_no_node(beacon: PolicyRig) -> None:
+async def test_trailers_reach_no_node(beacon: PolicyRig) -> None:
     # The node reads no chunks, so that it cannot take a second request on a connection.
     node = await beacon.serve(answer=lambda _: http(headers="Connection: close\r\n"))
     for body in (b"", b"[]", b" " * 9000):
@@ -47,8 +48,6 @@ async def test_trailers_and_chunked_bodies_over_the_limit_reach_no_node(beacon: 
             refused = await post_chunked(beacon, body, trailers)
             assert (refused.status, rule(refused)) == (400, "trailers")
     assert (await post_chunked(beacon, b" " * 100_000, content_type="application/grpc")).status == 400
-    refused = await post_chunked(beacon, b" " * (MAX_INSPECTED_BODY_BYTES + 1))
-    assert (refused.status, rule(refused), refused.json["code"]) == (411, "length-required", 411)
     assert node.requests == []
 
     assert (await post_chunked(beacon, b" " * 100_000, TRAILER)).status == 200
@@ -56,6 +55,15 @@ async def test_trailers_and_chunked_bodies_over_the_limit_reach_no_node(beacon: 
     assert (len(relayed.body), "transfer-encoding" in relayed.headers) == (100_000, False)
     for body in (b"", b"[]", b" " * 9000):
         assert (await post_chunked(beacon, body)).status == 200
+
+
+async def test_a_chunked_body_may_exceed_what_the_guard_inspects_up_to_a_limit() -> None:
+    async with PolicyRig("[body]\nmax_bytes = 100_000_000", kind="beacon") as rig, running_relay(rig.state):
+        node = await rig.serve()
+        refused = await post_chunked(rig, b" " * (MAX_UNSIZED_BODY_BYTES + 1))
+        assert (refused.status, rule(refused), refused.json["code"]) == (411, "length-required", 411)
+        assert (await post_chunked(rig, b" " * 2 * MAX_INSPECTED_BODY_BYTES)).status == 200
+        assert [len(request.body) for request in node.requests] == [2 * MAX_INSPECTED_BODY_BYTES]
 
 
 async def test_max_bytes_holds_for_a_chunked_body_that_the_guard_does_not_read() -> None:

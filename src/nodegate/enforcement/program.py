@@ -12,6 +12,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.controls import reserved_methods
 from nodegate.core.policy.patterns import Atom, Segment, parse_path, parse_pattern
@@ -26,7 +27,6 @@ from nodegate.core.policy.reasons import (
 )
 from nodegate.core.policy.values import (
     CLASS_ORDER,
-    MAX_INSPECTED_BODY_BYTES,
     UNLISTED,
     ArgRule,
     ItemRule,
@@ -86,7 +86,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "websocket": head.websocket,
         "agents": [_glob(pattern) for pattern in head.user_agents_denied],
         "body_bytes": body.max_bytes,
-        "unsized_bytes": MAX_INSPECTED_BODY_BYTES,
+        "unsized_bytes": MAX_UNSIZED_BODY_BYTES,
         "room": request_buffer_bytes(policy),
         "depth": body.max_depth,
         "values": body.max_values,

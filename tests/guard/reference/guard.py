@@ -14,9 +14,10 @@ from guard.reference.refusal import Refusal
 from guard.reference.rpc import Call, Calls, batch_of, call_of, find_method, read_json, refuse_large
 from guard.reference.strictjson import Value
 from nodegate.common.model import Heights
+from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.model.lanes import HISTORY_FEATURES
 from nodegate.core.policy.reasons import RULES, refusal_message, status_of
-from nodegate.core.policy.values import CLASS_ORDER, MAX_INSPECTED_BODY_BYTES, Policy
+from nodegate.core.policy.values import CLASS_ORDER, Policy
 from nodegate.enforcement import dry_run as product
 from nodegate.enforcement.dry_run import Client, DryRunResult, GuardRequest
 from nodegate.enforcement.program import lists_with_gaps, milliseconds
@@ -181,7 +182,7 @@ def _check_length(policy: Policy, request: GuardRequest, kind: bytes | None) -> 
     """Only REST policies allow bodies that are larger than the relay holds."""
     sized = any(name.lower() == "content-length" for name, _ in request.headers)
     if (
-        len(request.body) > MAX_INSPECTED_BODY_BYTES
+        len(request.body) > MAX_UNSIZED_BODY_BYTES
         and not sized
         and not (kind or b"").startswith(b"application/grpc")
     ):

@@ -14,7 +14,7 @@ _NOT_INHERITED = frozenset({"path", "restricted", "part_of", UNSET})
 """Keys that distinguish a method from the one that it is `part_of`."""
 
 
-def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Mapping[str, Any]:
+def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
     """The shipped document, prepared for merging the operator's `own` over it."""
     methods = dict(_table(shipped, "methods"))
     for name, overrides in _table(own, "methods").items():

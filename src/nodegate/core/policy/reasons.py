@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.model.refusals import (
     INVALID_PARAMS,
     INVALID_REQUEST,
@@ -19,7 +20,7 @@ from nodegate.common.model.refusals import (
     SERVER_ERROR,
     GatewayResponse,
 )
-from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES, ArgRule, Form, ItemRule, Policy
+from nodegate.core.policy.values import ArgRule, Form, ItemRule, Policy
 
 
 class Rule(NamedTuple):
@@ -71,7 +72,7 @@ RULES: Mapping[str, Rule] = {
     "key-method": _call(403, "the method {} does not exist for this API key", NO_SUCH_METHOD, "keys"),
     "body-size": Rule(413, "the body is longer than {} bytes", INVALID_REQUEST, key="body.max_bytes"),
     "length-required": Rule(
-        411, f"a body of more than {MAX_INSPECTED_BODY_BYTES} bytes needs Content-Length", INVALID_REQUEST
+        411, f"a body of more than {MAX_UNSIZED_BODY_BYTES} bytes needs Content-Length", INVALID_REQUEST
     ),
     "body-empty": Rule(400, "the body is empty", INVALID_REQUEST),
     "body-utf8": Rule(400, "the body is not UTF-8", PARSE_ERROR),

@@ -382,7 +382,7 @@ class BodyRules(Section):
 
     max_bytes: int = Field(65_536, ge=64, le=268_435_456)
     """Maximum size in bytes. It can exceed 4 MiB only in a REST policy without `denied`, because the guard inspects
-    all other bodies. A body without `Content-Length` is always limited to 4 MiB, except that gRPC calls are streamed
+    all other bodies. A body without `Content-Length` is always limited to 32 MiB, except that gRPC calls are streamed
     and not counted."""
     max_depth: int = Field(8, ge=1, le=64)
     """Maximum nesting depth of the JSON."""

@@ -15,6 +15,7 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
+from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.offload import offload
 from nodegate.haproxy.config.backend.error_responses import LARGE_BODY_ERRORS
 from nodegate.haproxy.config.firewall.policies import GUARD
@@ -24,7 +25,7 @@ from nodegate.haproxy.guard.decision import NO_ID, BatchCall, CachedFor, Decisio
 from nodegate.haproxy.guard.library import Guard, refresh_keys
 from nodegate.relay.jsonrpc import parsed_size
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
-from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
+from nodegate.relay.memory.uploads import read_body
 from nodegate.relay.requests.batches import group_by_cache, handle_batch
 from nodegate.relay.requests.block_ranges import BlockRanges
 from nodegate.relay.requests.broadcasts import Broadcasts
@@ -112,8 +113,7 @@ class Dispatcher:
             with self._budget.reserve(request.headers[CLIENT_KEY]) as reservation:
                 await reservation.grow(REQUEST_BYTES)
                 try:
-                    # A REST policy may allow more than the guard inspects.
-                    max_bytes = max(MAX_BODY_BYTES, request.content_length or 0)
+                    max_bytes = request.content_length or MAX_UNSIZED_BODY_BYTES
                     body = await read_body(request, reservation, max_bytes)
                 except TimeoutError:
                     return await self._refuse(request, "body-late")
