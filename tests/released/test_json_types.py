@@ -17,6 +17,8 @@ def changes(before: Types, now: Types) -> Iterator[str]:
             yield f"{command}: prints nothing"
             continue
         for path, old in paths.items():
+            if ".data." in path:  # its fields depend on which events happened to occur
+                continue
             new = now[command].get(path)
             parent = path.rpartition(".")[0]
             if new is None and not path.endswith(("[]", "*")) and now[command].get(parent):
