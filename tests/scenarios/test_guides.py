@@ -90,12 +90,12 @@ async def test_fallback_provider(outage: str) -> None:
 
 async def test_api_keys(operator: Operator) -> None:
     page = Page.read("guides/api-keys.md").replace({"https://rpc.example.org": operator.gateway.url})
-    add, export, apply, with_key, without_key = page.section("Issue a key").commands()
+    add, reload, with_key, without_key = page.section("Issue a key").commands()
     secret = (await operator.run(add)).strip()
     with_key = re.sub(r"ngk_\w+", secret, with_key)
-    assert " 200 " in await operator.run(export, without_key)
-    operator.write("policy.toml", *page.blocks("toml"))
-    await operator.run(apply)
+    assert " 200 " in await operator.run(without_key)
+    operator.configure(*page.section("Issue a key").blocks("toml"))
+    await operator.run(reload)
     await operator.until_output(without_key, "x-nodegate-rule: key-required")
     assert '"result":"0x539"' in await operator.run(with_key)
 

@@ -7,8 +7,10 @@ import json
 
 import aiohttp
 import pytest
+from playwright.async_api import expect
 
 from support import PATIENCE, until
+from support.browser import chromium, is_live, needs_chromium, tab
 from support.gateway import AFFINE, Gateway, declared, quick_lab
 from support.keys import add_key, outcome, post
 from support.rpc_nodes import NONCE, rpc
@@ -153,3 +155,20 @@ async def test_a_pool_of_another_kind_with_an_invalid_policy_is_closed_to_grpc_t
                 assert response.headers["X-Nodegate-Rule"] == "key-required"
             async with session.post(await add_key(gateway, "acme") + path, data=bytes(5)) as response:
                 assert b"grpc-status: 0" in await response.read()
+
+
+@needs_chromium
+async def test_the_dashboard_names_the_pools_that_need_no_key_while_others_do() -> None:
+    toml = '[pools.main]\nkind = "evm"\n[pools.base]\nkind = "evm"\n'
+    async with (
+        Gateway(toml=toml, policy='kind = "evm"\n[client]\nkey_required = true\n') as gateway,
+        chromium() as browser,
+        tab(browser) as window,
+    ):
+        page = window.page
+        await page.goto(f"http://{gateway.admin}/ui/")
+        await page.get_by_label("Password or admin token").fill((gateway.state / "token").read_text().strip())
+        await page.get_by_role("button", name="Log in").click()
+        await is_live(page)
+        await expect(page.get_by_role("list", name="Notes")).to_contain_text("without one: base;")
+        assert await window.axe() == []

@@ -192,7 +192,7 @@ class GatewaySettings(Section):
     proxy_protocol: tuple[Network, ...] = ()
     """Networks of the load balancers that begin each connection with a PROXY protocol header (version 1 or 2)."""
     key_required: bool = False
-    """Refuse requests without an [API key](guides/api-keys.md) in every pool, whatever its policy says. A
+    """Refuse requests without an [API key](guides/api-keys.md#require-keys) in every pool, whatever its policy says. A
     pool without a policy cannot check keys, and refuses all requests."""
     keyless_pools: tuple[Name, ...] = ()
     """Pools that are exempt from `key_required`. Their policies may still require a key. This file must name each of
