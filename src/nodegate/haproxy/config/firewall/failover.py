@@ -41,12 +41,13 @@ def lane_lines(
     if policy is None or lane in {HISTORY_LANE, UPGRADE_LANE}:
         return tuple(slow)
     failover = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found"))
+    accept = words("tcp-response", "content", "accept", "if")
     inspected = cond(INSPECTED, "-m", "found")
     if policy.style is Style.JSON_RPC:
-        rules = (*more, words("tcp-response", "content", "accept", "if", *inspected), failover)
+        rules = (*more, (*accept, *inspected), failover)
     elif policy.is_rest and not gateway.traffic_of(pool).grpc:
-        # The response is counted first, because `more` may replace its status.
-        rules = ((*failover, "!", *inspected), *more)
+        # An error is counted before `more` may replace its status. Other responses skip those rules.
+        rules = ((*accept, *cond("status", "lt", 400), *inspected), (*failover, "!", *inspected), *more)
     elif more:
         rules = tuple(more)
     else:
