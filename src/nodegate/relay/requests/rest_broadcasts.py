@@ -9,9 +9,10 @@ from typing import Any
 import aiohttp
 
 from nodegate.haproxy.guard.decision import Decision
+from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.sender import Sender
-from nodegate.relay.requests.validators.lane import Lane, first_accepted
+from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, first_accepted
 
 
 def is_rest_broadcast(decision: Decision) -> bool:
@@ -33,16 +34,22 @@ class RestBroadcasts:
 
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
         """Send the request to the decided number of nodes at once. Returns the first response with status 200, or else the
-        one with the lowest status; None if the lane has only one node. Raises RelayRefusal and OverBudget."""
+        one with the lowest status; None if the request has to go to a single node. Raises OverBudget."""
         assert decision.allowed is not None
         request = sender.request
         # HAProxy must not retry a copy on a node that gets its own.
         once = replace(decision, allowed=replace(decision.allowed, idempotent=False))
         lane = Lane(self._gateway, request, once, sender.reservation, backups=False)
-        count = min(decision.allowed.nodes, await lane.size())
-        if count == 1:
+        try:
+            count = min(decision.allowed.nodes, await lane.size())
+            if count == 1:
+                return None
+            lane = await lane.detached(len(body) + count * REQUEST_BYTES)
+        except (
+            RelayRefusal,
+            OverBudget,
+        ):  # the number of nodes may be a second old, and one node is better than none
             return None
-        lane = await lane.detached(len(body) + count * REQUEST_BYTES)
         headers = {"content-type": request.headers.get("content-type", "application/json")}
         copies = [
             asyncio.create_task(lane.send(index, request.method, request.raw_path, body, headers))

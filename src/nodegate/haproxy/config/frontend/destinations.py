@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from nodegate.common.model.lanes import HISTORY_LANE, MAIN_LANE, ONCE_LANE, SUBSCRIPTIONS_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend.backends import SAFE_METHODS
 from nodegate.haproxy.config.firewall import cache
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.frontend import acme, registration
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -46,13 +47,13 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
     elif speaks_grpc:
         yield _to(grpc.BACKEND, *if_found(Var.GRPC))
     if gateway.policies:
-        yield from _by_decision(gateway, pool)
+        yield from _by_decision(gateway, pool, returned=returned)
     if gateway.guarded.plain:
         yield from _once(gateway, pool)
     yield _to(pool)
 
 
-def _by_decision(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator[Words]:
     """Route by the guard's decision. Refusals come before any pool, and a request is also refused if a rule failed to
     evaluate (fail closed). See docs/decisions/policy-enforcement.md."""
     under = [(policy, gateway.under(policy)) for policy in gateway.policies]
@@ -71,8 +72,7 @@ def _by_decision(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     yield _to(f"{pool}:%[{from_guard('lane')}]", *if_outcome(Outcome.OTHER_LANE))
     # Requests for the relay, and the remaining refusals.
     for policy, here in under:
-        yield _to(finalized.BACKEND + policy.name, *finalized.if_finalized(), *here)
-        yield _to(large_bodies.BACKEND + policy.name, *if_outcome(*large_bodies.OUTCOMES), *here)
+        yield from _to_relay(policy, here, returned=returned)
     closed = sorted(name for name in gateway.pools if not gateway.settings.pool(name).websocket)
     opened = ("!", *if_equals(Var.POOL, *closed)) if closed else ()
     for policy, here in under:
@@ -91,6 +91,15 @@ def _by_decision(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
         *if_outcome(Outcome.EXTRA_RULES),
         *cond(guard_flag(DecisionField.OTHER_LANE), "-m", "str", 1),
     )
+
+
+def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterator[Words]:
+    """Requests that a single node could serve take the backend with a fallback for a relay that is down."""
+    with_fallback = finalized.BACKEND + policy.name
+    yield _to(with_fallback, *finalized.if_finalized(), *here)
+    if policy.is_rest and not returned:
+        yield _to(with_fallback, *finalized.if_broadcast(), *here)
+    yield _to(large_bodies.BACKEND + policy.name, *if_outcome(*large_bodies.OUTCOMES), *here)
 
 
 def _open_lanes(gateway: GatewaySpec) -> tuple[str, ...]:

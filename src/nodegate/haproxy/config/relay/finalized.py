@@ -41,6 +41,11 @@ def if_finalized() -> Words:
     )
 
 
+def if_broadcast() -> Words:
+    """Under a REST policy. A broadcast has the same fallback: one node is better than none."""
+    return (*if_outcome(Outcome.FAN_OUT), "!", *cond(guard_flag(DecisionField.NODES), "-m", "str", 0))
+
+
 def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """For the frontends `calls` and `history`: name the node that responded, which a cache entry has to remember."""
     # The fill route and history retries take a further trip, which has named it.
@@ -73,6 +78,8 @@ def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
         words("balance", "first"),
         words("retry-on", "conn-failure", "empty-response"),
         words("timeout", "connect", "100ms"),  # also the pause before a retry
+        # A large broadcast may leave no room for these headers. It then fails only if the relay does.
+        words("http-request", "strict-mode", "off"),
         words("http-request", "set-header", DECISION, direct),
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *cond("srv_name", "-m", "beg", _FALLBACK)),
