@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Any
 
 import aiohttp
@@ -35,6 +36,13 @@ class RestBroadcasts:
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
         """Send the request to the decided number of nodes at once. Returns the first response with status 200, or else the
         one with the lowest status; None if the request has to go to a single node. Raises OverBudget."""
+        response = await self._broadcast(sender, decision, body)
+        if response is None or response.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            return response
+        # The indices shift when a node fails or returns, so the first round may have skipped a healthy node.
+        return await self._broadcast(sender, decision.without_cost(), body)
+
+    async def _broadcast(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
         assert decision.allowed is not None
         request = sender.request
         # HAProxy must not retry a copy on a node that gets its own.

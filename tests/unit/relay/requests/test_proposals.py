@@ -90,6 +90,11 @@ async def test_a_block_from_another_node_than_the_prepared_one_is_discarded(stor
     assert await lane.produce(store) == (200, "1")
 
 
+async def test_a_node_that_was_skipped_because_indices_shifted_is_asked_too(store: RegistrationStore) -> None:
+    lane = TwoNodes(lambda node, *_: (500, node) if len(lane.requests) <= 2 else (200, 9))
+    assert await lane.produce(store) == (200, "9")
+
+
 async def test_a_bad_block_request_goes_to_one_node_only(store: RegistrationStore) -> None:
     lane = TwoNodes(lambda node, path, _: (400 if path == BLOCK else 200, node))
     assert await lane.produce(store) == (400, "0")

@@ -19,6 +19,7 @@ do
   local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6 }
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local SERVER_LIST_SECONDS = 1
+  local MAX_UNCACHED_PICK = 16 -- servers in a lane
   local MASK = 0xffffffff
 
   -- txn.tried has a word `SERVER=FAULT` for each node that has failed.
@@ -30,11 +31,12 @@ do
     return faults, count
   end
 
-  -- A backend's servers that take requests, by name. Cached, because reading a server's state is slow.
+  -- A backend's servers that take requests, by name. Cached, because reading a server's state is slow. A list of
+  -- at most `max_uncached` servers is read again.
   local lists = {}
-  local function servers_of(backend)
+  local function servers_of(backend, max_uncached)
     local now, list = core.now().sec, lists[backend]
-    if list and now - list.at < SERVER_LIST_SECONDS then return list end
+    if list and #list > (max_uncached or -1) and now - list.at < SERVER_LIST_SECONDS then return list end
     list = { at = now }
     for name, server in pairs(core.backends[backend].servers) do
       local state = server:get_stats()
@@ -161,7 +163,8 @@ do
     local seed, index, tier = string.match(txn:get_var("txn.pick"), "^(%d+) (%d+) ?(%a*)$")
     local main, tried = "pool_" .. txn:get_var("txn.pool"), tried_by(txn)
     local lane = main .. ":" .. (guard.cut(txn:get_var("txn.line"), "lane") or "")
-    local servers = servers_of(core.backends[lane] and lane or main)
+    -- Each thread has its own cache, so after a change an index would mean different nodes to different threads.
+    local servers = servers_of(core.backends[lane] and lane or main, MAX_UNCACHED_PICK)
     local untried = ranked(servers, tonumber(seed), function(each) return not tried[each.name] end)
     while tier == "primary" and #untried > 0 and untried[#untried].is_backup and not untried[1].is_backup do
       table.remove(untried)

@@ -65,6 +65,13 @@ class Proposal:
 
     async def produce(self) -> HttpResponse:
         """The first block, or else an error. Raises RelayRefusal and OverBudget."""
+        response = await self._ask_each_node()
+        if response.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            return response
+        # The indices shift when a node fails or returns, so the first round may have skipped a healthy node.
+        return await self._ask_each_node()
+
+    async def _ask_each_node(self) -> HttpResponse:
         untried = list(range(min(await self._lane.size(), MAX_NODES)))
         attempts: set[asyncio.Task[HttpResponse]] = set()
         errors: list[HttpResponse] = []
