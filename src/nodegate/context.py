@@ -219,9 +219,8 @@ class GatewayContext:
     def key_notes(self) -> tuple[str, ...]:
         """Notes on pools that need no API key while others do, or that cannot check a required one."""
         pools = {node.pool for node in self.snapshot().nodes}
-        pools |= {
-            node.pool for node in self.settings.nodes
-        }  # after a reload, the snapshot may still lack them
+        # After a reload, the snapshot may still lack these.
+        pools |= {node.pool for node in self.settings.nodes}
         return key_notes(self.settings.gateway, self.policies.in_use(), pools)
 
     def status(self) -> StatusDocument:

@@ -38,5 +38,5 @@ def _has_key(policy: Policy, text: bytes, secret: bytes | None) -> bool:
 
 def _base64_forms(secret: bytes) -> list[bytes]:
     """The encoding of the key's first whole groups of three bytes, for each position in a group at which it may begin."""
-    rests = [secret[skipped:][:MAX_ENCODED_BYTES] for skipped in range(3)]
-    return [base64.b64encode(rest[: len(rest) // 3 * 3]) for rest in rests]
+    suffixes = [secret[skipped:][:MAX_ENCODED_BYTES] for skipped in range(3)]
+    return [base64.b64encode(suffix[: len(suffix) // 3 * 3]) for suffix in suffixes]

@@ -99,7 +99,7 @@ class LaterRestrictions:
         return newer
 
     async def _carry_over_credentials(self) -> None:
-        """Only the audit log tells a replaced token from the one that a new installation has generated."""
+        """Only the audit log distinguishes a replaced token from the one that a new installation has generated."""
         changes = await self._credential_changes()
         reverted = []
         for name, description, subject in _CREDENTIALS:

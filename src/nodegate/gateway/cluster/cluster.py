@@ -68,9 +68,9 @@ PARTITIONED_RANK = 15
 class Cluster:
     """This gateway and its peers. Replaces the context's policies and firewall with cluster-wide ones.
 
-    `store` is the shared store, and `shared` has its keys if it is external. `add_observation` and `probe_soon` belong to the prober. `own_usage` returns this
-    gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of its pools. `stage_policy` stores a
-    document for a kind without a pool."""
+    `store` is the shared store, and `shared` has its keys if it is external. `add_observation` and `probe_soon` belong to
+    the prober. `own_usage` returns this gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of
+    its pools. `stage_policy` stores a document for a kind without a pool."""
 
     context: GatewayContext
     store: ConsulClient | ReplicatedKeys | KubernetesKeys

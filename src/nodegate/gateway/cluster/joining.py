@@ -1,4 +1,4 @@
-"""A new gateway has no copy by which to tell that the registry has lost data, so it asks the other gateways."""
+"""A new gateway has no copy with which to detect a data loss, so it waits until the other gateways have checked the registry."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 No route reports this, and a missing block looks like an empty slot. So a binary search finds a candidate, which is the oldest
 block if the node lacks its parent; otherwise the search continues below it. Every probe checks the result again, because nodes
-backfill, prune, and are synced anew. A search that does not fit into one probe continues in the next."""
+backfill, prune, and resync. A search that does not fit into one probe continues in the next."""
 
 from __future__ import annotations
 

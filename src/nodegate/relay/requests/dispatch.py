@@ -121,9 +121,8 @@ class Dispatcher:
         except OverBudget:
             if request.method == "GET":
                 decision = await self._validate(request, b"")
-                if is_validator_request(
-                    request, decision
-                ):  # a block must not be lost to other clients' traffic
+                # A block must not be lost to other clients' traffic.
+                if is_validator_request(request, decision):
                     return await self._forward_admitted(request, decision, b"")
             return await self._refuse(request, "body-room")
 

@@ -35,9 +35,8 @@ class Comparison:
         self._report = report
         self._clock = clock
         self._resolving: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._accepted: dict[
-            str, tuple[int, Listing]
-        ] = {}  # by prefix, with the copy's `changes` at the time
+        # By prefix, with the copy's `changes` at the time.
+        self._accepted: dict[str, tuple[int, Listing]] = {}
         self.have_new_keys: set[str] = set()
 
     async def verified_entry(self, key: str, entry: Entry | None) -> Entry | None:
