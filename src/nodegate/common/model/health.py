@@ -58,6 +58,11 @@ class Criteria:
     require_pow: bool = False
     unit: str = "height"  # singular noun for one height in health reasons, such as "block" or "slot"
 
+    @property
+    def may_serve_while_syncing(self) -> bool:
+        """Whether other evidence can override a node's syncing flag. A beacon node refuses duties while it sets it."""
+        return self.unit != "slot"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeHealth:

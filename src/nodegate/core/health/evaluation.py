@@ -165,7 +165,8 @@ def _after_reading(
         findings = without_network_faults(findings, reading, context.network, quorum.criteria.max_lag)
     sample = sample_of(observation, old)
     height = None if sample is None else sample.height
-    if reading.syncing and sample is not None and is_level_with_pool(sample, quorum):
+    may_override_flag = reading.syncing and quorum.criteria.may_serve_while_syncing
+    if may_override_flag and sample is not None and is_level_with_pool(sample, quorum):
         findings = [finding for finding in findings if finding.rule != SYNCING]
     chain = reported_chain(observation, old)
     if (wrong_chain := quorum.chain.mismatch(chain)) is not None:

@@ -125,10 +125,10 @@ def _plausible(facts: RuleInput) -> Finding | None:
 
 
 def _syncing(facts: RuleInput) -> Finding | None:
-    """The node's syncing flag, unless its own data contradicts it: its tip is near, or its head is fresh. A beacon node
-    refuses duties for as long as it sets the flag, so there it always counts."""
-    is_contradicted = facts.criteria.unit != "slot" and (_is_near_its_tip(facts) or _is_fresh(facts))
-    if not facts.reading.syncing or is_contradicted:
+    """The node's syncing flag, unless its own data contradicts it: its tip is near, or its head is fresh."""
+    if not facts.reading.syncing:
+        return None
+    if facts.criteria.may_serve_while_syncing and (_is_near_its_tip(facts) or _is_fresh(facts)):
         return None
     return down(SYNCING, "syncing")
 

@@ -13,13 +13,18 @@ HEAD, EPOCH = 6400, 198
 UP, DEGRADED, DOWN = Status.UP, Status.DEGRADED, Status.DOWN
 
 
-def statuses(*states: tuple[int, int, int]) -> list[Status]:
-    """The first health of beacon nodes with these head slots, distances from the clock, and finalized epochs."""
+def statuses(*states: tuple[int, int, int], syncing: str = "") -> list[Status]:
+    """The first health of beacon nodes with these head slots, distances from the clock, and finalized epochs.
+    `syncing` names a node that sets that flag."""
     nodes = [Node(id=f"n{index}", url=f"http://n{index}", kind="beacon") for index in range(len(states))]
     now, observations = facts_of().now, {}
     for node, (head, distance, epoch) in zip(nodes, states, strict=True):
         documents = {
-            SYNCING: {"head_slot": str(head), "sync_distance": str(distance)},
+            SYNCING: {
+                "head_slot": str(head),
+                "sync_distance": str(distance),
+                "is_syncing": node.id == syncing,
+            },
             PEERS: {"connected": "50"},
             FINALITY: {"finalized": {"epoch": str(epoch)}},
         }
@@ -48,6 +53,11 @@ def test_nodes_that_are_worse_than_another_one_are_down_even_as_a_majority(
     worse: tuple[int, int, int], count: int
 ) -> None:
     assert statuses((HEAD, 0, EPOCH), *[worse] * count) == [UP, *[DOWN] * count]
+
+
+def test_a_syncing_node_is_down_even_if_it_is_level_with_the_pool() -> None:
+    """After a restart, Prysm reaches the head half a minute before it serves duties."""
+    assert statuses(*[(HEAD, 1, EPOCH)] * 3, syncing="n2") == [UP, UP, DOWN]
 
 
 def test_a_head_beyond_the_clock_does_not_make_the_others_late() -> None:
