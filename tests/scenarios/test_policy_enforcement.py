@@ -460,8 +460,8 @@ async def test_what_haproxy_does_not_take_is_rolled_back_as_a_whole(monkeypatch:
 
         whole = compiler.guard_entries
 
-        def broken(policy: Any, name: str) -> Any:
-            entries = whole(policy, name)
+        def broken(policy: Any, *arguments: Any) -> Any:
+            entries = whole(policy, *arguments)
             version, count = entries[policy.kind].split()
             return entries | {f"{policy.kind}/{version}/{int(count) - 1}": '{"t":"other"}'}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import tracemalloc
 from dataclasses import replace
@@ -187,6 +188,7 @@ async def test_a_filter_is_charged_what_it_takes(
     tracemalloc.start()
     try:
         await answer(calls, "eth_newFilter", criteria)
+        gc.collect()  # also empties the interpreter's free lists, whose size depends on earlier tests
         taken, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
