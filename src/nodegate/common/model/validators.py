@@ -21,7 +21,7 @@ class RegistrationState(StrEnum):
     EXCLUDED = "excluded"  # not a node for validators
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NodeRegistrations:
     """`detail` says what is stored, or why the node does not have it."""
 

@@ -43,8 +43,8 @@ Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
 """Sends a request to a node at this IP address, if known. None: no response."""
 
 _EXCLUDED = NodeRegistrations(
-    RegistrationState.EXCLUDED,
-    f'a provider or third party gets none and builds no blocks, unless its option features has "{VALIDATORS_FEATURE}"',
+    state=RegistrationState.EXCLUDED,
+    detail=f'a provider or third party gets none and builds no blocks, unless its option features has "{VALIDATORS_FEATURE}"',
 )
 
 
@@ -106,7 +106,7 @@ class Replay:
             revisions = await self._store.revisions() if beacon_nodes else {}
         except Unavailable as error:
             self.faults = (str(error),)
-            unknown = NodeRegistrations(RegistrationState.FAILED, str(error))
+            unknown = NodeRegistrations(state=RegistrationState.FAILED, detail=str(error))
             self.states = {node.id: unknown for node in beacon_nodes}
             return
         self.faults = ()
@@ -127,14 +127,16 @@ class Replay:
     ) -> NodeRegistrations:
         """`stored` has the revisions of the node's pool."""
         if not stored:
-            return NodeRegistrations(RegistrationState.CURRENT, "no validator has registered")
+            return NodeRegistrations(state=RegistrationState.CURRENT, detail="no validator has registered")
         observation = snapshot.observations.get(node.id)
         health = snapshot.judgement.verdicts.get(node.id)
         responds = observation is not None and isinstance(observation.outcome, Reading)
         # On another chain, the same indices are other people's validators.
         if not responds or health is None or "chain" in health.rules or node.intent is Intent.REMOVE:
             self._forget(node.id)
-            return NodeRegistrations(RegistrationState.PENDING, "it gets them before it returns to service")
+            return NodeRegistrations(
+                state=RegistrationState.PENDING, detail="it gets them at its next good probe"
+            )
         condition = (
             node.url,
             node.pool,
@@ -211,7 +213,9 @@ def _is_repeat_due(topic: Topic, progress: _Progress, now: float) -> bool:
 
 def _state_of(topics: Mapping[Topic, _Progress], stored: Mapping[Topic, int]) -> NodeRegistrations:
     if errors := [f"{topic.label}: {progress.error}" for topic, progress in topics.items() if progress.error]:
-        return NodeRegistrations(RegistrationState.FAILED, "; ".join(errors))
+        return NodeRegistrations(state=RegistrationState.FAILED, detail="; ".join(errors))
     if missing := [topic.label for topic, progress in topics.items() if progress.revision != stored[topic]]:
-        return NodeRegistrations(RegistrationState.PENDING, f"sending {', '.join(missing)}")
-    return NodeRegistrations(RegistrationState.CURRENT, ", ".join(topic.label for topic in topics))
+        return NodeRegistrations(state=RegistrationState.PENDING, detail=f"sending {', '.join(missing)}")
+    return NodeRegistrations(
+        state=RegistrationState.CURRENT, detail=", ".join(topic.label for topic in topics)
+    )
