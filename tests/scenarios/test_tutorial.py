@@ -184,11 +184,15 @@ def follow_https_guide(server: Server) -> str:
 def follow_backup_guide(server: Server, request: str) -> None:
     page = Page.read("guides/backup.md")
     secret = server.run("sudo nodegate keys add acme").strip()
+    revoked_secret = server.run("sudo nodegate keys add former").strip()
     server.run(*page.section("Back up").commands())
-    server.run("sudo nodegate keys revoke acme", "sudo rm /etc/nodegate/certificate.pem")
+    server.run("sudo nodegate keys revoke former", "sudo rm /etc/nodegate/certificate.pem")
     server.replace_gateway_table("")
 
     *restore, list_nodes = page.section("Restore").commands()
     server.run(*restore)
     server.until_output(list_nodes, r"(?s) up .* up ")
     server.until_output(request.replace(f"{SECOND_NAME}/", f"{SECOND_NAME}/{secret}"), RESULT)
+    server.until_output(
+        request.replace(f"{SECOND_NAME}/", f"{SECOND_NAME}/{revoked_secret}"), "has been revoked"
+    )
