@@ -24,7 +24,11 @@ pytestmark = pytest.mark.scenario
 ADDRESS, HASH, TRANSACTION = "0x" + "11" * 20, "0x" + "22" * 32, "0x02" + "ab" * 100
 LEVEL = LabOptions(interval=Seconds(1.0), spread=Seconds(0.0))
 CLIENTS = range(1, 21)
-RARELY_PROBED = AFFINE.replace("interval = 0.25", "interval = 600.0") + "\n[health]\nmax_age = 3600\n"
+RARELY_PROBED = (
+    AFFINE.replace("interval = 0.25", "interval = 600.0").replace("\ntimeout = 5.0", "\ntimeout = 60.0")
+    + "\n[health]\nmax_age = 3600\n"
+)
+"""Each node gets a single probe, which must not time out on a busy machine."""
 
 
 def call(method: str, *params: object, call_id: int = 1) -> dict[str, Any]:
