@@ -272,12 +272,12 @@ async def test_a_gateway_proposes_for_a_client_that_registered_through_another_o
 
         # A Consul registry adds forwarding headers, which must not make a client count as proxied.
         body = json.dumps([fee_recipient(index) for index in range(1000)]).encode()
-        for headers, status in (({}, 200), ({"X-Real-IP": "192.0.2.1"}, 403)):
-            chunked = session.post(
-                gateways[1].url + FEE_RECIPIENTS.path, data=body, chunked=True, headers=headers
-            )
-            async with chunked as response:
-                assert response.status == status
+        url = gateways[1].url + FEE_RECIPIENTS.path
+        async with session.post(url, data=body, chunked=True) as response:
+            assert response.status == 200
+        # A short body, because the refusal closes the connection without waiting for it.
+        async with session.post(url, json=[fee_recipient(0)], headers={"X-Real-IP": "192.0.2.1"}) as response:
+            assert response.status == 403
         await until_state(gateways[0], nodes[0].id, "current", "fee recipients")
         await east.pay_to(BOB)
         await until(west_pays_bob, what="the change is shared", every=0.2)
