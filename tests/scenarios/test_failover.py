@@ -10,9 +10,10 @@ import zlib
 import aiohttp
 import pytest
 
-from nodegate.common.model import Heights
+from nodegate.common.model import ChangeKind, Heights
 from nodegate.core.policy.values import key_hash
-from support.dataplane_support import http, read_request
+from support import until
+from support.dataplane_support import http, read_request, resting
 from support.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
@@ -102,6 +103,19 @@ async def test_a_pool_of_one_passes_the_error_on() -> None:
     async with rpc_pool(size=1) as pool:
         pool.reset(responding(MISSING))
         assert ((await pool.call(NONCE))["error"], pool.reached) == (MISSING["error"], [1])
+
+
+async def test_a_fault_is_retried_although_its_node_was_ejected_while_it_had_the_request() -> None:
+    async with rpc_pool(size=2) as pool:
+        broken = pool.nodes[0]
+        pool.reset(responding(MISSING))
+        broken.gate.clear()
+        call = asyncio.create_task(pool.call(LOGS))
+        await until(lambda: broken.requests)
+        servers = [resting(each) for each in pool.rig.wanted.values() if each.name == broken.name]
+        assert await pool.rig.do(ChangeKind.SET_STATE, *servers) == ()
+        broken.gate.set()
+        assert (await call).get("result") == "0x1"
 
 
 async def test_batches_large_bodies_and_calls_over_websocket_fail_over_too() -> None:

@@ -49,6 +49,14 @@ do
     return list
   end
 
+  -- While a backend has a primary, HAProxy's hash selects no backup.
+  local function has_primary(servers)
+    for _, server in ipairs(servers) do
+      if not server.is_backup then return true end
+    end
+    return false
+  end
+
   -- These servers, best first: primaries, then deprioritised nodes (weight 1), then backups. `seed` rotates each group.
   local function ranked(servers, seed, accepts)
     local groups, all = { {}, {}, {} }, {}
@@ -101,10 +109,17 @@ do
     local backend, current = f:be_name(), f:srv_name()
     local tried, count = tried_by(txn)
     if not guard.cut(txn:get_var("txn.line") or "", "repeatable") then return end
-    if count + (tried[current] and 0 or 1) >= math.min(MAX_NODES[fault], f:nbsrv(backend)) then return end
-    if count > 0 or accepts then -- otherwise HAProxy's own choice will do: it avoids the previous node
-      local others = ranked(servers_of(backend), f:rand(1000), function(server)
-        return server.name ~= current and not tried[server.name] and (not accepts or accepts(server.name))
+    local attempts = count + (tried[current] and 0 or 1)
+    if attempts >= MAX_NODES[fault] then return end
+    -- Even then an untried node may be left, because a tried one may have been ejected while it had the request.
+    local seems_exhausted = attempts >= f:nbsrv(backend)
+    if count > 0 or accepts or seems_exhausted then -- otherwise HAProxy's own choice will do: it avoids the previous node
+      local servers = servers_of(backend, seems_exhausted and MAX_UNCACHED_PICK or nil)
+      local uses_backups = not has_primary(servers)
+      local others = ranked(servers, f:rand(1000), function(server)
+        if server.name == current or tried[server.name] then return false end
+        if server.is_backup and not uses_backups then return false end
+        return not accepts or accepts(server.name)
       end)
       if #others == 0 then return end
       txn:set_var("txn.home", hash_key_for(others[1].id))
