@@ -38,9 +38,15 @@ async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns
             await gateway.until_out(
                 broken, 'missing data: eth_getTransactionCount fails with "missing trie node'
             )
-            (row,) = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["methods"]
+
+            # A fault is confirmed only after its retry, so the daemon may collect the two counts at different times.
+            async def row_with_all_faults_confirmed() -> dict[str, Any] | None:
+                (row,) = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["methods"]
+                return row if row["faults"] == row["calls"] else None
+
+            row = await until(row_with_all_faults_confirmed)
             assert (row["method"], row["error_rate"]) == (NONCE["method"], 1)
-            assert row["faults"] == row["causes"]["missing"] == row["calls"] > 0
+            assert row["causes"]["missing"] == row["calls"] > 0
             assert "100.0%" in (await gateway.cli("nodes", "show", broken)).out
             token = {"Authorization": f"Bearer {(gateway.state / 'token').read_text().strip()}"}
             async with session.get(f"http://{gateway.admin}/metrics", headers=token) as response:

@@ -158,7 +158,7 @@ async def test_the_registrations_of_10000_validators_reach_a_node_that_returns_o
         await until(lambda: counts(lab, returning) == expected)
 
         await lab.fault(returning, "refuse")
-        await until_state(gateway, returning, "pending", "before it returns")
+        await until_state(gateway, returning, "pending", "at its next good probe")
         await lab.heal(returning)
         (joining,) = await lab.start(1, "beacon")
         await gateway.api("POST", "/api/v1/nodes", {"id": joining.id, "url": joining.url, "kind": "beacon"})
