@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
@@ -24,7 +23,7 @@ from nodegate.tools.lab.beacon_validators import (
     proposer_of,
     pubkey_of,
 )
-from nodegate.tools.lab.chain import Chain, ChainNode
+from nodegate.tools.lab.chain import RETAINED_BLOCKS, Chain, ChainNode
 from nodegate.tools.lab.evm import CHAIN_ID, OTHER_CHAIN_ID
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.http1 import Request
@@ -39,7 +38,9 @@ GENESIS_BALANCE: Final = 32_000_000_000
 EVENTS_PATH: Final = "/eth/v1/events"
 
 _BLOB: Final = "0x" + "00" * 131_072
-_ROOT_LOOKUP_SLOTS: Final = 4 * SLOTS_PER_EPOCH  # of older blocks, only recently named parents are found
+_ROOT_LOOKUP_SLOTS: Final = (
+    4 * SLOTS_PER_EPOCH
+)  # of older blocks, only those that a response has named are found
 
 
 class BeaconChain(Chain):
@@ -50,9 +51,29 @@ class BeaconChain(Chain):
         """The slots without a block. Add to it to simulate missed proposals."""
         return set()
 
-    def last_block(self, slot: int) -> int:
-        """The slot of the newest block at or before `slot`."""
-        while slot in self.empty_slots:
+    @cached_property
+    def orphaned(self) -> dict[int, int]:
+        """By the slot of each orphaned block, the slot of the later block that was not built on it."""
+        return {}
+
+    @cached_property
+    def named_slots(self) -> dict[str, int]:
+        """The slots of the block roots that responses have named, oldest first."""
+        return {}
+
+    def orphan(self, depth: int, now: Instant) -> None:
+        """A reorg: the next slot's block will skip the latest `depth` slots, which then count as empty."""
+        head = self.height(now)
+        for slot in range(head - depth + 1, head + 1):
+            self.orphaned.setdefault(slot, head + 1)
+
+    def has_block(self, slot: int, head: int) -> bool:
+        """True if the chain that ends at the slot `head` has a block at `slot`."""
+        return slot not in self.empty_slots and head < self.orphaned.get(slot, head + 1)
+
+    def last_block(self, slot: int, head: int) -> int:
+        """The slot of the newest block at or before `slot`, in the chain that ends at the slot `head`."""
+        while not self.has_block(slot, head):
             slot -= 1
         return slot
 
@@ -89,7 +110,6 @@ class BeaconNode(ChainNode):
         self.events = events
         self.registrations = Registrations()
         self.published = Gossip()
-        self._named_parents: deque[int] = deque(maxlen=_ROOT_LOOKUP_SLOTS)
 
     def set_fault(self, fault: Fault | None, now: Instant) -> None:
         super().set_fault(fault, now)
@@ -117,9 +137,10 @@ class BeaconNode(ChainNode):
         return Reply(status=206 if self._distance(call.now) else 200)
 
     def _syncing(self, call: _Call) -> Reply:
-        distance = self._distance(call.now)
+        head = self._slot_of("head", call.now)
+        distance = self.latest(call.now) - head
         return _data(
-            head_slot=str(self.height(call.now)),
+            head_slot=str(head),
             sync_distance=str(distance),
             is_syncing=distance > SLOTS_PER_EPOCH,
             is_optimistic=False,
@@ -153,10 +174,22 @@ class BeaconNode(ChainNode):
         return Streamed(poll)
 
     def _event(self, topic: str, slot: int, now: Instant) -> bytes:
-        data = {"slot": str(slot), "block": self.hash_of(slot, now), "execution_optimistic": False}
+        data = {"slot": str(slot), "block": self._root(slot, now), "execution_optimistic": False}
         return f"event: {topic}\ndata: {json.dumps(data)}\n\n".encode()
 
     # Blocks and states
+
+    def _last_block(self, slot: int, now: Instant) -> int:
+        return self.chain.last_block(slot, self.height(now))
+
+    def _root(self, slot: int, now: Instant) -> str:
+        """A block's root, remembered so that a client can look the block up by it."""
+        root = self.hash_of(slot, now)
+        named = self.chain.named_slots
+        named[root] = slot
+        if len(named) > RETAINED_BLOCKS:
+            del named[next(iter(named))]
+        return root
 
     def _finalized_slot(self, now: Instant) -> int:
         return max(0, self.height(now) // SLOTS_PER_EPOCH - UNFINALIZED_EPOCHS) * SLOTS_PER_EPOCH
@@ -172,39 +205,48 @@ class BeaconNode(ChainNode):
         finalized = head if self.has_fault(FaultName.FALSE_FINALITY) else self._finalized_slot(now)
         slots = {"genesis": 0, "head": head, "finalized": finalized}
         if name in slots:
-            return self.chain.last_block(slots[name])
+            return self._last_block(slots[name], now)
         if _is_number(name) and int(name) <= head:
             return int(name)
         if name.startswith("0x"):
-            known: list[int] = [*self._named_parents, *range(head, head - _ROOT_LOOKUP_SLOTS, -1)]
+            named = self.chain.named_slots.get(name, head)
+            known: list[int] = [named, *range(head, head - _ROOT_LOOKUP_SLOTS, -1)]
             for slot in known:
-                if self.hash_of(slot, now) == name:
+                if slot <= head and self.hash_of(slot, now) == name:
                     return slot
         raise Rejected(error(404, "Not found"))
 
     def _block_slot(self, call: _Call) -> int:
         """Raises Rejected, with the same response for an empty slot as for missing history."""
-        slot = self._slot_of(call.parameters["block"], call.now)
-        if slot in self.chain.empty_slots or self._lacks_history(slot):
+        name = call.parameters["block"]
+        slot = self._slot_of(name, call.now)
+        if self._latest_block(name, slot, call.now) != slot or self._lacks_history(slot):
             raise Rejected(error(404, f"No block at slot {slot}"))
         return slot
 
+    def _latest_block(self, name: str, slot: int, now: Instant) -> int:
+        """The newest block at or before `slot`, which was given as `name`. Only its root finds an orphaned block."""
+        if name.startswith("0x"):
+            return self.chain.last_block(slot, slot)
+        return self._last_block(slot, now)
+
     def _envelope(self, slot: int, now: Instant, data: Any) -> dict[str, Any]:
-        return {"execution_optimistic": False, "finalized": slot <= self._finalized_slot(now), "data": data}
+        is_finalized = slot <= self._finalized_slot(now) and slot not in self.chain.orphaned
+        return {"execution_optimistic": False, "finalized": is_finalized, "data": data}
 
     def _message(self, slot: int, now: Instant) -> dict[str, Any]:
-        parent = self.chain.last_block(slot - 1)
-        self._named_parents.appendleft(parent)
+        parent = self.chain.last_block(slot - 1, slot)
         return {
             "slot": str(slot),
             "proposer_index": str(proposer_of(self.chain.seed, slot)),
-            "parent_root": self.hash_of(parent, now),
+            "parent_root": self._root(parent, now),
         }
 
     def _header(self, call: _Call) -> Reply:
         slot = self._block_slot(call)
         header = {"message": self._message(slot, call.now)}
-        data = {"root": self.hash_of(slot, call.now), "canonical": True, "header": header}
+        is_canonical = self.chain.has_block(slot, self.height(call.now))
+        data = {"root": self._root(slot, call.now), "canonical": is_canonical, "header": header}
         return Reply(document=self._envelope(slot, call.now, data))
 
     def _block(self, call: _Call) -> Reply:
@@ -213,7 +255,7 @@ class BeaconNode(ChainNode):
 
     def _block_root(self, call: _Call) -> Reply:
         slot = self._block_slot(call)
-        return Reply(document=self._envelope(slot, call.now, {"root": self.hash_of(slot, call.now)}))
+        return Reply(document=self._envelope(slot, call.now, {"root": self._root(slot, call.now)}))
 
     def _block_rewards(self, call: _Call) -> Reply:
         slot = self._block_slot(call)
@@ -235,17 +277,24 @@ class BeaconNode(ChainNode):
         }
         checkpoints = {}
         for name, slot in slots.items():
-            root = self.hash_of(self.chain.last_block(slot), call.now)
+            root = self._root(self._last_block(slot, call.now), call.now)
             checkpoints[name] = {"epoch": str(slot // SLOTS_PER_EPOCH), "root": root}
         return _data(**checkpoints)
 
     def _state(self, call: _Call, **fields: str) -> dict[str, Any]:
         """A state with the balance that all validators have. Without the history, it is computed as if every slot had
         been empty. Prysm marks only the state of an empty slot as finalized, so it marks just those wrong states."""
-        slot = self._slot_of(call.parameters["state"], call.now)
+        name = call.parameters["state"]
+        slot = self._slot_of(name, call.now)
+        root = self._root(self._latest_block(name, slot, call.now), call.now)
         is_wrong = self._lacks_history(slot)
         earned = 0 if is_wrong else slot
-        data = {"slot": str(slot), "balance": str(GENESIS_BALANCE + earned), **fields}
+        data = {
+            "slot": str(slot),
+            "latest_block_root": root,
+            "balance": str(GENESIS_BALANCE + earned),
+            **fields,
+        }
         document = self._envelope(slot, call.now, data)
         document["finalized"] &= is_wrong or slot in self.chain.empty_slots
         return document
@@ -273,7 +322,7 @@ class BeaconNode(ChainNode):
         for slot in range(first, first + SLOTS_PER_EPOCH):
             index = proposer_of(self.chain.seed, slot)
             duties.append({"pubkey": pubkey_of(index), "validator_index": str(index), "slot": str(slot)})
-        root = self.hash_of(self.chain.last_block(first - 1), call.now)
+        root = self._root(self._last_block(first - 1, call.now), call.now)
         return Reply(document={"dependent_root": root, "execution_optimistic": False, "data": duties})
 
     def _produce_block(self, call: _Call) -> Reply:
@@ -299,7 +348,7 @@ class BeaconNode(ChainNode):
 
     def _attestation_data(self, call: _Call) -> Reply:
         self._require_synced(call.now)
-        root = self.hash_of(self._slot_of("head", call.now), call.now)
+        root = self._root(self._slot_of("head", call.now), call.now)
         return _data(slot=str(call.number("slot")), index="0", beacon_block_root=root)
 
     def _publish_block(self, call: _Call) -> Reply:

@@ -92,11 +92,18 @@ class ChainNode(ABC):
     def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work | Handover]:
         """Return the command name (from a bounded set, for counters) and the request's outcome."""
 
+    def received_until(self, now: Instant) -> Instant:
+        """The time up to which the node has received the network's gossip. Blocks take `delay` longer."""
+        if self.has_fault(FaultName.FROZEN):
+            return min(now, self._since)
+        if self.fault is not None and self.has_fault(FaultName.LATE):
+            return Instant(now - self.fault.seconds)
+        return now
+
     def latest(self, now: Instant) -> int:
         """The newest block that the node knows of, or claims to."""
-        seen = min(now, self._since) if self.has_fault(FaultName.FROZEN) else now
-        seen = Instant(seen - self.fault.seconds) if self.fault and self.has_fault(FaultName.LATE) else seen
-        return self.chain.height(Instant(seen - self.delay)) + self.fault_blocks(FaultName.LIE)
+        received = Instant(self.received_until(now) - self.delay)
+        return self.chain.height(received) + self.fault_blocks(FaultName.LIE)
 
     def height(self, now: Instant) -> int:
         return max(0, self.latest(now) - self.fault_blocks(FaultName.LAG))

@@ -22,7 +22,7 @@ from nodegate.tools.lab.gson import request_map
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Rejected, Reply, Work
 from nodegate.tools.lab.tangle import Tangle
-from nodegate.tools.lab.transaction import NULL_HASH, fake_trytes, is_trytes
+from nodegate.tools.lab.transaction import NULL_HASH, Transaction, fake_trytes, is_trytes
 
 Params = Mapping[Any, Any]
 Value = TypeVar("Value")
@@ -128,6 +128,12 @@ class IriNode(ChainNode):
 
     def height(self, now: Instant) -> int:
         return super().height(Instant(now - self.profile.solidify))
+
+    def find_transaction(self, name: str, now: Instant) -> Transaction | None:
+        """The transaction with hash `name`; None if this node does not have it."""
+        if not self.tangle.has_reached(name, self.name, self.received_until(now)):
+            return None
+        return self.tangle.get(name)
 
     def snapshot(self, now: Instant) -> int:
         return self.height(now) if self.has_fault(FaultName.SNAPSHOT) else self.tangle.snapshot

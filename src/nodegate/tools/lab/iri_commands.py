@@ -129,7 +129,7 @@ def _find_transactions(node: IriNode, params: Params) -> Work:
 
     def run(now: Instant) -> Reply:
         found = set.intersection(*(_find(node, name, values) for name, values in wanted.items()))
-        return ok(hashes=sorted(name for name in found if node.tangle.get(name, node.name)))
+        return ok(hashes=sorted(name for name in found if node.find_transaction(name, now)))
 
     return Work(run=run)
 
@@ -152,7 +152,7 @@ def _get_trytes(node: IriNode, params: Params) -> Work:
     names = strings(node, params, "hashes", 81)
 
     def run(now: Instant) -> Reply:
-        found = (node.tangle.get(name, node.name) or transaction.GENESIS for name in names)
+        found = (node.find_transaction(name, now) or transaction.GENESIS for name in names)
         return ok(trytes=[each.trytes for each in found])
 
     return Work(run=run)
@@ -284,10 +284,10 @@ def _interrupt_attaching(node: IriNode, params: Params) -> Work:
     return Work(run=lambda now: ok(), interrupts=True)
 
 
-def _store_work(node: IriNode, bodies: list[str], holder: str | None = None) -> Work:
+def _store_work(node: IriNode, bodies: list[str], *, broadcast: bool) -> Work:
     def steps(now: Instant) -> Iterator[None]:
         for body in bodies:
-            node.tangle.add(body, holder)
+            node.tangle.add(body, node.name, now if broadcast else None)
             yield
 
     return Work(run=lambda now: ok(), steps=steps)
@@ -296,7 +296,7 @@ def _store_work(node: IriNode, bodies: list[str], holder: str | None = None) -> 
 def _broadcast_transactions(node: IriNode, params: Params) -> Work:
     bodies = strings(node, params, "trytes", transaction.TRANSACTION_TRYTES)
     # The real node's pipeline silently drops invalid transactions.
-    return _store_work(node, [body for body in bodies if _validation_error(body) is None])
+    return _store_work(node, [body for body in bodies if _validation_error(body) is None], broadcast=True)
 
 
 def _store_transactions(node: IriNode, params: Params) -> Work:
@@ -308,7 +308,7 @@ def _store_transactions(node: IriNode, params: Params) -> Work:
     for body in bodies:
         if (problem := _validation_error(body)) is not None:
             raise Rejected(error(f"Error: {problem}"))
-    return _store_work(node, bodies, node.name)
+    return _store_work(node, bodies, broadcast=False)
 
 
 def _validation_error(body: str) -> str | None:

@@ -49,6 +49,8 @@ _PROTECTED_URI: Final = re.compile("/api/.*$")
 class Stored:
     block: Block
     at: Instant
+    node: str
+    """The node to which the block was submitted. The others receive it by gossip."""
 
 
 class Stardust(Chain):
@@ -58,10 +60,10 @@ class Stardust(Chain):
         super().__init__(seed=f"{seed}/stardust", now=now, step=step)
         self.blocks: dict[str, Stored] = {}
 
-    def store(self, block: Block, now: Instant) -> str:
+    def store(self, block: Block, now: Instant, node: str) -> str:
         """Store a block (idempotent) and return its id."""
         block_id = block.id
-        self.blocks.setdefault(block_id, Stored(block, now))
+        self.blocks.setdefault(block_id, Stored(block, now, node))
         if len(self.blocks) > RETAINED_BLOCKS:
             del self.blocks[next(iter(self.blocks))]
         return block_id
@@ -248,7 +250,7 @@ def _submit(node: StardustNode, request: Request, match: re.Match[str], now: Ins
         if not node.pow:
             return error(503, "failed to attach block: proof of work is not available on this node")
         block = replace(block, nonce=1 + len(node.network.blocks))  # no work is done
-    block_id = node.network.store(block, now)
+    block_id = node.network.store(block, now, node.name)
     return Reply(status=201, document={"blockId": block_id}, headers={"Location": block_id})
 
 
@@ -267,7 +269,11 @@ def _parse_block(request: Request) -> Block:
 
 def _seen(node: StardustNode, block_id: str, now: Instant) -> Stored | None:
     stored = node.network.blocks.get(block_id)
-    return stored if stored is not None and _milestone_of(node, stored) > node.pruning_index(now) else None
+    if stored is None or _milestone_of(node, stored) <= node.pruning_index(now):
+        return None
+    if stored.node != node.name and stored.at > node.received_until(now):
+        return None
+    return stored
 
 
 def _milestone_of(node: StardustNode, stored: Stored) -> int:

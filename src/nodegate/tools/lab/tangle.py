@@ -1,6 +1,6 @@
 """The ledger that all IRI nodes of a lab share: milestones, transactions, balances. Pure: time is passed in.
 
-Simplifications: broadcasts arrive instantly (only milestones have a per-node delay), signatures and proof of work
+Simplifications: broadcasts arrive instantly unless a node is late or frozen, signatures and proof of work
 are not checked, and a milestone approves the previous one and the oldest tip that keeps all balances non-negative.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 from nodegate.common.model import Instant
@@ -24,6 +25,14 @@ HISTORY_MILESTONES: Final = (
 )
 OLD_REFERENCE: Final = "GFCCGTGSUEVBZYFK9QNAHOVHXUMEATUFLGBZLDKMOGWCXVUZDVEJVCLLCJJ9NQOIMOLMUMFMGZSI99999"
 """The reference that was sent to the public nodes in January 2018; every lab knows it as a very old one."""
+
+
+@dataclass(slots=True)
+class _Gossip:
+    """The nodes to which clients sent a transaction, and the time of its first broadcast."""
+
+    holders: set[str] = field(default_factory=set)
+    broadcast_at: Instant | None = None
 
 
 class Tangle(Chain):
@@ -44,8 +53,8 @@ class Tangle(Chain):
         """Transactions that nothing approves yet, oldest first."""
         self.missing: dict[str, None] = {}
         """Unknown transactions that stored ones approve."""
-        self._holders: dict[str, str] = {}
-        """The only node that has a transaction, by hash: it was stored there and never broadcast."""
+        self._gossip: dict[str, _Gossip] = {}
+        """By hash. A transaction without an entry is known to all nodes."""
         self._ledger: defaultdict[str, list[tuple[int, int]]] = defaultdict(list)
         self._ledger[self.treasury].append((0, SUPPLY))
         self.spent: set[str] = set()
@@ -62,7 +71,7 @@ class Tangle(Chain):
         """Issue the coordinator's next milestone, which confirms what it approves; returns its index."""
         index = super().extend(now)
         previous = self._milestones.get(index - 1, GENESIS.hash)
-        tips = (tip for tip in self.tips if tip != previous and tip not in self._holders)
+        tips = (tip for tip in self.tips if tip != previous and self._is_broadcast(tip, now))
         chosen = next((tip for tip in tips if self.is_consistent([tip])), previous)
         issued = transaction.parse(
             transaction.milestone(
@@ -92,21 +101,32 @@ class Tangle(Chain):
 
     # --- transactions ---
 
-    def add(self, trytes: str, holder: str | None = None) -> Transaction:
-        """Store a transaction (2673 trytes); idempotent. `holder` is the only node that has it, None if broadcast."""
+    def add(self, trytes: str, holder: str | None = None, broadcast_at: Instant | None = None) -> Transaction:
+        """Store a transaction (2673 trytes) on the node `holder`, or on all nodes; idempotent. With `broadcast_at` the
+        holder passes it on to the others."""
         new = transaction.parse(trytes)
         if new.hash not in self._transactions:
             self._store(new)
-            if holder is not None:
-                self._holders[new.hash] = holder
-        elif holder is None:
-            self._holders.pop(new.hash, None)
+            self._gossip[new.hash] = _Gossip()
+        if holder is None:
+            self._gossip.pop(new.hash, None)
+        elif (gossip := self._gossip.get(new.hash)) is not None:
+            gossip.holders.add(holder)
+            if gossip.broadcast_at is None:
+                gossip.broadcast_at = broadcast_at
         return new
 
-    def get(self, name: str, node: str | None = None) -> Transaction | None:
-        """The transaction with hash `name`; None if it is unknown, or unknown to `node`."""
-        holder = self._holders.get(name)
-        return self._transactions.get(name) if None in (node, holder) or node == holder else None
+    def get(self, name: str) -> Transaction | None:
+        """The transaction with hash `name`; None if no node has it."""
+        return self._transactions.get(name)
+
+    def has_reached(self, name: str, node: str, received_until: Instant) -> bool:
+        """True if a transaction was sent to `node`, or was broadcast by the time `received_until`."""
+        return self._is_broadcast(name, received_until) or node in self._gossip[name].holders
+
+    def _is_broadcast(self, name: str, until: Instant) -> bool:
+        gossip = self._gossip.get(name)
+        return gossip is None or (gossip.broadcast_at is not None and gossip.broadcast_at <= until)
 
     def age_of(self, name: str) -> int | None:
         """Index of the milestone that confirmed a reference: 0 if unconfirmed, None if unknown, very old if pruned."""
@@ -210,7 +230,7 @@ class Tangle(Chain):
             name = next(key for key in self._transactions if key != GENESIS.hash)
             old = self._transactions.pop(name)
             self._pruned[name] = None
-            self._holders.pop(name, None)
+            self._gossip.pop(name, None)
             self.confirmed.pop(name, None)
             self.tips.pop(name, None)
             for approved in {old.trunk, old.branch}:

@@ -204,3 +204,23 @@ def test_a_checkpoint_synced_node_lacks_old_blocks_and_finalizes_wrong_states(no
 def test_prysms_performance_route_reports_each_key(node: BeaconNode) -> None:
     document = send(node, "/prysm/validators/performance", {"public_keys": ["AA==", "AQ=="]}).document
     assert document["correctly_voted_head"] == [True, True]
+
+
+def test_after_a_reorg_an_orphaned_block_is_found_only_by_its_root(node: BeaconNode) -> None:
+    slot = node.height(NOW) - 1
+    orphan = got(node, f"/eth/v1/beacon/headers/{slot}")[1]
+    node.chain.orphan(1, Instant(NOW - 2))
+    assert send(node, f"/eth/v1/beacon/headers/{slot}").status == 404
+    assert got(node, f"/eth/v1/beacon/headers/{orphan['root']}")[1] == orphan | {"canonical": False}
+    parent = orphan["header"]["message"]["parent_root"]
+    assert got(node, "/eth/v2/beacon/blocks/head")[1]["message"]["parent_root"] == parent
+    assert got(node, f"/eth/v1/beacon/states/{slot}/validators/1")[1]["latest_block_root"] == parent
+    node.set_fault(fault("late", seconds=1), NOW)
+    assert got(node, "/eth/v1/beacon/headers/head")[1] == orphan
+
+
+def test_the_head_slot_is_that_of_the_newest_block(node: BeaconNode) -> None:
+    slot = node.height(NOW)
+    node.chain.empty_slots.add(slot)
+    status = got(node, "/eth/v1/node/syncing")[1]
+    assert (status["head_slot"], status["sync_distance"]) == (str(slot - 1), "1")

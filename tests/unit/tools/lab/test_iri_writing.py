@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Instant, Seconds
+from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.iri import RELEASES, SERIALISED
 from nodegate.tools.lab.iri_commands import COMMANDS
@@ -183,3 +184,16 @@ def test_what_is_to_be_approved_is_there_also_where_the_reference_is_not(asked: 
     assert status == 200
     assert tangle.get(answer["trunkTransaction"]) is not None
     assert tangle.get(answer["branchTransaction"]) is not None
+
+
+def test_a_late_node_receives_other_nodes_broadcasts_late(asked: Ask, tangle: Tangle) -> None:
+    late = asked()
+    late.node.set_fault(fault("late", seconds=1), NOW)
+    own = with_fields(EMPTY, trunk=fake_trytes("own"))
+    foreign = with_fields(EMPTY, trunk=fake_trytes("foreign"))
+    late(command="broadcastTransactions", trytes=[own])
+    tangle.add(foreign, "another node", NOW)
+    hashes = [parse(own).hash, parse(foreign).hash]
+    assert late(command="getTrytes", hashes=hashes) == (200, {"trytes": [own, EMPTY]})
+    late.now = Instant(NOW + 1)
+    assert late(command="getTrytes", hashes=hashes) == (200, {"trytes": [own, foreign]})

@@ -243,3 +243,13 @@ def test_a_block_may_be_as_large_as_the_rules_say() -> None:
         len(from_document({"protocolVersion": 2, "payload": TAG | {"tag": "0x" + "00" * 64}} | most).parents)
         == 8
     )
+
+
+def test_a_late_node_receives_other_nodes_blocks_late(network: Stardust, node: StardustNode) -> None:
+    late = StardustNode(network, name="late", delay=Seconds(0.0))
+    late.set_fault(fault("late", seconds=1), NOW)
+    foreign = sent(node, HELLO)[1]["blockId"]
+    own = sent(late, Block(parents=HELLO.parents, nonce=8))[1]["blockId"]
+    assert asked(late, f"/api/core/v2/blocks/{own}")[0] == 200
+    assert asked(late, f"/api/core/v2/blocks/{foreign}")[0] == 404
+    assert asked(late, f"/api/core/v2/blocks/{foreign}", now=Instant(NOW + 1))[0] == 200
