@@ -5,10 +5,35 @@ Such objects are often in reference cycles. Their ResourceWarning would fail whi
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import sys
+from asyncio.sslproto import SSLProtocol, SSLProtocolState
 
 import pytest
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    usual_close = asyncio.SelectorEventLoop.close
+
+    def close(loop: asyncio.SelectorEventLoop) -> None:
+        if not loop.is_closed() and not loop.is_running():
+            _finish_tls_shutdowns(loop)
+        usual_close(loop)
+
+    patch = pytest.MonkeyPatch()
+    patch.setattr(asyncio.SelectorEventLoop, "close", close)
+    config.add_cleanup(patch.undo)
+
+
+def _finish_tls_shutdowns(loop: asyncio.SelectorEventLoop) -> None:
+    """A closed TLS connection keeps its socket until the peer has responded. That is no leak, however late the peer is."""
+    closing = (SSLProtocolState.FLUSHING, SSLProtocolState.SHUTDOWN)
+    for transport in list(loop._transports.values()):
+        protocol = transport.get_protocol()
+        if isinstance(protocol, SSLProtocol) and protocol._state in closing:
+            transport.abort()
+            loop.run_until_complete(asyncio.sleep(0))
 
 
 def pytest_collection_finish() -> None:

@@ -46,6 +46,30 @@ def test_closes():
     Cycle().socket.close()
 """
 
+SLOW_TLS_PEER = """
+import asyncio
+import socket
+import ssl
+
+from support.certificates import Authority
+
+def test_closes(tmp_path):
+    authority = Authority()
+    server_context = authority.context(tmp_path, "localhost")
+    client_context = ssl.create_default_context(cadata=authority.pem)
+    client, server = socket.socketpair()
+
+    async def connect_and_close():
+        peer, (_, writer) = await asyncio.gather(
+            asyncio.to_thread(server_context.wrap_socket, server, server_side=True),
+            asyncio.open_connection(sock=client, ssl=client_context, server_hostname="localhost"),
+        )
+        writer.close()
+        return peer
+
+    asyncio.run(connect_and_close()).close()
+"""
+
 
 @pytest.fixture(autouse=True)
 def support_in_path(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,3 +110,9 @@ def test_a_leaked_socket_fails_the_test_that_leaked_it(pytester: pytest.Pytester
             [f"* ERROR at teardown of {name} _*", "the test leaked resources:", "*unclosed <socket*"],
             consecutive=True,
         )
+
+
+def test_a_closed_tls_connection_whose_peer_has_not_responded_is_no_leak(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(test_tls=SLOW_TLS_PEER)
+    result = pytester.runpytest_subprocess("-p", "support.leaks", "-W", "error::ResourceWarning")
+    result.assert_outcomes(passed=1)
