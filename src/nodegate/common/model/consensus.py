@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
+from nodegate.common.model.blooms import Blooms
+
 NO_BLOCK = "empty"
 """In place of a hash: a beacon node's chain has skipped this slot."""
 
@@ -41,6 +43,14 @@ class Mismatch:
     decided: bool = True
 
 
+class BlockParameter(StrEnum):
+    """What an EVM node does with the block parameter of a state read."""
+
+    HONOURED = "honoured"  # or there is no sign of the contrary
+    RECENT_ONLY = "ignored for old blocks"  # it returns the latest state in place of pruned state
+    IGNORED = "ignored"  # it always returns the latest state
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Consensus:
     """The result of comparing a pool's nodes; empty until the first comparison, and for kinds without block hashes.
@@ -53,7 +63,10 @@ class Consensus:
     survives restarts, and changes when the chain is reset or a finalized block is replaced.
 
     `verified` are the ids of the nodes whose data may be cached: they are on the majority's chain, and no check of
-    theirs is failing. `mismatches` are the confirmed failures, by node id."""
+    theirs is failing. `mismatches` are the confirmed failures, by node id.
+
+    EVM only: `blooms` is what the chain's logs blooms prove. `first_logs` has the block from which each node has logs,
+    0 if no gap was found. A node is absent there and in `block_parameter` until it has been probed."""
 
     head: BlockRef | None = None
     safe: BlockRef | None = None
@@ -61,6 +74,9 @@ class Consensus:
     identity: str | None = None
     verified: frozenset[str] = frozenset()
     mismatches: Mapping[str, tuple[Mismatch, ...]] = field(default_factory=dict)
+    blooms: Blooms = field(default_factory=Blooms)
+    first_logs: Mapping[str, int] = field(default_factory=dict)
+    block_parameter: Mapping[str, BlockParameter] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,0 +1,65 @@
+"""Keccak-256 and logs blooms, against published values."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from nodegate.common.model.blooms import bloom_of, lacks_logs, may_match, parse_bloom, parse_entry
+from nodegate.common.model.keccak import keccak256
+
+DIGESTS = {
+    b"": "c5d2460186f7233c927e7db2dcc703c0e500b653ca82273b7bfad8045d85a470",
+    b"abc": "4e03657aea45a94fc7d47ba826c8d667c0d1e6e33a64a036ec44f58fa12d6c45",
+    b"Transfer(address,address,uint256)": "ddf252ad1be2c89b69c2b068fc378daa952ba7f163c4a11628f55a4df523b3ef",
+}
+
+
+def test_digests_are_ethereums_whether_computed_together_or_singly() -> None:
+    assert [each.hex() for each in keccak256(list(DIGESTS))] == list(DIGESTS.values())
+    assert [keccak256([each])[0].hex() for each in DIGESTS] == list(DIGESTS.values())
+    assert keccak256([]) == []
+
+
+def test_a_message_longer_than_one_block_is_refused() -> None:
+    with pytest.raises(ValueError, match="136 bytes"):
+        keccak256([bytes(136)])
+
+
+def test_the_transfer_topic_sets_the_bits_that_token_receipts_have() -> None:
+    bloom = bloom_of([bytes.fromhex(DIGESTS[b"Transfer(address,address,uint256)"])])
+    assert bloom == 1 << 481 | 1 << 1060 | 1 << 1443
+
+
+@settings(max_examples=20, deadline=None)
+@given(st.binary(min_size=20, max_size=20), st.lists(st.binary(min_size=32, max_size=32), max_size=4))
+def test_a_bloom_matches_every_filter_that_its_log_matches(address: bytes, topics: list[bytes]) -> None:
+    bloom = bloom_of([address, *topics])
+    assert may_match(bloom, [b"other", address], [[topic] for topic in topics])
+    assert may_match(bloom, [], [[], *([topic, b"other"] for topic in topics[1:])])
+
+
+def test_a_bloom_excludes_other_filters_and_a_zero_bloom_all() -> None:
+    bloom = bloom_of([b"address", b"topic"])
+    assert not may_match(bloom, [b"other"], [[b"topic"]])
+    assert not may_match(bloom, [b"address"], [[b"other"]])
+    assert not may_match(0, [], [])
+
+
+@pytest.mark.parametrize("text", [None, 0, "0x", "0x" + "f" * 512, "0x" + "g" * 512])
+def test_a_malformed_or_saturated_bloom_is_unusable(text: object) -> None:
+    assert parse_bloom(text) is None
+
+
+def test_only_addresses_and_topics_are_entries() -> None:
+    assert parse_entry("0x" + "Ab" * 20) == b"\xab" * 20
+    assert parse_entry("0x" + "ab" * 21) is None
+
+
+def test_a_bloom_with_more_bits_than_the_logs_can_set_shows_that_logs_are_missing() -> None:
+    log = {"address": "0x" + "aa" * 20, "topics": ["0x" + "bb" * 32]}
+    assert not lacks_logs(0b111111, [log])
+    assert lacks_logs(0b1111111, [log, log])
+    assert lacks_logs(0b1, [None, {"topics": 1}])
+    assert not lacks_logs(None, [])
