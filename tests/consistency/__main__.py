@@ -1,0 +1,78 @@
+"""The checker's command line. Exits with 1 if a seed has violations or too many errors."""
+
+from __future__ import annotations
+
+import argparse
+import pkgutil
+import sys
+from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+
+import uvloop
+
+from consistency.report import format_seed, format_summary
+from consistency.runner import Options, Result, run_seed
+
+WORKLOADS = {
+    "evm": "consistency.evm.workload:EvmWorkload",
+}
+TARGETS = {
+    "nodegate": "consistency.targets:Nodegate",
+    "direct": "consistency.targets:Direct",
+}
+
+
+def parse_seeds(text: str) -> list[int]:
+    """Parse a list of seeds and ranges, such as `1-20,33`."""
+    seeds: list[int] = []
+    for part in text.split(","):
+        first, _, last = part.partition("-")
+        seeds += range(int(first), int(last or first) + 1)
+    return seeds
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="python -m consistency", description=__doc__)
+    parser.add_argument("--kind", choices=WORKLOADS, default="evm")
+    parser.add_argument("--target", choices=TARGETS, default="nodegate")
+    parser.add_argument("--executable", help="another nodegate than this checkout's")
+    parser.add_argument("--seeds", type=parse_seeds, default=[1], help="such as 7, 1-100 or 3,9")
+    parser.add_argument("--operations", type=int, default=10_000, help="per seed")
+    parser.add_argument("--duration", type=float, default=30.0, help="seconds per seed")
+    parser.add_argument("--faults", help="comma-separated names, instead of the seed's choice; '' for none")
+    parser.add_argument("--jobs", type=int, default=1, help="seeds that run at the same time")
+    parser.add_argument("--examples", type=int, default=1, help="counterexamples per broken rule")
+    return parser
+
+
+def _run(options: Options, seed: int) -> Result:
+    return uvloop.run(run_seed(seed, options))
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = _parser()
+    parsed = parser.parse_args(arguments)
+    target = pkgutil.resolve_name(TARGETS[parsed.target])
+    if parsed.executable:
+        if parsed.target != "nodegate":
+            parser.error("--executable needs --target nodegate")
+        target = partial(target, executable=parsed.executable)
+    options = Options(
+        workload=pkgutil.resolve_name(WORKLOADS[parsed.kind]),
+        target=target,
+        operations=parsed.operations,
+        duration=parsed.duration,
+        faults=None if parsed.faults is None else parsed.faults.replace(",", " ").split(),
+    )
+    results = []
+    with ProcessPoolExecutor(parsed.jobs) as processes:
+        for result in processes.map(partial(_run, options), parsed.seeds):
+            print(format_seed(result), flush=True)
+            results.append(result)
+    print(format_summary(results, parsed.examples))
+    return 0 if all(result.passed for result in results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

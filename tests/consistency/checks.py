@@ -1,0 +1,198 @@
+"""The checks that are the same for all kinds. Pure: they read a history and the truth.
+
+A history is correct if one correct node could have produced it. Each response gives a lower bound for the version of
+the chain that this node has reached, and later responses must fit a version at or above that bound. The checks always
+assume the lowest version that fits, so they report nothing that one correct node can do.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from consistency.history import Ejection, Guarantee, Operation, Read, Violation
+from consistency.truth import FOREVER, Condition, NodeFault, Truth
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """The time bounds of the guarantees, in seconds. With `math.inf`, a check holds however slow the machine is."""
+
+    max_age: float = 13.0
+    """How long a result may be served after the last node has moved on: the head cache's longest TTL, plus a second."""
+    ejection: float = 10.0
+    """How long a node with wrong data may stay in service."""
+    detection: float = 15.0
+    """How long after the end of a fault its node may still be taken out for it."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Seen:
+    """The newest version that has been shown, and the operation that showed it."""
+
+    version: int = 0
+    by: Operation | None = None
+
+
+def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> Iterator[Violation]:
+    """Valid, Monotonic, Shared, Read your writes, and defects. For runs in which no node returns wrong data."""
+    operations = sorted((each for each in history if each.error is None), key=lambda each: each.invoked)
+    by_client: dict[str, _Seen] = defaultdict(_Seen)
+    by_anyone = _Seen()
+    in_flight: list[tuple[float, int, int]] = []
+    for index, operation in enumerate(operations):
+        while in_flight and in_flight[0][0] < operation.invoked:
+            _, earlier, version = heapq.heappop(in_flight)
+            seen = _Seen(version, operations[earlier])
+            if version > by_client[operations[earlier].client].version:
+                by_client[operations[earlier].client] = seen
+            if version > by_anyone.version:
+                by_anyone = seen
+        own = by_client[operation.client]
+        if violation := _check_operation(operation, own, by_anyone, truth, limits):
+            yield violation
+        elif operation.block is not None or operation.height is not None:
+            heapq.heappush(in_flight, (operation.completed, index, _version(operation, own.version, truth)))
+
+
+def _check_operation(
+    operation: Operation, own: _Seen, anyone: _Seen, truth: Truth, limits: Limits
+) -> Violation | None:
+    if operation.defect is not None:
+        return _violation(operation.defect.guarantee, "wrong result", truth, operation)
+    if operation.missing_write is not None and not _may_be_lost(operation, truth):
+        return _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
+    if operation.missing is not None:
+        return _check_missing(operation, own, anyone, truth, limits)
+    if operation.block is None and operation.height is None:
+        return None
+    newest = truth.newest_version(operation.completed)
+    if _version(operation, 0, truth) > newest:
+        return _violation(Guarantee.VALID, "no node had this block", truth, operation)
+    if _version(operation, own.version, truth) > newest:
+        return _violation(Guarantee.MONOTONIC, _regression(operation, own, truth), truth, own.by, operation)
+    if _version(operation, truth.oldest_version(operation.invoked - limits.max_age), truth) > newest:
+        return _violation(Guarantee.VALID, "all nodes had long moved on", truth, operation)
+    return None
+
+
+def _version(operation: Operation, lowest: int, truth: Truth) -> int:
+    """The first version from `lowest` on at which a correct node gives this response, or FOREVER."""
+    if operation.block is None:
+        assert operation.height is not None
+        return truth.first_as_head(operation.height, lowest)
+    if operation.read is Read.HEAD:
+        return truth.first_as_head(operation.block, lowest)
+    if operation.read is Read.CANONICAL:
+        return truth.first_as_canonical(operation.block, lowest)
+    return max(lowest, truth.first_as_canonical(operation.block, 0))
+
+
+def _regression(operation: Operation, own: _Seen, truth: Truth) -> str:
+    if operation.block is not None and truth.first_as_canonical(operation.block, own.version) == FOREVER:
+        return "orphaned block after the reorg was seen"
+    return "head is older than a seen block"
+
+
+def _check_missing(
+    operation: Operation, own: _Seen, anyone: _Seen, truth: Truth, limits: Limits
+) -> Violation | None:
+    """A null is wrong if every version that the node can have reached contains the block."""
+    assert operation.missing is not None
+    newest = truth.newest_version(operation.completed)
+    if truth.is_canonical(
+        operation.missing, truth.oldest_version(operation.invoked - limits.max_age), newest
+    ):
+        return _violation(Guarantee.VALID, "null for what all nodes have", truth, operation)
+    if truth.is_canonical(operation.missing, own.version, newest):
+        return _violation(Guarantee.MONOTONIC, "null for a seen block", truth, own.by, operation)
+    if truth.is_canonical(operation.missing, anyone.version, newest):
+        return _violation(Guarantee.SHARED, "null for what another client saw", truth, anyone.by, operation)
+    return None
+
+
+def _may_be_lost(operation: Operation, truth: Truth) -> bool:
+    """True if the node that accepted the write has been unavailable since. No other node may have it yet."""
+    assert operation.missing_write is not None
+    if operation.missing_write not in truth.writes:
+        return False
+    node, accepted = truth.writes[operation.missing_write]
+    return any(
+        fault.node == node and fault.start <= operation.completed and accepted <= fault.end
+        for fault in truth.faults
+    )
+
+
+def check_contained(history: Iterable[Operation], truth: Truth, limits: Limits) -> Iterator[Violation]:
+    """Contained: a client gets wrong data about a block only if a node sent such data during that client's call.
+
+    The head cache shares one node's response about a recent block until the entry expires, which `max_age` allows for."""
+    for operation in history:
+        defect = operation.defect
+        if defect is None:
+            continue
+        block = truth.blocks.get(defect.block or "")
+        if block is None:
+            yield _violation(Guarantee.VALID, "wrong result", truth, operation)
+            continue
+        start = operation.invoked
+        if block.height > truth.finalized_height:
+            start -= limits.max_age
+        if not truth.has_wrong_response(block.id, start, operation.completed):
+            yield _violation(
+                Guarantee.CONTAINED, "wrong data that no node sent for this call", truth, operation
+            )
+
+
+def check_ejections(
+    ejections: Sequence[Ejection], truth: Truth, limits: Limits, *, end: float
+) -> Iterator[Violation]:
+    """Ejection needs proof: only faulty nodes are taken out, and those with wrong data in time. The run ended at `end`."""
+    for ejection in ejections:
+        if not any(_justifies(fault, ejection, limits) for fault in truth.faults):
+            line = f"{ejection.at:7.3f} s  {ejection.node} is out: {ejection.reason}"
+            rule = "correct node ejected" if ejection.for_wrong_data else "available node taken out"
+            yield Violation(Guarantee.EJECTION, rule, (line,))
+    for fault in truth.faults:
+        deadline = fault.start + limits.ejection
+        if fault.condition is not Condition.WRONG or min(fault.end, end) < deadline:
+            continue
+        times = [each.at for each in ejections if each.node == fault.node and each.at >= fault.start]
+        if not times or min(times) > deadline:
+            outcome = f"{min(times):7.3f} s  it is out" if times else "it is never taken out"
+            lines = (f"{fault.start:7.3f} s  {fault.node} begins to return wrong data: {fault.name}", outcome)
+            yield Violation(Guarantee.EJECTION, "wrong node stayed in service", lines)
+
+
+def _justifies(fault: NodeFault, ejection: Ejection, limits: Limits) -> bool:
+    if fault.node != ejection.node or not fault.start <= ejection.at <= fault.end + limits.detection:
+        return False
+    return fault.condition is not Condition.UNAVAILABLE or not ejection.for_wrong_data
+
+
+def _violation(guarantee: Guarantee, rule: str, truth: Truth, *operations: Operation | None) -> Violation:
+    shown = [each for each in operations if each is not None]
+    lines = [describe(each, truth) for each in shown]
+    versions = truth.node_versions(shown[-1].invoked)
+    if versions:
+        heads = (f"{node} at {truth.label(truth.heads[version].id)}" for node, version in versions.items())
+        lines.append(f"when that call began: {', '.join(heads)}")
+    return Violation(guarantee, rule, tuple(lines))
+
+
+def describe(operation: Operation, truth: Truth) -> str:
+    """One line of a counterexample."""
+    if operation.defect is not None:
+        result = operation.defect.text
+    elif operation.missing_write is not None:
+        result = f"without the client's write {operation.missing_write[:10]}"
+    elif operation.missing is not None:
+        result = f"null, although it is in {truth.label(operation.missing)}"
+    elif operation.block is not None:
+        result = truth.label(operation.block)
+    else:
+        result = f"height {operation.height}"
+    times = f"{operation.invoked:7.3f} to {operation.completed:.3f} s"
+    return f"{times}  {operation.client} [{operation.via}] {operation.call} -> {result}"

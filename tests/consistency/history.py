@@ -1,0 +1,82 @@
+"""What clients observed, and the violations found in it. Times are seconds since the run began."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, StrEnum, auto
+
+
+class Guarantee(StrEnum):
+    VALID = "Valid"
+    MONOTONIC = "Monotonic"
+    SHARED = "Shared"
+    READ_YOUR_WRITES = "Read your writes"
+    COMPLETE = "Complete or an error"
+    CONTAINED = "Contained"
+    EJECTION = "Ejection needs proof"
+
+
+class Read(Enum):
+    """What a response says about the block that it reveals."""
+
+    HEAD = auto()
+    """It is the head: a read at `latest`, a block number."""
+    CANONICAL = auto()
+    """It is on the canonical chain: a block by number, a receipt, logs."""
+    KNOWN = auto()
+    """It exists, but may be orphaned: a block by hash, a notification."""
+
+
+@dataclass(frozen=True, slots=True)
+class Defect:
+    """A result that no correct node returns for its call, whatever that node's head."""
+
+    guarantee: Guarantee
+    text: str
+    block: str | None = None
+    """The block whose data is wrong; see `Truth.record_wrong_response`."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Operation:
+    """One call with its response, or one notification. The calls of a batch share their times."""
+
+    client: str
+    call: str
+    """The method and its arguments, for counterexamples."""
+    invoked: float
+    completed: float
+    via: str = ""
+    """The transport and the cache status, for counterexamples."""
+    error: str | None = None
+    """Errors are counted, but violate no guarantee."""
+    read: Read = Read.KNOWN
+    block: str | None = None
+    """The id of the block that the response reveals."""
+    height: int | None = None
+    """Instead of `block`, if the response reveals only the height of the head."""
+    missing: str | None = None
+    """The response was null or 404, and this is the id of the block that contains what was looked up."""
+    missing_write: str | None = None
+    """The response does not reflect this write, which the client had seen acknowledged before the call."""
+    defect: Defect | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Ejection:
+    """The target took a node out of service."""
+
+    node: str
+    at: float
+    reason: str
+    for_wrong_data: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Violation:
+    guarantee: Guarantee
+    rule: str
+    """A constant phrase, by which reports group the violations of a guarantee."""
+    counterexample: tuple[str, ...]
+    """A few lines, in the order of events."""
+    seed: int = 0

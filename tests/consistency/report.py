@@ -1,0 +1,64 @@
+"""Formats the results of runs. Pure."""
+
+from __future__ import annotations
+
+import textwrap
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+
+from consistency.history import Guarantee, Violation
+from consistency.runner import Result
+
+
+def format_seed(result: Result) -> str:
+    """One line about a seed."""
+    line = (
+        f"seed {result.seed}: {result.operations:,} operations, {result.cache_hits:,} cache hits, "
+        f"{result.errors.total():,} errors, {len(result.ejections)} ejections, {len(result.violations):,} violations"
+    )
+    return f"{line}; TOO MANY ERRORS" if result.has_too_many_errors else line
+
+
+def count_violations(results: Sequence[Result]) -> dict[Guarantee, int]:
+    counts = Counter(violation.guarantee for result in results for violation in result.violations)
+    return {guarantee: counts[guarantee] for guarantee in Guarantee}
+
+
+def format_summary(results: Sequence[Result], examples: int = 1) -> str:
+    """The totals, and for each broken rule up to `examples` counterexamples, from different seeds where possible."""
+    return "\n".join((*_counterexamples(results, examples), *_totals(results)))
+
+
+def _counterexamples(results: Sequence[Result], examples: int) -> Iterator[str]:
+    by_rule: dict[tuple[Guarantee, str], dict[int, list[Violation]]] = defaultdict(dict)
+    for result in results:
+        for violation in result.violations:
+            by_rule[violation.guarantee, violation.rule].setdefault(result.seed, []).append(violation)
+    shown_seeds = set()
+    for (guarantee, rule), by_seed in sorted(by_rule.items()):
+        ranked = [(rank, each) for found in by_seed.values() for rank, each in enumerate(found)]
+        ranked.sort(key=lambda pair: pair[0])
+        yield f"\n{guarantee}: {rule} ({len(ranked):,} times; seeds {', '.join(map(str, by_seed))})"
+        for _, violation in ranked[:examples]:
+            shown_seeds.add(violation.seed)
+            yield f"  seed {violation.seed}:"
+            yield from (f"    {line}" for line in violation.counterexample)
+    for result in results:
+        if result.seed in shown_seeds or result.has_too_many_errors:
+            faults = f"faults of seed {result.seed}: {', '.join(result.schedule)}"
+            yield "\n" + textwrap.fill(faults, 120, subsequent_indent="  ", break_on_hyphens=False)
+
+
+def _totals(results: Sequence[Result]) -> Iterator[str]:
+    errors = sum((result.errors for result in results), Counter[str]())
+    ejections = [ejection for result in results for ejection in result.ejections]
+    yield ""
+    yield f"{len(results):>11,}  seeds"
+    yield f"{sum(result.operations for result in results):>11,}  operations"
+    yield f"{errors.total():>11,}  errors"
+    for error, count in errors.most_common(5):
+        yield f"{'':>13}{count:,} x {error}"
+    yield f"{sum(result.has_too_many_errors for result in results):>11,}  seeds with too many errors"
+    yield f"{len(ejections):>11,}  ejections, {sum(each.for_wrong_data for each in ejections)} for wrong data"
+    for guarantee, count in count_violations(results).items():
+        yield f"{count:>11,}  violations of {guarantee}"

@@ -1,0 +1,118 @@
+"""Runs one seed: starts the nodes and the target, runs the clients under the schedule, and checks the history."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field, replace
+from random import Random
+
+from consistency.checks import Limits, check_contained, check_ejections, check_reads
+from consistency.history import Ejection, Violation
+from consistency.schedule import Episode, Fault, choose, draw
+from consistency.targets import Target
+from consistency.workload import Run, Workload
+
+MAX_ERROR_SHARE = 0.05
+"""A run with more errors fails, so that a gateway cannot pass by refusing calls."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    workload: Callable[[Run], Workload]
+    target: Callable[[Run], Target]
+    operations: int = 10_000
+    """The least number of operations."""
+    duration: float = 30.0
+    """The least number of seconds for which the clients run."""
+    faults: Sequence[str] | None = None
+    """The names of the faults to inject; None: the seed chooses."""
+    limits: Limits = field(default_factory=Limits)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Result:
+    seed: int
+    schedule: Sequence[str]
+    """Each episode with its times, as it happened."""
+    operations: int
+    cache_hits: int
+    errors: Counter[str]
+    ejections: Sequence[Ejection]
+    violations: Sequence[Violation]
+
+    @property
+    def has_too_many_errors(self) -> bool:
+        return self.errors.total() > MAX_ERROR_SHARE * self.operations
+
+    @property
+    def passed(self) -> bool:
+        return not self.violations and not self.has_too_many_errors
+
+
+async def run_seed(seed: int, options: Options) -> Result:
+    """Raises ValueError for an unknown fault."""
+    run = Run(seed, options.operations, options.duration)
+    workload = options.workload(run)
+    target = options.target(run)
+    faults = _select(workload.faults(), target.faults(), seed, options.faults)
+    episodes = draw(faults, seed, options.duration)
+    schedule: list[str] = []
+    async with AsyncExitStack() as stack:
+        pool = await stack.enter_async_context(workload.nodes())
+        for episode in episodes:
+            if episode.seconds is None:
+                await stack.enter_async_context(episode.fault.inject(Random(episode.seed)))
+                schedule.append(episode.fault.name)
+        url = await stack.enter_async_context(target.serve(pool))
+        run.start_clients()
+        async with asyncio.TaskGroup() as tasks:
+            for client in workload.clients(url):
+                tasks.create_task(client)
+            for episode in episodes:
+                if episode.seconds is not None:
+                    tasks.create_task(_play(episode, run, schedule))
+        end = run.now()
+        ejections = await target.ejections()
+
+    history = workload.history()
+    if any(fault.wrong_data for fault in faults):
+        violations = list(check_contained(history, run.truth, options.limits))
+    else:
+        violations = [*check_reads(history, run.truth, options.limits), *workload.check(options.limits)]
+    if ejections is not None:
+        violations += check_ejections(ejections, run.truth, options.limits, end=end)
+    return Result(
+        seed=seed,
+        schedule=schedule,
+        operations=len(history),
+        cache_hits=sum(operation.via.endswith("hit") for operation in history),
+        errors=Counter(operation.error for operation in history if operation.error is not None),
+        ejections=ejections or (),
+        violations=[replace(violation, seed=seed) for violation in violations],
+    )
+
+
+def _select(
+    of_workload: Sequence[Fault], of_target: Sequence[Fault], seed: int, names: Sequence[str] | None
+) -> list[Fault]:
+    if names is not None:
+        known = {fault.name: fault for fault in (*of_workload, *of_target)}
+        if unknown := set(names) - known.keys():
+            raise ValueError(f"unknown faults: {', '.join(sorted(unknown))}; there are {', '.join(known)}")
+        return [known[name] for name in names]
+    # Chosen apart, so that a seed has the same faults of nodes with every target.
+    chosen = choose(of_workload, seed)
+    excluded = {name for fault in chosen for name in fault.excludes}
+    return chosen + [fault for fault in choose(of_target, seed) if fault.name not in excluded]
+
+
+async def _play(episode: Episode, run: Run, schedule: list[str]) -> None:
+    assert episode.seconds is not None
+    await asyncio.sleep(episode.start)
+    start = run.now()
+    async with episode.fault.inject(Random(episode.seed)):
+        await asyncio.sleep(episode.seconds)
+    schedule.append(f"{episode.fault.name} {start:.1f}-{run.now():.1f}")
