@@ -47,7 +47,7 @@ def parse_entry(text: object) -> bytes | None:
 
 def entries_of(logs: Iterable[object]) -> set[bytes]:
     """The addresses and topics of logs in the format of `eth_getLogs`. Malformed parts are left out."""
-    found = set()
+    found: set[bytes | None] = set()
     for log in logs:
         if isinstance(log, dict):
             topics = log["topics"] if isinstance(log.get("topics"), list) else []
