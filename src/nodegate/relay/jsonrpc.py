@@ -80,13 +80,18 @@ def parse_calls(body: bytes) -> tuple[list[dict[str, Any]], bool]:
     return calls, isinstance(document, list)
 
 
-def json_field(response: bytes | bytearray, name: str) -> Any:
-    """One field of a JSON object; None if it is absent, or `response` is not a JSON object."""
+def json_object(response: bytes | bytearray) -> dict[str, Any]:
+    """A parsed JSON object; empty if `response` is not one."""
     try:
         document = json.loads(response)
     except (ValueError, RecursionError):
-        return None
-    return document.get(name) if isinstance(document, dict) else None
+        return {}
+    return document if isinstance(document, dict) else {}
+
+
+def json_field(response: bytes | bytearray, name: str) -> Any:
+    """One field of a JSON object; None if it is absent, or `response` is not a JSON object."""
+    return json_object(response).get(name)
 
 
 def parsed_size(body: bytes | bytearray) -> int:

@@ -4,16 +4,20 @@ address: with affinity, the same number reaches the same node for as long as tha
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import aiohttp
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, NODE, POOL, RESPONDER
+from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, NODE, POOL, RESPONDER, SERVER
 from nodegate.relay.jsonrpc import json_field, to_bytes
+
+T = TypeVar("T")
 
 URL = "http://reads/"
 
@@ -42,11 +46,32 @@ ANNOUNCE_TIMEOUT = aiohttp.ClientTimeout(total=1)
 """For announcing a block to HAProxy. Subscribers wait meanwhile."""
 
 
+async def first_result(
+    attempt: Callable[[int], Coroutine[Any, Any, T | None]], number: int, hedge_delay: float
+) -> tuple[int, T | None]:
+    """(number, result) of the first `attempt` whose result is not None, trying node numbers from `number` on. The next
+    one starts when an attempt fails, or after `hedge_delay` seconds."""
+    tasks: dict[asyncio.Task[T | None], int] = {}
+    try:
+        for each in range(number, number + MAX_ATTEMPTS):
+            tasks[asyncio.create_task(attempt(each))] = each
+            done, _ = await asyncio.wait(tasks, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                responder = tasks.pop(task)
+                if (result := task.result()) is not None:
+                    return responder, result
+        return number, None
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
 class NodeClient:
     """Calls the nodes of `pool` through HAProxy's UNIX socket at `path`."""
 
     def __init__(self, pool: str, path: Path) -> None:
         self.pool = pool
+        self._path = path
         self.node = ""  # id of the node that responded last
         self.best = 1  # number of the node that reported the newest block
         self._servers: dict[int, str] = {}  # HAProxy's server names by node number
@@ -60,24 +85,19 @@ class NodeClient:
         client = f"127.0.0.{number % NODE_NUMBERS + 1}"
         return {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
 
-    async def call(
-        self, method: str, params: list[Any], number: int, hedge_delay: float = HEDGE_DELAY
-    ) -> tuple[int, Any]:
+    async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
         """(number, result) of the first node with a result, starting at `number`. Raises Unavailable."""
         body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
-        tasks: dict[asyncio.Task[Any], int] = {}
-        try:
-            for each in range(number, number + MAX_ATTEMPTS):
-                tasks[asyncio.create_task(self._result(body, each))] = each
-                done, _ = await asyncio.wait(tasks, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
-                for task in done:
-                    responder = tasks.pop(task)
-                    if (result := task.result()) is not None:
-                        return responder, result
+        responder, result = await first_result(partial(self._result, body), number, HEDGE_DELAY)
+        if result is None:
             raise Unavailable(f"no node of pool {self.pool} responds to {method}")
-        finally:
-            for task in tasks:
-                task.cancel()
+        return responder, result
+
+    async def request(self, method: str, params: list[Any], node: int | str) -> bytes:
+        """The response of one node, as in `send`."""
+        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        _, response = await self.send(body, node)
+        return response
 
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
@@ -105,19 +125,30 @@ class NodeClient:
         announcement = f"{height} {hashes[:MAX_HASH_DIGITS]} {self._servers.get(number % NODE_NUMBERS, '')}"
         headers = {**self.headers(1), ANNOUNCED: announcement}
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
-            async with self.session.get(URL, headers=headers, timeout=ANNOUNCE_TIMEOUT):
+            # A new connection: after a reload, a kept-alive one would reach the old worker.
+            async with (
+                aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(self._path))) as session,
+                session.get(URL, headers=headers, timeout=ANNOUNCE_TIMEOUT),
+            ):
                 pass
 
-    async def send(self, body: bytes, number: int) -> tuple[str, bytes]:
-        """Send a call to node `number`. Returns its id and response, both empty on failure."""
+    async def send(self, body: bytes, node: int | str) -> tuple[str, bytes]:
+        """Send a call to the node with this number, or to exactly the server with this name. Returns its id and
+        response, both empty on failure."""
+        headers = self.headers(node) if isinstance(node, int) else {**self.headers(1), SERVER: node}
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
-            async with self.session.post(URL, data=body, headers=self.headers(number)) as response:
+            async with self.session.post(URL, data=body, headers=headers) as response:
                 content = bytearray()
                 while len(content) <= MAX_RESPONSE_BYTES and (chunk := await response.content.readany()):
                     content += chunk
-            if response.status == HTTPStatus.OK and len(content) <= MAX_RESPONSE_BYTES:
-                self._servers[number % NODE_NUMBERS] = response.headers.get(RESPONDER, "")
-                return response.headers.get(NODE, ""), bytes(content)
+            if response.status != HTTPStatus.OK or len(content) > MAX_RESPONSE_BYTES:
+                return "", b""
+            responder = response.headers.get(RESPONDER, "")
+            if isinstance(node, int):
+                self._servers[node % NODE_NUMBERS] = responder
+            elif responder.partition(" ")[2] != node:  # HAProxy has failed over
+                return "", b""
+            return response.headers.get(NODE, ""), bytes(content)
         return "", b""
 
     async def _result(self, body: bytes, number: int) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from nodegate.common.errors import Malformed
+from nodegate.common.model.blooms import parse_bloom
 from nodegate.relay.jsonrpc import to_bytes
 
 MAX_BLOCKS = 256
@@ -26,21 +27,25 @@ _BODY_FIELDS = frozenset({"transactions", "uncles", "withdrawals", "size", "tota
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Block:
     """`header` is the JSON that `newHeads` subscribers get. `hashes` concatenates the first `HASH_PREFIX_DIGITS` of the
-    block's hash and of its known transactions' hashes."""
+    block's hash and of its known transactions' hashes. `transactions` is their number, and like `bloom` None if unknown."""
 
     hash: str
     parent: str
     number: int
     header: bytes
     hashes: str = ""
+    transactions: int | None = None
+    bloom: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """Blocks that a reorg removed, newest first, and added blocks, oldest first."""
+    """Blocks that a reorg removed, newest first, and added blocks, oldest first. `has_gap`: the added blocks could not
+    be linked to the known ones, so others may lie between them."""
 
     removed: tuple[Block, ...] = ()
     added: tuple[Block, ...] = ()
+    has_gap: bool = False
 
 
 NO_CHANGE = Change()
@@ -66,13 +71,15 @@ def parse_block(document: object) -> Block:
             number=int(header["number"], 16),
             header=encoded,
             hashes="".join(each[2 : 2 + HASH_PREFIX_DIGITS] for each in hashes if isinstance(each, str)),
+            transactions=len(transactions) if isinstance(transactions, list) else None,
+            bloom=parse_bloom(document.get("logsBloom")),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise Malformed(f"a block has no usable hash, parentHash or number: {error}") from error
 
 
 class Chain:
-    """Consecutive blocks up to the head. Offer it every head that nodes report, in any order: each addition and each
+    """Blocks up to the head, linked by their hashes: some chains skip heights. Offer it every head that nodes report, in any order: each addition and each
     removal of a block appears in exactly one `Change`."""
 
     def __init__(self) -> None:
@@ -96,9 +103,12 @@ class Chain:
         oldest = next(iter(self._blocks.values()))
         return not oldest.number <= head.number <= self.head.number + MAX_BLOCKS
 
-    def hash_at(self, number: int) -> str | None:
-        """The hash of the known block with this number."""
-        return next((block.hash for block in reversed(self._blocks.values()) if block.number == number), None)
+    def has_parent_of(self, block: Block) -> bool:
+        return block.parent in self._blocks
+
+    def first_from(self, number: int) -> Block | None:
+        """The oldest known block with at least this number."""
+        return next((block for block in self._blocks.values() if block.number >= number), None)
 
     def ancestor(self, block_hash: str) -> Block | None:
         """A block that was supplied since the last change."""
@@ -134,13 +144,15 @@ class Chain:
 
     def _replace(self, added: tuple[Block, ...]) -> Change:
         """Append `added` after its parent, or start a new chain if the parent is unknown."""
+        oldest = next(iter(self._blocks.values()))
+        has_gap = not self.has_parent_of(added[0]) and added[0].parent != oldest.parent
         removed = []
         while self._blocks and next(reversed(self._blocks)) != added[0].parent:
             _, block = self._blocks.popitem()
-            if block.number >= added[0].number:  # else it is older than a gap
+            if not has_gap or block.number >= added[0].number:  # else it is older than the gap
                 removed.append(block)
         self._blocks.update({block.hash: block for block in added})
         for old in list(self._blocks)[:-MAX_BLOCKS]:
             del self._blocks[old]
         self._fetched, self._unconfirmed = {}, ""
-        return Change(removed=tuple(removed), added=added)
+        return Change(removed=tuple(removed), added=added, has_gap=has_gap)

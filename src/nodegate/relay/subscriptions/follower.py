@@ -19,10 +19,11 @@ from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.reads import NodeClient
+from nodegate.relay.subscriptions.block_logs import BlockLogs
 from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, parse_block
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
-from nodegate.relay.subscriptions.topics import Topic, is_log
+from nodegate.relay.subscriptions.topics import Topic
 
 log = logging.getLogger("nodegate.subscriptions")
 
@@ -43,11 +44,8 @@ SECOND_OPINION_TIMEOUT = 0.1
 BLOCK_RETRY_DELAYS = (0.02, 0.05, 0.1, 0.2)
 """Seconds between attempts to fetch a block that a node has announced."""
 
-LOGS_HEDGE_DELAY = 2.0
-"""Seconds before a hedged request for a block's logs, which can be expensive."""
-
-LOGS_RETRY_DELAYS = (0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 10.0)
-"""Seconds between attempts to fetch a block's logs: a node may not have it yet, or all may be briefly down."""
+LOGS_RETRY_DELAYS = (0.05, 0.1, 0.2, 0.3, 0.5, *[1.0] * 5, *[2.0] * 12)
+"""Seconds between attempts to fetch a block's logs: nodes may index them late, or all may be briefly down."""
 
 MAX_RETAINED_BYTES = 8 * 2**20
 """Limit for the compressed logs that a pool retains for reorgs."""
@@ -60,6 +58,7 @@ class Follower:
         self.feed = Feed()
         self.chain = Chain()
         self.reads = NodeClient(pool, path)
+        self.logs = BlockLogs(self.reads, self.feed.lose_logs)
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._turn = 0  # number of the node that was polled last
@@ -70,9 +69,10 @@ class Follower:
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
         self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * MAX_BLOCKS)
         self._logs_due = asyncio.Event()
-        self._retained: dict[str, bytes] = {}  # compressed logs by block hash, while a reorg is possible
+        # Compressed logs by block hash, while a reorg is possible; None once they have been evicted.
+        self._retained: dict[str, bytes | None] = {}
         self._reservation = budget.reserve(f"pool {pool}")
-        runs = (self._watch, self._socket.run, self._poller.run, self._publish_due_logs)
+        runs = (self._watch, self._socket.run, self._poller.run, self._publish_due_logs, self._review_logs)
         self._tasks = [asyncio.create_task(keep_running(run)) for run in runs]
 
     async def ready(self) -> None:
@@ -98,11 +98,16 @@ class Follower:
     async def _watch(self) -> None:
         while True:
             await asyncio.sleep(POLL_INTERVAL)
-            if not self.feed.has_subscribers:
+            if self.feed.has_subscribers:
+                with suppress(Unavailable):
+                    await self._poll()
+            elif not self._first_poll.locked() and not self._offering.locked():
                 self.chain = Chain()  # no subscriber needs the blocks in between
-                continue
-            with suppress(Unavailable):
-                await self._poll()
+
+    async def _review_logs(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_INTERVAL)
+            await self.logs.review()
 
     async def _poll(self) -> None:
         self._turn += 1
@@ -119,7 +124,8 @@ class Follower:
         """Handle a head that node `number` pushed over its WebSocket. Raises like `_offer`."""
         if head not in self.chain:
             number, result = await self._fetch_announced(head, number)
-            head = replace(head, hashes=parse_block(result).hashes)
+            full = parse_block(result)
+            head = replace(head, hashes=full.hashes, transactions=full.transactions, bloom=full.bloom)
         await self._offer(head, number)
 
     async def _fetch_announced(self, head: Block, number: int) -> tuple[int, object]:
@@ -136,11 +142,10 @@ class Follower:
         """Apply a node's head; True if new. Raises Malformed, or Unavailable if no node has its ancestors."""
         async with self._offering:
             if self.chain.is_jump(head):
-                if self._jumps < JUMP_CONFIRMATIONS:
+                if self._jumps < JUMP_CONFIRMATIONS or await self._is_lagging(head):
                     return False
             elif await self._is_minority_fork(head, number):
                 return False
-            before = self.chain.head
             while isinstance(change := self.chain.offer(head), str):
                 await self._fetch_ancestor(change, number)
             if (top := self.chain.head) and head.hash == top.hash:
@@ -151,8 +156,7 @@ class Follower:
             for block in change.added:
                 self.reads.best = number
                 self.feed.publish_head(block)
-            has_gap = before and change.added and change.added[0].number > before.number + 1
-            if has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
+            if change.has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
                 self.feed.lose_logs()
             self._due += [(False, block) for block in change.removed]
             self._due += [(True, block) for block in change.added]
@@ -166,20 +170,27 @@ class Follower:
         self.chain.add_ancestor(block)
         return block
 
+    async def _is_lagging(self, head: Block) -> bool:
+        """True if `head` is older than the published head, and a node still has that: the chain was not rewound."""
+        top = self.chain.head
+        return top is not None and head.number < top.number and top.hash in await self._hashes_at(top.number)
+
     async def _is_minority_fork(self, head: Block, number: int) -> bool:
         """True if node `number` has a `head` that more nodes contradict than share, or if it would replace a published
         block that as many nodes have. A head that no other node has yet is published without waiting for them."""
         if (top := self.chain.head) is None or head in self.chain:
             return False
         first = head
-        for _ in range(head.number - top.number - 1):
+        for _ in range(head.number - top.number):
+            if first.number <= top.number or self.chain.has_parent_of(first):
+                break
             first = self.chain.ancestor(first.parent) or await self._fetch_ancestor(first.parent, number)
-        height, rival = (
-            (top.number, first.parent) if first.number > top.number else (first.number, first.hash)
-        )
-        if (published := self.chain.hash_at(height)) != rival:
-            votes = await self._hashes_at(height)
-            return votes[rival] <= votes[published]
+        if first.parent != top.hash:
+            published = self.chain.first_from(first.number) or top
+            votes = await self._hashes_at(first.number)
+            if published.number != first.number:  # one side has no block at the other's height
+                votes += await self._hashes_at(published.number)
+            return votes[first.hash] <= votes[published.hash]
         if not await self._is_contradicted(head, number):
             return False
         votes = await self._hashes_at(head.number)
@@ -217,18 +228,25 @@ class Follower:
                 added, block = self._due.popleft()
                 if added and self.feed.has_log_subscribers:
                     await self._publish_logs(self._retain(block, await self._logs_of(block)))
-                elif not added and (retained := self._retained.pop(block.hash, None)):
-                    await self._publish_logs(
-                        {**each, "removed": True} for each in json.loads(zlib.decompress(retained))
-                    )
+                elif not added and block.hash in self._retained:
+                    await self._publish_removed(self._retained.pop(block.hash))
+
+    async def _publish_removed(self, retained: bytes | None) -> None:
+        if retained is None:
+            self.feed.lose_logs()
+            return
+        await self._publish_logs({**each, "removed": True} for each in json.loads(zlib.decompress(retained)))
 
     def _retain(self, block: Block, logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Retain a block's `logs` for a reorg, evicting the oldest ones, and return them."""
         self._retained[block.hash] = zlib.compress(to_bytes(logs), 1)
-        while (size := sum(map(len, self._retained.values()))) > MAX_RETAINED_BYTES or len(
-            self._retained
-        ) > MAX_BLOCKS:
+        if len(self._retained) > MAX_BLOCKS:
             del self._retained[next(iter(self._retained))]
+        size = sum(len(each) for each in self._retained.values() if each)
+        for block_hash, retained in self._retained.items():
+            if retained and size > MAX_RETAINED_BYTES:
+                self._retained[block_hash] = None
+                size -= len(retained)
         # Kept even if the budget is exhausted: clients must not be able to make others miss removed logs.
         self._reservation.try_resize(size)
         return logs
@@ -241,17 +259,13 @@ class Follower:
 
     async def _logs_of(self, block: Block) -> list[dict[str, Any]]:
         """Fetch a block's logs; none if a reorg removes the block before any node returns them."""
-        params = [{"blockHash": block.hash}]
         for delay in LOGS_RETRY_DELAYS:
-            if block not in self.chain:
+            if (False, block) in self._due or not self.feed.has_log_subscribers:
                 return []
-            try:
-                _, result = await self.reads.call("eth_getLogs", params, self.reads.best, LOGS_HEDGE_DELAY)
-            except Unavailable:
-                await asyncio.sleep(delay)
-            else:
-                return [each for each in result if is_log(each)] if isinstance(result, list) else []
-        log.warning("pool %s: no node returns the logs of block %d", self.reads.pool, block.number)
+            with suppress(Unavailable):
+                return await self.logs.complete(block)
+            await asyncio.sleep(delay)
+        log.warning("pool %s: no node returns all logs of block %d", self.reads.pool, block.number)
         self.feed.lose_logs()
         return []
 

@@ -70,7 +70,15 @@ def test_a_chain_that_begins_anew_takes_all_back() -> None:
     offered(chain, block(50, 49, 50), {})
     reborn = block(1, 0, 1)
     assert chain.is_jump(reborn)
-    assert offered(chain, reborn, {}) == Change(removed=(block(50, 49, 50),), added=(reborn,))
+    assert offered(chain, reborn, {}) == Change(removed=(block(50, 49, 50),), added=(reborn,), has_gap=True)
+
+
+def test_a_reorg_has_a_gap_only_if_it_begins_before_the_known_blocks() -> None:
+    chain = Chain()
+    offered(chain, block(50, 49, 50), {})
+    known = {"150": block(150, 49, 50), "250": block(250, 249, 50), "251": block(251, 250, 51)}
+    assert not offered(chain, block(151, 150, 51), known).has_gap
+    assert offered(chain, block(252, 251, 52), known).has_gap
 
 
 @pytest.mark.parametrize("odd", [None, [], {}, {"hash": "0x1", "parentHash": "0x0", "number": None}])

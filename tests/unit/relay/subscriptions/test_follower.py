@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -56,7 +57,7 @@ async def test_logs_are_retained_for_reorganisations_within_a_bound(
     follower._due += [(False, block) for block in reversed(blocks)]
     follower._logs_due.set()
     telling = asyncio.create_task(follower._publish_due_logs())
-    await until(lambda: not follower._due)
+    await until(lambda: filter_.lost)  # the oldest block's logs were evicted
     telling.cancel()
     assert changes(filter_) == [{**log, "removed": True} for log in (logs[2], logs[1])]
 
@@ -142,30 +143,59 @@ async def test_a_node_behind_a_chain_that_has_just_begun_is_not_believed_but_a_p
     assert changes(heads) == [hex(JUMP_CONFIRMATIONS), hex(JUMP_CONFIRMATIONS + 1)]
 
 
-async def test_the_logs_of_a_block_are_asked_for_until_a_node_tells_them_or_the_block_is_gone(
+async def test_a_blocks_logs_are_retried_until_they_are_complete_or_the_block_is_orphaned(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "LOGS_RETRY_DELAYS", (0.0, 0.0))
-    await look(follower, monkeypatch, 100)
-    assert follower.chain.head is not None
-    log, answers = {"address": "0x1", "topics": []}, list[object]()
+    logs = wish(follower, "logs")
+    log = {"address": "0x1", "topics": []}
+    results = [None, [log], [log]]
 
-    async def ask(*_: object) -> tuple[int, object]:
-        if (answer := answers.pop(0)) is None:
+    async def complete(block: Block) -> object:
+        if (result := results.pop(0)) is None:
             raise Unavailable("no node")
-        return 1, answer
+        return result
 
-    monkeypatch.setattr(follower.reads, "call", ask)
-    for answers[:], told in (
-        ([None, [log, "odd"]], [log]),
-        ([{"odd": 1}], []),
-        ([None, None], []),
-    ):
-        assert await follower._logs_of(follower.chain.head) == told
-        assert answers == []
-    left = replace(follower.chain.head, hash="0xother")
-    answers[:] = [[log]]
-    assert (await follower._logs_of(left), len(answers)) == ([], 1)
+    monkeypatch.setattr(follower.logs, "complete", complete)
+    # It is not in the chain, like a block that faster ones have pushed out of the window.
+    block = Block(hash="0x1", parent="0x0", number=1, header=b"{}")
+    assert await follower._logs_of(block) == [log]
+    follower._due.append((False, block))
+    assert await follower._logs_of(block) == []
+    assert not logs.lost
+
+
+async def test_a_height_without_a_block_is_no_gap(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heads = wish(follower, "newHeads")
+    logs = wish(follower, "logs")
+    blocks = {
+        hex(number): {"hash": hex(number), "parentHash": hex(parent), "number": hex(number)}
+        for parent, number in pairwise((99, 100, 102, 105, 106))
+    }
+
+    async def call(method: str, params: list[Any], number: int) -> tuple[int, object]:
+        return number, blocks[params[0]]
+
+    monkeypatch.setattr(follower.reads, "call", call)
+    for number in (100, 102, 106):
+        await follower._offer(parse_block(blocks[hex(number)]), 1)
+    assert changes(heads) == [hex(102), hex(105), hex(106)]
+    assert not logs.lost
+
+
+async def test_lagging_nodes_do_not_rewind_the_chain_while_another_has_its_head(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def survey(*_: object, **__: object) -> list[object]:
+        return [None, {"hash": hex(1001)}]
+
+    heads = wish(follower, "newHeads")
+    await look(follower, monkeypatch, 1000, 1001)
+    monkeypatch.setattr(follower.reads, "survey", survey)
+    await look(follower, monkeypatch, *[999] * (JUMP_CONFIRMATIONS + 1))
+    assert changes(heads) == [hex(1001)]
 
 
 async def test_a_head_that_a_node_tells_of_early_counts_once_a_node_hands_it_out(

@@ -1,0 +1,38 @@
+"""Checks a block's logs against the block's own data: its receipts, or else its bloom. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs
+from nodegate.relay.subscriptions.chain import Block
+from nodegate.relay.subscriptions.topics import is_log
+
+Log = dict[str, Any]
+
+
+def logs_in_receipts(block: Block, receipts: object) -> list[Log] | None:
+    """The logs in a result of eth_getBlockReceipts; None unless it has a receipt for each transaction."""
+    if not isinstance(receipts, list) or len(receipts) < (block.transactions or 0):
+        return None
+    logs: list[Log] = []
+    for receipt in receipts:
+        if not isinstance(receipt, dict):
+            return None
+        if isinstance(own := receipt.get("logs"), list):
+            logs.extend(filter(is_log, own))
+    return logs
+
+
+def contradicts_bloom(block: Block, logs: Sequence[Log]) -> bool:
+    """True if the block's bloom shows that it has further logs. A missing log whose address and topics all occur in
+    other logs cannot be detected."""
+    # On zkSync Era, a block without transactions may have a bloom.
+    if not block.bloom or block.transactions == 0:
+        return False
+    if lacks_logs(block.bloom, logs):
+        return True
+    found = bloom_of(entries_of(logs))
+    # Bits outside the header's bloom mean that the chain computes it differently, or leaves some logs out.
+    return found != block.bloom and found & ~block.bloom == 0
