@@ -34,6 +34,14 @@ def base58(raw: bytes) -> str:
     return "1" * (len(raw) - len(raw.lstrip(b"\0"))) + text
 
 
+def from_base58(digest: str) -> bytes:
+    """Decode a digest to its 32 bytes."""
+    number = 0
+    for letter in digest:
+        number = number * 58 + _BASE58.index(letter)
+    return number.to_bytes(_ID_BYTES)
+
+
 def length_prefixed(raw: bytes) -> bytes:
     length, head = len(raw), b""
     while length >= 0x80:

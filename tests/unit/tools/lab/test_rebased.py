@@ -22,7 +22,7 @@ from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Reply
 from nodegate.tools.lab.rebased import METHODS, VERSION, RebasedNode
 from nodegate.tools.lab.rebased_ledger import GENESIS_BALANCE, GENESIS_COINS, Ledger
-from nodegate.tools.lab.rebased_transaction import base58, decode, length_prefixed
+from nodegate.tools.lab.rebased_transaction import base58, decode, from_base58, length_prefixed
 
 NOW = Instant(1_780_000_000.0)
 LATER = Instant(NOW + 2)
@@ -32,7 +32,6 @@ ALL = {"showInput": True, "showRawInput": True, "showEffects": True, "showBalanc
 ANSWERS: dict[str, Any] = json.loads(Path(__file__).with_name("iota_rebased_answers.json").read_text())[
     "answers"
 ]
-BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 
 @pytest.fixture
@@ -63,11 +62,8 @@ def call(node: RebasedNode, name: str, *params: Any, now: Instant = NOW) -> Any:
 
 def reference(coin: dict[str, str]) -> bytes:
     """A coin of the API's in BCS."""
-    number = 0
-    for letter in coin["digest"]:
-        number = number * 58 + BASE58.index(letter)
     version = int(coin["version"]).to_bytes(8, "little")
-    return bytes.fromhex(coin["coinObjectId"][2:]) + version + length_prefixed(number.to_bytes(32))
+    return bytes.fromhex(coin["coinObjectId"][2:]) + version + length_prefixed(from_base58(coin["digest"]))
 
 
 def transfer(node: RebasedNode, *, budget: int = 10_000_000, now: Instant = NOW) -> str:
