@@ -16,6 +16,10 @@ from consistency.runner import Options, Result, run_seed
 
 WORKLOADS = {
     "evm": "consistency.evm.workload:EvmWorkload",
+    "rebased": "consistency.lab.rebased:RebasedWorkload",
+    "hornet": "consistency.lab.hornet:HornetWorkload",
+    "iri": "consistency.lab.iri:IriWorkload",
+    "beacon": "consistency.lab.beacon:BeaconWorkload",
 }
 TARGETS = {
     "nodegate": "consistency.targets:Nodegate",

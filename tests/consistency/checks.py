@@ -53,7 +53,7 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
         own = by_client[operation.client]
         if violation := _check_operation(operation, own, by_anyone, truth, limits):
             yield violation
-        elif operation.block is not None or operation.height is not None:
+        elif operation.names_block and (operation.block is not None or operation.height is not None):
             heapq.heappush(in_flight, (operation.completed, index, _version(operation, own.version, truth)))
 
 
@@ -63,6 +63,8 @@ def _check_operation(
     if operation.defect is not None:
         return _violation(operation.defect.guarantee, "wrong result", truth, operation)
     if operation.missing_write is not None and not _may_be_lost(operation, truth):
+        if operation.writer not in (None, operation.client):
+            return _violation(Guarantee.SHARED, "another client's write is missing", truth, operation)
         return _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
     if operation.missing is not None:
         return _check_missing(operation, own, anyone, truth, limits)
@@ -187,7 +189,7 @@ def describe(operation: Operation, truth: Truth) -> str:
     if operation.defect is not None:
         result = operation.defect.text
     elif operation.missing_write is not None:
-        result = f"without the client's write {operation.missing_write[:10]}"
+        result = f"without {operation.writer or operation.client}'s write {operation.missing_write[:10]}"
     elif operation.missing is not None:
         result = f"null, although it is in {truth.label(operation.missing)}"
     elif operation.block is not None:

@@ -55,10 +55,14 @@ class Operation:
     """The id of the block that the response reveals."""
     height: int | None = None
     """Instead of `block`, if the response reveals only the height of the head."""
+    names_block: bool = True
+    """False if only the simulation reveals the block, so that a gateway cannot know which one the client has seen."""
     missing: str | None = None
     """The response was null or 404, and this is the id of the block that contains what was looked up."""
     missing_write: str | None = None
-    """The response does not reflect this write, which the client had seen acknowledged before the call."""
+    """The response does not reflect this write, which was acknowledged before the call."""
+    writer: str | None = None
+    """The client that sent `missing_write`; None stands for this one."""
     defect: Defect | None = None
 
 
