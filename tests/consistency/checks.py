@@ -24,6 +24,8 @@ class Limits:
     """How long a result may be served after the last node has moved on: the head cache's longest TTL, plus a second."""
     ejection: float = 10.0
     """How long a node with wrong data may stay in service."""
+    stream_delay: float = 10.0
+    """How long an open subscription may withhold what all nodes have."""
     detection: float = 15.0
     """How long after the end of a fault its node may still be taken out for it."""
 

@@ -40,6 +40,7 @@ class Run:
         self.truth = Truth()
         self.operations = 0
         """How many the clients have begun."""
+        self.clients_running = asyncio.Event()
         self._goal = operations
         self._duration = duration
         self._origin = time.monotonic()
@@ -55,6 +56,7 @@ class Run:
 
     def start_clients(self) -> None:
         self._clients_started = self.now()
+        self.clients_running.set()
 
     @property
     def is_finished(self) -> bool:

@@ -1,0 +1,246 @@
+"""Converts recorded calls to operations: which block a response reveals, and whether it is exactly that block's data. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from consistency.evm.chain import Block, Chain, Json, Transaction, View, matches, provisional_hash, state_key
+from consistency.evm.node import STATE_METHODS
+from consistency.evm.streams import logs_in
+from consistency.evm.transport import Exchange
+from consistency.history import Defect, Guarantee, Operation, Read
+from consistency.truth import Truth
+
+_LONG_HEX = re.compile(r"(0x[0-9a-f]{8})[0-9a-f]{32,}")
+_QUANTITY = re.compile(r'"(0x[0-9a-f]{1,4})"')
+
+
+class _Wrong(Exception):
+    def __init__(self, text: str, block: Block | None = None, guarantee: Guarantee = Guarantee.VALID) -> None:
+        super().__init__(text)
+        self.defect = Defect(guarantee, text, block and block.hash)
+
+
+@dataclass(slots=True)
+class Interpreter:
+    chain: Chain
+    truth: Truth
+    shared_log_cap: int | None = None
+    """The number of logs after which all nodes silently end a result."""
+
+    def operations(self, exchanges: Iterable[Exchange]) -> Iterator[Operation]:
+        """The operations of one client, whose calls follow each other."""
+        written: Transaction | None = None
+        for exchange in exchanges:
+            operation = Operation(
+                client=exchange.client,
+                call=_format_call(exchange),
+                invoked=exchange.invoked,
+                completed=exchange.completed,
+                via=exchange.via,
+                error=exchange.error,
+            )
+            if exchange.error is None:
+                self._interpret(exchange, operation)
+                if written is not None and _lacks(exchange, written):
+                    operation.missing_write = written.hash
+                if exchange.method == "eth_sendRawTransaction":
+                    written = Transaction.parse(exchange.params[0])
+            yield operation
+
+    def _interpret(self, exchange: Exchange, operation: Operation) -> None:
+        interpreters = {
+            "eth_blockNumber": self._block_number,
+            "eth_getBlockByNumber": self._block,
+            "eth_getBlockByHash": self._block,
+            "eth_getBlockReceipts": self._block_receipts,
+            "eth_getTransactionByHash": self._transaction,
+            "eth_getTransactionReceipt": self._transaction,
+            "eth_getLogs": self._logs,
+            "eth_getFilterChanges": self._delivery,
+            "eth_subscription": self._delivery,
+        }
+        interpret = self._state if exchange.method in STATE_METHODS else interpreters.get(exchange.method)
+        try:
+            if interpret is not None:
+                interpret(exchange, operation)
+        except _Wrong as wrong:
+            operation.defect = wrong.defect
+        except (KeyError, TypeError, ValueError):
+            operation.defect = Defect(Guarantee.VALID, f"a malformed result: {exchange.result!r:.80}")
+
+    def _known(self, block: Block | None) -> Block:
+        if block is None:
+            raise _Wrong("data of a block that is not on this chain")
+        if block.is_rogue:
+            raise _Wrong(f"{self.truth.label(block.hash)} of one node's fork", block)
+        return block
+
+    def _reveal(self, operation: Operation, block: Block, name: str | Json) -> None:
+        """Record the block of a response to a call for the block with this tag, number or hash."""
+        operation.block = block.hash
+        if name == "latest":
+            operation.read = Read.HEAD
+            return
+        if isinstance(name, dict):
+            name = name["blockHash"]
+        if name == hex(block.number):
+            operation.read = Read.CANONICAL
+        elif name != block.hash:
+            raise _Wrong(f"data of {self.truth.label(block.hash)}", self._named(name, operation) or block)
+
+    def _view(self, operation: Operation) -> View:
+        """The network's view when the response arrived."""
+        return self.chain.views[self.truth.newest_version(operation.completed)]
+
+    def _named(self, name: str, operation: Operation) -> Block | None:
+        if name == "latest":
+            raise _Wrong("null")
+        if name in self.chain.by_hash:
+            return self.chain.by_hash[name]
+        return self._view(operation).at(int(name, 16))
+
+    def _expect(self, result: Any, expected: Any, block: Block) -> None:
+        if result != expected:
+            raise _Wrong(f"wrong data about {self.truth.label(block.hash)}", block)
+
+    def _block_number(self, exchange: Exchange, operation: Operation) -> None:
+        operation.read = Read.HEAD
+        operation.height = int(exchange.result, 16)
+
+    def _block(self, exchange: Exchange, operation: Operation) -> None:
+        if exchange.result is None:
+            self._missing_block(exchange, operation)
+            return
+        block = self._known(self.chain.by_hash.get(exchange.result["hash"]))
+        self._reveal(operation, block, exchange.params[0])
+        self._expect(exchange.result, block.document(), block)
+
+    def _missing_block(self, exchange: Exchange, operation: Operation) -> None:
+        if block := self._named(exchange.params[0], operation):
+            operation.missing = block.hash
+
+    def _block_receipts(self, exchange: Exchange, operation: Operation) -> None:
+        if exchange.result is None:
+            self._missing_block(exchange, operation)
+        elif exchange.result:
+            block = self._known(self.chain.by_hash.get(exchange.result[0]["blockHash"]))
+            self._reveal(operation, block, exchange.params[0])
+            self._expect(exchange.result, block.receipts, block)
+        else:
+            candidates = self.chain.by_number[int(exchange.params[0], 16)]
+            if all(block.transactions for block in candidates):
+                raise _Wrong("no receipts", self._named(exchange.params[0], operation))
+
+    def _transaction(self, exchange: Exchange, operation: Operation) -> None:
+        transaction = exchange.params[0]
+        result = exchange.result
+        if _is_unconfirmed(result):
+            for block in filter(self._view(operation).contains, self.chain.inclusions.get(transaction, ())):
+                operation.missing = block.hash
+            return
+        block = self._known(self.chain.by_hash.get(result["blockHash"]))
+        self._reveal(operation, block, hex(block.number))
+        index = block.transactions.index(transaction)
+        is_receipt = exchange.method == "eth_getTransactionReceipt"
+        self._expect(result, block.receipts[index] if is_receipt else block.transaction(index), block)
+
+    def _state(self, exchange: Exchange, operation: Operation) -> None:
+        value = f"0x{int(exchange.result, 16):064x}"
+        block = self._known(self.chain.block_of_state(value))
+        self._reveal(operation, block, exchange.params[-1])
+        self._expect(value, block.state(state_key(exchange.method, exchange.params)), block)
+
+    def _delivery(self, exchange: Exchange, operation: Operation) -> None:
+        """A notification or the changes of a filter. Their order is checked in `streams`."""
+        if "parentHash" in exchange.result:
+            block = self._known(self.chain.by_hash.get(exchange.result["hash"]))
+            operation.block = block.hash
+            self._expect({name: exchange.result[name] for name in block.header}, block.header, block)
+            return
+        for log in logs_in(exchange):
+            block = self._block_of_log({**log, "removed": False})
+            if not log["removed"]:
+                operation.block = block.hash
+
+    def _block_of_log(self, log: Json) -> Block:
+        block = self._known(self.chain.by_hash.get(log["blockHash"]))
+        self._expect(log in block.logs, True, block)
+        return block
+
+    def _logs(self, exchange: Exchange, operation: Operation) -> None:
+        query = exchange.params[0]
+        logs = logs_in(exchange)
+        closest: tuple[int, list[Json]] | None = None
+        for blocks in self._candidate_ranges(query, operation):
+            expected = [log for block in blocks for log in block.logs if matches(log, query)]
+            is_capped = len(exchange.result) == self.shared_log_cap
+            if logs == expected or (is_capped and logs == expected[: len(logs)]):
+                if logs:
+                    operation.block = self._block_of_log(logs[-1]).hash
+                    operation.read = Read.KNOWN if "blockHash" in query else Read.CANONICAL
+                return
+            common = _common_prefix(logs, expected)
+            if closest is None or common > closest[0]:
+                closest = (common, expected)
+        for log in logs:
+            self._block_of_log(log)
+        if closest is None:
+            raise _Wrong("logs of a range that no node had")
+        common, expected = closest
+        differing = [each[common] for each in (expected, logs) if common < len(each)]
+        block = min((self.chain.by_hash[log["blockHash"]] for log in differing), key=lambda each: each.number)
+        text = (
+            f"{len(logs)} of {len(expected)} logs; the first difference is in {self.truth.label(block.hash)}"
+        )
+        raise _Wrong(text, block, Guarantee.COMPLETE)
+
+    def _candidate_ranges(self, query: Json, operation: Operation) -> Iterator[list[Block]]:
+        """The blocks of a query on each branch, newest first. The client has seen the end of its range, so a range is
+        shorter only if the chain has shrunk since."""
+        if "blockHash" in query:
+            yield [self.chain.by_hash[query["blockHash"]]]
+            return
+        first = int(query["fromBlock"], 16)
+        last = int(query["toBlock"], 16)
+        views = self.chain.views[: self.truth.newest_version(operation.completed) + 1]
+        reached = next(
+            (version for version, view in enumerate(views) if view.head.number >= last), len(views)
+        )
+        ends = set()
+        for view in reversed(views[reached:]):
+            end = view.at_or_below(last)
+            if end not in ends:
+                ends.add(end)
+                yield list(view.blocks(first, last))
+
+
+def _is_unconfirmed(result: Json | None) -> bool:
+    """True for null, a pending transaction or a preconfirmed receipt."""
+    if result is None or result["blockNumber"] is None:
+        return True
+    return result["blockHash"] == provisional_hash(int(result["blockNumber"], 16))
+
+
+def _lacks(exchange: Exchange, written: Transaction) -> bool:
+    if exchange.method == "eth_getTransactionByHash":
+        return exchange.params[0] == written.hash and exchange.result is None
+    if exchange.method == "eth_getTransactionCount":
+        return int(exchange.result, 16) <= written.nonce
+    return False
+
+
+def _common_prefix(first: list[Json], second: list[Json]) -> int:
+    pairs = enumerate(zip(first, second, strict=False))
+    return next((index for index, (one, other) in pairs if one != other), min(len(first), len(second)))
+
+
+def _format_call(exchange: Exchange) -> str:
+    """The call with shortened hashes and decimal block numbers."""
+    text = _LONG_HEX.sub(r"\1", json.dumps(exchange.params)[1:-1])
+    text = _QUANTITY.sub(lambda match: str(int(match[1], 16)), text).replace('"', "")
+    return f"{exchange.method}({text})"

@@ -1,0 +1,102 @@
+"""The HTTP and WebSocket server of a simulated node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from aiohttp import WSMsgType, web
+from msgspec import json
+
+from consistency.evm.chain import Json
+from consistency.evm.node import Node, RpcError
+from support import free_port
+
+Handler = Callable[[str, Sequence[Any]], Any]
+
+
+class NodeServer:
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self._port = free_port()
+        self.url = f"http://127.0.0.1:{self._port}"
+        self._http = web.Server(self._handle, access_log=None, handler_cancellation=True)
+        self._listener: asyncio.Server | None = None
+
+    async def start(self) -> None:
+        self._listener = await asyncio.get_running_loop().create_server(self._http, "127.0.0.1", self._port)
+
+    async def kill(self) -> None:
+        """Close the port and all connections, as when the process dies."""
+        if self._listener is not None:
+            self._listener.close()
+        # Connections that were just accepted are registered in the next iteration of the loop.
+        await asyncio.sleep(0)
+        while self._http.connections:
+            for connection in self._http.connections:
+                if connection.transport is not None:
+                    connection.transport.abort()
+            await asyncio.sleep(0.01)
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        if "Upgrade" in request.headers:
+            return await self._serve_websocket(request)
+        if request.method != "POST":
+            return web.Response()
+        return web.Response(
+            body=_respond(await request.read(), self.node.call), content_type="application/json"
+        )
+
+    async def _serve_websocket(self, request: web.BaseRequest) -> web.WebSocketResponse:
+        socket = web.WebSocketResponse(compress=False)
+        await socket.prepare(request)
+        outbox: asyncio.Queue[bytes] = asyncio.Queue()
+        subscriptions = []
+
+        def notify(name: str, event: Json) -> None:
+            params = {"subscription": name, "result": event}
+            outbox.put_nowait(json.encode({"jsonrpc": "2.0", "method": "eth_subscription", "params": params}))
+
+        def call(method: str, params: Sequence[Any]) -> Any:
+            if method != "eth_subscribe":
+                return self.node.call(method, params)
+            if params[0] not in {"newHeads", "logs"}:
+                raise RpcError(f"no {params[0]} subscription in eth namespace", -32601)
+            query = params[1] if len(params) > 1 else {}
+            subscriptions.append(self.node.subscribe(query if params[0] == "logs" else None, notify))
+            return subscriptions[-1]
+
+        sender = asyncio.create_task(_send_all(outbox, socket))
+        try:
+            async for message in socket:
+                if message.type is WSMsgType.TEXT:
+                    outbox.put_nowait(_respond(message.data, call))
+        finally:
+            sender.cancel()
+            for name in subscriptions:
+                self.node.eth_unsubscribe(name)
+        return socket
+
+
+async def _send_all(outbox: asyncio.Queue[bytes], socket: web.WebSocketResponse) -> None:
+    with suppress(ConnectionError):
+        while True:
+            await socket.send_frame(await outbox.get(), WSMsgType.TEXT)
+
+
+def _respond(body: bytes | str, handler: Handler) -> bytes:
+    request = json.decode(body)
+    if isinstance(request, list):
+        return json.encode([_response(call, handler) for call in request])
+    return json.encode(_response(request, handler))
+
+
+def _response(call: Json, handler: Handler) -> Json:
+    response = {"jsonrpc": "2.0", "id": call.get("id")}
+    try:
+        response["result"] = handler(call["method"], call.get("params") or ())
+    except RpcError as error:
+        response["error"] = {"code": error.code, "message": str(error)}
+    return response
