@@ -74,7 +74,7 @@ def _check_operation(
         return None
     newest = truth.newest_version(operation.completed)
     if _version(operation, 0, truth) > newest:
-        return _violation(Guarantee.VALID, "no node had this block", truth, operation)
+        return _violation(Guarantee.VALID, "no node was at this block", truth, operation)
     if _version(operation, own.version, truth) > newest:
         return _violation(Guarantee.MONOTONIC, _regression(operation, own, truth), truth, own.by, operation)
     if _version(operation, truth.oldest_version(operation.invoked - limits.max_age), truth) > newest:

@@ -7,16 +7,20 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
+from functools import partial
 from random import Random
 
 from consistency.checks import Limits, check_contained, check_ejections, check_reads
 from consistency.history import Ejection, Violation
 from consistency.schedule import Episode, Fault, choose, draw
 from consistency.targets import Target
-from consistency.workload import Run, Workload
+from consistency.truth import Condition, NodeFault
+from consistency.workload import Pool, Run, Workload
 
 MAX_ERROR_SHARE = 0.05
 """A run with more errors fails, so that a gateway cannot pass by refusing calls."""
+
+FREEZE_SECONDS = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +61,10 @@ async def run_seed(seed: int, options: Options) -> Result:
     run = Run(seed, options.operations, options.duration)
     workload = options.workload(run)
     target = options.target(run)
-    faults = _select(workload.faults(), target.faults(), seed, options.faults)
+    of_target = list(target.faults())
+    if workload.fork is not None:
+        of_target += target.fork_faults(partial(_run_on_fork, seed, workload.fork))
+    faults = _select(workload.faults(), of_target, seed, options.faults)
     episodes = draw(faults, seed, options.duration)
     schedule: list[str] = []
     async with AsyncExitStack() as stack:
@@ -66,6 +73,7 @@ async def run_seed(seed: int, options: Options) -> Result:
             if episode.seconds is None:
                 await stack.enter_async_context(episode.fault.inject(Random(episode.seed)))
                 schedule.append(episode.fault.name)
+        stack.callback(asyncio.create_task(_record_freezes(run, pool)).cancel)
         url = await stack.enter_async_context(target.serve(pool))
         run.start_clients()
         async with asyncio.TaskGroup() as tasks:
@@ -93,6 +101,23 @@ async def run_seed(seed: int, options: Options) -> Result:
         ejections=ejections or (),
         violations=[replace(violation, seed=seed) for violation in violations],
     )
+
+
+async def _run_on_fork(
+    seed: int, workload: Callable[[Run], Workload], target: Callable[[Run], Target]
+) -> None:
+    """Long enough to fill a cache."""
+    await run_seed(seed, Options(workload=workload, target=target, operations=1000, duration=12.0, faults=()))
+
+
+async def _record_freezes(run: Run, pool: Pool) -> None:
+    """Simulated nodes run in this process. While an overloaded machine stops it, they really are unavailable."""
+    while True:
+        start = run.now()
+        await asyncio.sleep(0.1)
+        if run.now() - start > FREEZE_SECONDS:
+            for node in pool.nodes:
+                run.truth.faults.append(NodeFault(node, "frozen", Condition.UNAVAILABLE, start, run.now()))
 
 
 def _select(

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import re
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -22,17 +21,22 @@ from typing import Any
 import aiohttp
 import psutil
 
+from consistency import cache_server
+from consistency.cache_server import CacheServer
 from consistency.history import Ejection
 from consistency.schedule import Fault
 from consistency.workload import Pool, Run
 from support import free_port, is_running, remove_folder, until
-from support.valkey import BINARY as CACHE_SERVER
+from support.starting import Started, start
 
 START_TIMEOUT = 180.0
 """Seconds for a gateway to become ready."""
 
 _WRONG_DATA = re.compile(r"fork|wrong (?!chain)|missing|incomplete")
 """Matches the reasons for which comparisons eject a node."""
+
+RunOnFork = Callable[[Callable[[Run], "Target"]], Awaitable[object]]
+"""Runs clients against a target in front of a fork of the run's chain."""
 
 
 class Target(ABC):
@@ -45,6 +49,10 @@ class Target(ABC):
 
     def faults(self) -> Sequence[Fault]:
         """The faults of the target's own processes. Called before `serve`."""
+        return ()
+
+    def fork_faults(self, run_on_fork: RunOnFork) -> Sequence[Fault]:
+        """Further faults, for a workload that has a fork of its chain."""
         return ()
 
     async def ejections(self) -> Sequence[Ejection] | None:
@@ -63,18 +71,17 @@ class Direct(Target):
 class Nodegate(Target):
     """`nodegate up` with default settings. `executable` may be that of another version."""
 
-    def __init__(self, run: Run, executable: str | None = None) -> None:
+    def __init__(self, run: Run, executable: str | None = None, cache: CacheServer | None = None) -> None:
         super().__init__(run)
-        self._command = (executable,) if executable else (sys.executable, "-m", "nodegate")
+        self._executable = executable
+        self._cache = cache
         self._listen = f"127.0.0.1:{free_port()}"
         self._admin = f"127.0.0.1:{free_port()}"
         self._home = Path()
         self._pool = Pool("", {})
         self._reloads = 0
-        self._daemon: subprocess.Popen[bytes] | None = None
+        self._daemon: asyncio.subprocess.Process | Started | None = None
         self._daemon_lock = asyncio.Lock()
-        self._cache_port: int | None = None
-        self._cache_server: subprocess.Popen[bytes] | None = None
 
     @asynccontextmanager
     async def serve(self, pool: Pool) -> AsyncIterator[str]:
@@ -92,10 +99,20 @@ class Nodegate(Target):
             Fault("kill-relay", self._kill_relay, seconds=(0.0, 0.0)),
             Fault("kill-daemon", self._kill_daemon, seconds=(0.5, 3.0)),
         ]
-        if CACHE_SERVER is not None:
+        if cache_server.IS_INSTALLED:
             faults.append(Fault("cache-server", self._use_cache_server, seconds=None))
             faults.append(Fault("kill-cache-server", self._kill_cache_server))
         return faults
+
+    def fork_faults(self, run_on_fork: RunOnFork) -> Sequence[Fault]:
+        @asynccontextmanager
+        async def share_cache(random: Random) -> AsyncIterator[None]:
+            async with self._use_cache_server(random):
+                await run_on_fork(partial(Nodegate, executable=self._executable, cache=self._cache))
+                yield
+
+        fault = Fault("fork-shares-cache", share_cache, seconds=None, excludes=("cache-server",))
+        return [fault] if cache_server.IS_INSTALLED else []
 
     async def ejections(self) -> Sequence[Ejection]:
         document = await self._get("/api/v1/events?kind=node-down&limit=1000")
@@ -118,8 +135,8 @@ class Nodegate(Target):
         if self._reloads:
             # HAProxy is reloaded only if its own configuration changes.
             lines.append(f"server_timeout = {60 + self._reloads}")
-        if self._cache_port is not None:
-            lines += ["[cache]", f'url = "redis://127.0.0.1:{self._cache_port}/0"']
+        if self._cache is not None:
+            lines += ["[cache]", f'url = "{self._cache.url}"']
         for node, url in self._pool.nodes.items():
             lines += ["[[nodes]]", f'id = "{node}"', f'kind = "{self._pool.kind}"', f'url = "{url}"']
             lines.append('pool = "main"')
@@ -128,20 +145,19 @@ class Nodegate(Target):
     async def _start_daemon(self) -> None:
         files = ("--config", str(self._home / "nodegate.toml"), "--state", str(self._home / "s"))
         addresses = ("--listen", self._listen, "--admin", self._admin)
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("NODEGATE_")}
+        arguments = ("up", *files, *addresses)
         with (self._home / "log").open("ab") as log:
-            self._daemon = subprocess.Popen(  # noqa: ASYNC220
-                [*self._command, "up", *files, *addresses],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=environment,
-            )
+            if self._executable is None:
+                self._daemon = await start(*arguments, stdout=log, stderr=log)
+            else:
+                self._daemon = await asyncio.create_subprocess_exec(
+                    self._executable, *arguments, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                )
         await until(self._is_ready, what="the gateway is ready", within=START_TIMEOUT, every=0.1)
 
     async def _is_ready(self) -> bool:
         assert self._daemon is not None
-        if self._daemon.poll() is not None:
+        if self._daemon.returncode is not None:
             raise RuntimeError(f"nodegate has exited: {(self._home / 'log').read_text()}")
         try:
             await self._get("/readyz")
@@ -159,7 +175,7 @@ class Nodegate(Target):
         return json.loads(body) if response.content_type == "application/json" else body
 
     def _processes(self) -> list[psutil.Process]:
-        """This gateway's processes, which all name its directory. HAProxy and the relay outlive the daemon."""
+        """HAProxy and the relay, which outlive the daemon. Their arguments name this gateway's directory."""
         return [
             process
             for process in psutil.process_iter(["cmdline"])
@@ -167,10 +183,15 @@ class Nodegate(Target):
             and is_running(process.pid)
         ]
 
-    async def _stop(self) -> None:
+    async def _end_daemon(self) -> None:
         if self._daemon is not None:
-            _kill(self._daemon)
-        while processes := self._processes():
+            with suppress(ProcessLookupError):
+                self._daemon.kill()
+            await self._daemon.wait()
+
+    async def _stop(self) -> None:
+        await self._end_daemon()
+        while processes := await asyncio.to_thread(self._processes):
             for process in processes:
                 with suppress(psutil.NoSuchProcess):
                     process.kill()
@@ -188,7 +209,7 @@ class Nodegate(Target):
 
     @asynccontextmanager
     async def _kill_relay(self, _: Random) -> AsyncIterator[None]:
-        for process in self._processes():
+        for process in await asyncio.to_thread(self._processes):
             if any(word.startswith("nodegate.relay") for word in process.info["cmdline"]):
                 with suppress(psutil.NoSuchProcess):
                     process.kill()
@@ -197,37 +218,25 @@ class Nodegate(Target):
     @asynccontextmanager
     async def _kill_daemon(self, _: Random) -> AsyncIterator[None]:
         async with self._daemon_lock:
-            assert self._daemon is not None
-            _kill(self._daemon)
+            await self._end_daemon()
             yield
             await self._start_daemon()
 
     @asynccontextmanager
     async def _use_cache_server(self, _: Random) -> AsyncIterator[None]:
-        self._cache_port = free_port()
-        self._start_cache_server()
+        self._cache = CacheServer()
+        self._cache.start()
         try:
             yield
         finally:
-            assert self._cache_server is not None
-            _kill(self._cache_server)
-
-    def _start_cache_server(self) -> None:
-        assert CACHE_SERVER is not None
-        command = [CACHE_SERVER, "--port", str(self._cache_port), "--bind", "127.0.0.1", "--save", ""]
-        self._cache_server = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+            self._cache.kill()
 
     @asynccontextmanager
     async def _kill_cache_server(self, _: Random) -> AsyncIterator[None]:
         """Has no effect in a run whose cache is on disk."""
-        if self._cache_server is None:
+        if self._cache is None:
             yield
             return
-        _kill(self._cache_server)
+        self._cache.kill()
         yield
-        self._start_cache_server()
-
-
-def _kill(process: subprocess.Popen[bytes]) -> None:
-    process.kill()
-    process.wait()
+        self._cache.start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass
 from random import Random
@@ -81,6 +81,9 @@ class Run:
 
 class Workload(ABC):
     """The runner starts the nodes, the permanent faults and the target, then runs the clients under the other faults."""
+
+    fork: Callable[[Run], Workload] | None = None
+    """Creates the same workload on a fork of the chain, which has the same id and the same first blocks."""
 
     def __init__(self, run: Run) -> None:
         self.run = run

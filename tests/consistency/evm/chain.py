@@ -25,6 +25,9 @@ ACCOUNTS = tuple(f"0x{0xACC0 + number:040x}" for number in range(40))
 SYSTEM_CONTRACT = f"0x{0x1010:040x}"
 MINER = f"0x{0xFEE:040x}"
 
+FORK_HEIGHT = 100
+"""The first block in which a fork differs from the chain of the same seed."""
+
 SATURATED_BLOOM = (1 << 2048) - 1
 _STATE_PREFIX = 58
 """Characters of the block's hash in a value of the state."""
@@ -90,7 +93,7 @@ class Block:
         self.parent = parent
         self.number = number
         self.timestamp = timestamp
-        self.hash = digest(chain.seed, len(chain.by_hash))
+        self.hash = digest(chain.seed, len(chain.by_hash), chain.is_fork and number >= FORK_HEIGHT)
         self.sent = sent
         self.nonces: Mapping[str, int] = parent.nonces if parent else {}
         if sent:
@@ -242,8 +245,9 @@ class View:
 class Chain:
     """All blocks that were ever made, on any branch."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, is_fork: bool = False) -> None:
         self.seed = seed
+        self.is_fork = is_fork
         self.constant_bloom: int | None = None
         """The bloom of every block, on a chain that computes none."""
         self.by_hash: dict[str, Block] = {}

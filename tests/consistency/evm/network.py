@@ -7,23 +7,24 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from consistency.evm.chain import Block, Chain, Transaction, View
+from consistency.evm.chain import FORK_HEIGHT, Block, Chain, Transaction, View
 from consistency.evm.node import FINALITY_DEPTH, Node
 from consistency.evm.server import NodeServer
 from consistency.workload import Run
 
 START_HEIGHT = 3000
+GENESIS_TIME = 1_700_000_000
 NODES = 3
 GOSSIP_SECONDS = (0.05, 0.5)
 """How long a transaction takes to reach another node."""
 
 
 class Network:
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, *, is_fork: bool = False) -> None:
         self.run = run
         self.block_time = 1.0
         self.null_round_share = 0.0
-        self.chain = Chain(run.seed)
+        self.chain = Chain(run.seed, is_fork=is_fork)
         self._random = run.random("network")
         self._sent: dict[str, Transaction] = {}
         self._timers: list[asyncio.TimerHandle] = []
@@ -43,9 +44,10 @@ class Network:
 
     def _old_blocks(self) -> View:
         start = int(time.time()) - START_HEIGHT
-        view = self.chain.genesis(start)
+        view = self.chain.genesis(GENESIS_TIME)
         for number in range(1, START_HEIGHT + 1):
-            view = self.chain.extend(view, start + number)
+            # A fork must have the same first blocks.
+            view = self.chain.extend(view, number + (GENESIS_TIME if number < FORK_HEIGHT else start))
         return view
 
     @property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 
 from consistency.checks import Limits
 from consistency.evm.clients import QUORUM_POLICY, all_clients
@@ -17,9 +18,10 @@ from consistency.workload import Pool, Run, Workload
 
 
 class EvmWorkload(Workload):
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, *, is_fork: bool = False) -> None:
         super().__init__(run)
-        self._network = Network(run)
+        self.fork = partial(EvmWorkload, is_fork=True)
+        self._network = Network(run, is_fork=is_fork)
         self._clients = all_clients(run)
         self._interpreter = Interpreter(self._network.chain, run.truth)
 
