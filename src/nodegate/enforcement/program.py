@@ -173,6 +173,9 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "cache": policy.cached(name, method),
         **{key: _argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
         "persist": _argument(policy.persisted(method)),
+        "lookup": method.lookup is not False and method.idempotent,
+        "lookup_id": _argument(method.lookup) if isinstance(method.lookup, str) else None,
+        "not_found": [_hex(text) for text in method.not_found] or None,
         "rates": [
             limit or 0 for rate in (method.rate, method.rate_overall) for limit in (rate.per_10s, rate.per_1m)
         ],

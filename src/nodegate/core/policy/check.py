@@ -247,6 +247,8 @@ def _routing(policy: Policy) -> Iterable[RawFinding]:
     for name, method in policy.methods.items():
         if method.retry_statuses and not method.idempotent:
             yield _error(("methods", name, "retry_statuses"), "only idempotent calls are retried")
+        if method.not_found and method.lookup is False:
+            yield _warning(("methods", name, "not_found"), "has no effect without lookup")
         if method.registrations and policy.kind != "beacon":
             yield _error(("methods", name, "registrations"), "only beacon nodes have validator registrations")
         key = ("methods", name, "feature_only")

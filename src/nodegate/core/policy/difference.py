@@ -255,6 +255,8 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("content types", lambda method: ", ".join(method.types) or "any", None),
     ("without proof of work counts as", lambda method: method.without_pow or "itself", None),
     ("needs a node token", lambda method: _format_value(method.token), None),
+    ("lookup", lambda method: _format_value(method.lookup), None),
+    ("texts for not found", lambda method: ", ".join(method.not_found) or "none", None),
     ("retried on the least-pruned nodes", lambda method: _format_value(method.history), None),
     ("retried after the statuses", lambda method: ", ".join(map(str, method.retry_statuses)) or "none", None),
     ("only to nodes that offer", lambda method: method.feature or "anything", None),

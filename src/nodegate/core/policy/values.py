@@ -110,6 +110,7 @@ FieldName = Annotated[str, _matching(_FIELD, "a field name")]
 Token = Annotated[str, _matching(_TOKEN, "a header's name"), AfterValidator(str.lower)]
 ArgPath = Annotated[str, _matching(_ARG, "an argument such as depth, 0 or 0.fromBlock")]
 Glob = Annotated[str, _matching(_PRINTABLE, "a pattern of printable ASCII, where * is anything")]
+Text = Annotated[str, _matching(_PRINTABLE, "a text of printable ASCII")]
 ContentType = Annotated[str, _matching(_TYPE, "a content type such as application/json")]
 Feature = Annotated[str, _matching(_FEATURE, "a feature such as RemotePOW or indexer/v1")]
 Network = Annotated[str, AfterValidator(_network)]
@@ -293,6 +294,13 @@ class Method(Section):
     token: bool = False
     """Require a bearer token (JWT), and send the request to the node that issued it, identified by its option
     `peer_id`. REST only."""
+    lookup: ArgPath | bool = False
+    """The call asks for something that a node may not have yet. A `null`, status 404 or a "not found" error is then
+    [retried on a node that is ahead](concepts/failover.md#lookups). Instead of `true`, name the argument (for REST, the
+    path segment) if it is an id, or a list of ids, that a write returns: the node that took the write is then tried too."""
+    not_found: tuple[Text, ...] = ()
+    """For a `lookup`, texts that also mean "not found" when they occur in the response, such as `'"notExists"'`. One `*`
+    may stand for the rest of a JSON string."""
     history: bool = False
     """When a node responds with "not found", retry on the least-pruned nodes before returning the result."""
     retry_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = ()

@@ -8,6 +8,7 @@ const block_routing = @import("block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
 const latency = @import("latency/binding.zig");
+const lookups = @import("failover/lookup_binding.zig");
 const api = @import("lua.zig");
 const api_keys = @import("keys/binding.zig");
 const guard = @import("guard.zig");
@@ -65,7 +66,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
-    inline for (functions ++ api_keys.functions ++ failover.functions ++ pools.functions ++ block_routing.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
+    inline for (functions ++ api_keys.functions ++ failover.functions ++ lookups.functions ++ pools.functions ++ block_routing.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
     latency.addFunctions(lua);
     return 1;
 }
@@ -189,6 +190,7 @@ fn register() void {
     api_keys.register() catch return;
     cache_binding.register() catch return;
     failover.register() catch return;
+    lookups.register() catch return;
     block_routing.register() catch return;
     latency.register() catch return;
     native = true;
@@ -205,7 +207,7 @@ fn addTypedConverter(keyword: [:0]const u8, process: @FieldType(Converter, "proc
     const buffer = try allocator.alignedAlloc(u8, .of(List), 4096);
     @memset(buffer, 0);
     const list: *List = @ptrCast(buffer.ptr);
-    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime or process == &failover.inspect) number_type else string_type), .out_type = @intCast(out_type), .private = @ptrFromInt(private) } };
+    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime or process == &failover.inspect or process == &lookups.readResponse) number_type else string_type), .out_type = @intCast(out_type), .private = @ptrFromInt(private) } };
     sample_register_convs.?(list);
     if (try findConverter(keyword) != &list.first) return error.Unknown;
 }

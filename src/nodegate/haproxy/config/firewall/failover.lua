@@ -5,18 +5,24 @@
 --   ${NODEGATE_INSPECTED}    a sample: present if the native binding has found no fault in the current response
 --   lua.nodegate_failover    an action on any other response: after a fault, retries the request on another node
 --   lua.nodegate_elsewhere   the same for any response, without blaming its node
---   lua.nodegate_settle      an action on the last response after either: confirms the faults, or restores its status
+--   ${NODEGATE_LOOKUPS}      a sample: the value for txn.lookups, if the current request is a lookup or a write
+--   ${NODEGATE_FOUND_ELSEWHERE}  a sample: absent if the native binding knows no better node for the current lookup
+--   lua.nodegate_retry_lookup    an action on a lookup's response: retries "not found" on a node that may have it
+--   lua.nodegate_settle      an action on the last response after a retry: confirms the faults, or restores its status
 --   lua.nodegate_pick        an action on a request from the relay: chooses its node
 --   lua.nodegate_report      an action on a response from the relay: records a quorum read's disagreement
 --   lua.nodegate_ring_key    a converter from the id of a server to a value for txn.home that selects it
 --   nodegate outcomes        a command on the runtime socket: the counts since it was last used
 
 guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
+guard.setenv("NODEGATE_LOOKUPS", native and "var(txn.line),nodegate_lookups" or "lua.nodegate_lookups")
+guard.setenv("NODEGATE_FOUND_ELSEWHERE", native and "status,nodegate_alternatives" or "status")
 
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`
   -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
-  local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6 }
+  local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6, behind = 3 }
+  local BLAMELESS = { elsewhere = true, behind = true }
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local SERVER_LIST_SECONDS = 1
   local MAX_UNCACHED_PICK = 16 -- servers in a lane
@@ -102,8 +108,8 @@ do
 
   core.register_converters("nodegate_ring_key", function(id) return hash_key_for(tonumber(id)) end)
 
-  -- From a `tcp-res` action: retry the request on a node of its lane that has not had it and that `accepts(name)`, if
-  -- there is one. `fault` is a key of MAX_NODES.
+  -- From a `tcp-res` action: retry the request on a node of its lane that has not had it and that `accepts(server)`, and
+  -- return whether there is one. `fault` is a key of MAX_NODES.
   local function retry_elsewhere(txn, fault, accepts)
     local f = txn.f
     local backend, current = f:be_name(), f:srv_name()
@@ -119,7 +125,7 @@ do
       local others = ranked(servers, f:rand(1000), function(server)
         if server.name == current or tried[server.name] then return false end
         if server.is_backup and not uses_backups then return false end
-        return not accepts or accepts(server.name)
+        return not accepts or accepts(server)
       end)
       if #others == 0 then return end
       txn:set_var("txn.home", hash_key_for(others[1].id))
@@ -127,6 +133,19 @@ do
     txn:set_var("txn.tried", (txn:get_var("txn.tried") or "") .. " " .. current .. "=" .. fault)
     txn:set_var("txn.replaced", current .. " " .. f:status())
     txn.http:res_set_status(RETRIED_STATUS)
+    return true
+  end
+
+  -- A node that lacks the last block of a range would leave out its logs, and a provider may not offer the method.
+  local function can_serve(txn, name)
+    local serving = txn:get_var("txn.serving")
+    return has_block(txn, name) and (not serving or string.find("," .. serving .. ",", "," .. name .. ",", 1, true))
+  end
+
+  local function has_whole_body(txn)
+    local length = txn.f:res_body_len() or 0
+    if length == 0 then return txn.f:res_hdr("content-length") == "0" end
+    return length >= txn.f:res_body_size()
   end
 
   local function classify(txn)
@@ -139,8 +158,7 @@ do
     if not outcome then return end
     if not native then -- do the converter's work
       for _ = 1, BODY_POLLS do
-        local length = txn.f:res_body_len() or 0
-        if not needs_more or (length > 0 and length >= txn.f:res_body_size()) then break end
+        if not needs_more or has_whole_body(txn) then break end
         core.msleep(BODY_POLL_MS)
         outcome, method, needs_more = classify(txn)
       end
@@ -148,11 +166,33 @@ do
     end
     local status, serving = txn.f:status(), txn:get_var("txn.serving")
     if not MAX_NODES[outcome] or status == 502 or status == 503 then return end -- HAProxy retries on these by itself
-    -- A node that lacks the last block of a range would leave out its logs, and a provider may not offer the method.
-    local function accepts(server)
-      return has_block(txn, server) and (not serving or string.find("," .. serving .. ",", "," .. server .. ",", 1, true))
-    end
+    local function accepts(server) return can_serve(txn, server.name) end
     retry_elsewhere(txn, outcome, (serving or txn:get_var("txn.no_block")) and accepts)
+  end)
+
+  core.register_fetches("nodegate_lookups", function(txn)
+    local f = txn.f
+    return guard.lookups(f:be_name(), txn:get_var("txn.line") or "", f:pathq() or "", f:req_body() or "")
+  end)
+
+  -- The ids of the servers that may have what the current response has not found, separated by spaces.
+  local function alternatives(txn)
+    local f = txn.f
+    for poll = 0, BODY_POLLS do
+      local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
+      local ids = guard.alternatives(f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), f:srv_id(), f:status(), f:res_body() or "", is_partial)
+      if ids then return ids end
+      core.msleep(BODY_POLL_MS)
+    end
+  end
+
+  core.register_action("nodegate_retry_lookup", { "tcp-res" }, function(txn)
+    local ids = alternatives(txn)
+    if txn:get_var("txn.pinned") then return end -- the relay wants this node's own response
+    for id in string.gmatch(ids, "%d+") do
+      local function accepts(server) return server.id == tonumber(id) and can_serve(txn, server.name) end
+      if retry_elsewhere(txn, "behind", accepts) then return end
+    end
   end)
 
   core.register_action("nodegate_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
@@ -168,7 +208,7 @@ do
     local outcome, method, needs_more = classify(txn)
     if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
     for server, fault in pairs((tried_by(txn))) do
-      if fault ~= "elsewhere" then guard.count(f:be_name(), server, "confirmed-" .. fault, method) end
+      if not BLAMELESS[fault] then guard.count(f:be_name(), server, "confirmed-" .. fault, method) end
     end
   end)
 

@@ -21,8 +21,17 @@ from nodegate.haproxy.config.relay.headers import PICK, QUORUM, RESPONDER, TRIED
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
 """The sample that is present if the response is known not to be the node's fault. `syntax.GUARD` explains the form."""
 
+LOOKUPS = Expanded("${NODEGATE_LOOKUPS-lua.nodegate_lookups}")
+"""The sample for what a request looks up. It is also present for a write, whose response names what it has created."""
+
+FOUND_ELSEWHERE = Expanded("${NODEGATE_FOUND_ELSEWHERE-status}")
+"""The sample that is present if another node may have what the response has not found."""
+
 INSPECT_DELAY = "1h"
 """How long a response is awaited for inspection. The lane's own timeouts expire much earlier."""
+
+RETRIED_STATUS = 502
+"""The status that `failover.lua` gives a response to have it retried."""
 
 NO_SUCH_NODE = 404
 """The status for a request with `PICK` whose lane has too few nodes. In the response, that header has their number."""
@@ -43,20 +52,34 @@ def lane_lines(
     failover = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found"))
     accept = words("tcp-response", "content", "accept", "if")
     inspected = cond(INSPECTED, "-m", "found")
+    is_grpc = gateway.traffic_of(pool).grpc
+    if is_grpc and not more:
+        return tuple(slow)
     if policy.style is Style.JSON_RPC:
         rules = (*more, (*accept, *inspected), failover)
-    elif policy.is_rest and not gateway.traffic_of(pool).grpc:
+    elif policy.is_rest and not is_grpc:
         # An error is counted before `more` may replace its status. Other responses skip those rules.
         rules = ((*accept, *cond("status", "lt", 400), *inspected), (*failover, "!", *inspected), *more)
-    elif more:
-        rules = tuple(more)
     else:
-        return tuple(slow)
+        rules = tuple(more)
     return (
+        *([] if is_grpc else _lookup_rules()),
         *rules,
         *_with_delay(slow),
+        *([] if is_grpc else [set_var(Var.LOOKUPS, LOOKUPS)]),
         words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),
         words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED)),
+    )
+
+
+def _lookup_rules() -> tuple[Words, ...]:
+    """Retry a lookup on a node that may have what this one lacks. They precede the rules that would blame this node."""
+    missed = (*if_found(Var.LOOKUPS), *cond(FOUND_ELSEWHERE, "-m", "found"))
+    # `act.STOP` in Lua would save this rule, but HAProxy also takes it as the result of the request's later actions.
+    retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
+    return (
+        words("tcp-response", "content", "lua.nodegate_retry_lookup", "if", *missed),
+        words("tcp-response", "content", "accept", "if", *retried),
     )
 
 

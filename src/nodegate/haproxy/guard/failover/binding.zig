@@ -38,9 +38,14 @@ const Response = struct {
 
     fn mayBeUnknown(self: *const Response) bool {
         const newest = decisions.newestOf(self.decision);
-        return newest > 0 and newest > pools.headOf(std.mem.sliceTo(self.backend["pool_".len..], ':'));
+        return newest > 0 and newest > pools.headOf(poolOf(self.backend));
     }
 };
+
+/// The pool of a lane's backend, `pool_POOL` or `pool_POOL:LANE`.
+pub fn poolOf(backend: []const u8) []const u8 {
+    return std.mem.sliceTo(backend["pool_".len..], ':');
+}
 
 /// `REFUSED` in providers/quotas.py: the gateway has held a request back for a provider's limits.
 const held_back = 425;
@@ -96,14 +101,18 @@ fn count(parts: [4][]const u8) void {
 // ---- The native converter
 
 /// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data arrives.
-const may_change = 1 << 1;
+pub const may_change = 1 << 1;
 /// More than this is not awaited: the buffer may be full before HAProxy says so.
-const enough_bytes = 12_288;
+pub const enough_bytes = 12_288;
 
 var fetches: struct { body: *const haproxy.Fetch, backend: *const haproxy.Fetch, server: *const haproxy.Fetch } = undefined;
 
 const getVariable = api.symbol(*const fn ([*]const u8, usize, *Sample, ?*const haproxy.Buffer) callconv(.c) c_int, "vars_get_by_name");
-const decision_variable = "txn.line";
+
+/// The value of a string variable of the request that `sample` belongs to. It replaces the sample.
+pub fn variable(sample: *Sample, name: []const u8) ?[]const u8 {
+    return if (getVariable.?(name.ptr, name.len, sample, null) == 0) null else sample.bytes();
+}
 
 pub fn register() !void {
     if (getVariable == null) return error.Unknown;
@@ -119,8 +128,7 @@ pub fn register() !void {
 /// The decision stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
 pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
-    if (getVariable.?(decision_variable, decision_variable.len, sample, null) == 0) return 1;
-    const decision = sample.bytes();
+    const decision = variable(sample, "txn.line") orelse return 1;
     const method = methodOf(decision, status);
     if (method.len == 0) return 1;
     if (!fetches.backend.of(sample)) return 0;

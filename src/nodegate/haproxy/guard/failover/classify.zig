@@ -23,7 +23,8 @@ pub const Outcome = enum(u8) {
 };
 
 /// `outcome` is final unless `needs_more`: then it holds only if the body ends here. `is_null`: a single call's result is null.
-pub const Reading = struct { outcome: Outcome, needs_more: bool = false, is_null: bool = false };
+/// `says_not_found`: its error is about something that the node does not know, such as a block.
+pub const Reading = struct { outcome: Outcome, needs_more: bool = false, is_null: bool = false, says_not_found: bool = false };
 
 /// How much of an error object is read, whatever its size.
 const max_error_bytes = 512;
@@ -34,7 +35,7 @@ threadlocal var inflated: [max_batch_bytes]u8 = undefined;
 
 pub fn read(status: i64, raw: []const u8) Reading {
     if (status >= 401 and status <= 403) return .{ .outcome = .refused };
-    const body = skipSpace(if (startsWith(u8, raw, "{")) raw else inflate(raw));
+    const body = decompressed(raw, .start);
     const found = if (startsWith(u8, body, "[")) readBatch(body) else readSingle(body);
     if (found.outcome != .ok or status == 200) return found;
     // Not a JSON-RPC error. A timeout (504) is never retried.
@@ -48,14 +49,22 @@ pub fn ofStatus(status: i64) Outcome {
     return if (status == 501) .unsupported else .internal;
 }
 
+/// How much of a single call's response is needed: enough to tell a result from an error, or as much as of a batch.
+pub const Extent = enum { start, all };
+
+/// The beginning of a body's JSON text. It stays valid until the next call on this thread.
+pub fn decompressed(raw: []const u8, extent: Extent) []const u8 {
+    return skipSpace(if (startsWith(u8, raw, "{")) raw else inflate(raw, extent));
+}
+
 /// The beginning of a gzip or zlib body, or else `raw` itself. No JSON text starts like either.
-noinline fn inflate(raw: []const u8) []const u8 {
+noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     const is_gzip = startsWith(u8, raw, "\x1f\x8b");
     if (!is_gzip and !startsWith(u8, raw, "\x78")) return raw;
     var input: std.Io.Reader = .fixed(raw);
     var stream: std.compress.flate.Decompress = .init(&input, if (is_gzip) .gzip else .zlib, &.{});
     var out: std.Io.Writer = .fixed(&inflated);
-    var limit: usize = max_single_bytes;
+    var limit: usize = if (extent == .all) max_batch_bytes else max_single_bytes;
     while (out.end < limit) {
         const count = stream.reader.stream(&out, .limited(limit - out.end)) catch break;
         if (count == 0) break;
@@ -65,7 +74,7 @@ noinline fn inflate(raw: []const u8) []const u8 {
 }
 
 /// Stops at the field `result` or `error`. Only `jsonrpc` and `id` precede them, and their values are never containers.
-fn readSingle(body: []const u8) Reading {
+pub fn readSingle(body: []const u8) Reading {
     const usual = "{\"jsonrpc\":\"2.0\",\"id\":";
     var at: usize = if (startsWith(u8, body, usual)) usual.len else 0;
     while (find(body, at, '"')) |start| {
@@ -105,14 +114,14 @@ fn nextError(text: []const u8) ?[]const u8 {
 }
 
 /// The index after the string that starts at `start`.
-fn endOfString(text: []const u8, start: usize) ?usize {
+pub fn endOfString(text: []const u8, start: usize) ?usize {
     var at = start + 1;
     while (at < text.len) : (at += if (text[at] == '\\') 2 else 1) if (text[at] == '"') return at + 1;
     return null;
 }
 
 /// The text from a field's value on, if its colon follows at `at`.
-fn valueAt(text: []const u8, at: usize) ?[]const u8 {
+pub fn valueAt(text: []const u8, at: usize) ?[]const u8 {
     const rest = skipSpace(text[at..]);
     return if (startsWith(u8, rest, ":")) skipSpace(rest[1..]) else null;
 }
@@ -128,10 +137,17 @@ noinline fn readError(details: []const u8) Reading {
     const end = endOfObject(head);
     var buffer: [max_error_bytes]u8 = undefined;
     const text = std.ascii.lowerString(&buffer, head[0 .. end orelse head.len]);
-    return .{ .outcome = outcomeOf(text), .needs_more = end == null and head.len < max_error_bytes };
+    const outcome = outcomeOf(text);
+    return .{ .outcome = outcome, .needs_more = end == null and head.len < max_error_bytes, .says_not_found = saysNotFound(text, outcome) };
 }
 
-fn endOfObject(text: []const u8) ?usize {
+fn saysNotFound(text: []const u8, outcome: Outcome) bool {
+    if ((outcome != .client and outcome != .missing) or contains(text, "revert")) return false;
+    for (not_found_wordings) |phrase| if (contains(text, phrase)) return true;
+    return false;
+}
+
+pub fn endOfObject(text: []const u8) ?usize {
     var depth: usize = 0;
     var at: usize = 0;
     while (at < text.len) {
@@ -149,7 +165,7 @@ fn outcomeOf(text: []const u8) Outcome {
     return if (contains(text, "-32601")) .unsupported else if (contains(text, "-32603")) .internal else .client;
 }
 
-fn contains(text: []const u8, phrase: []const u8) bool {
+pub fn contains(text: []const u8, phrase: []const u8) bool {
     var at: usize = 0;
     while (find(text, at, phrase[0])) |start| : (at = start + 1) if (startsWith(u8, text[start..], phrase)) return true;
     return false;
@@ -209,6 +225,16 @@ const wordings = [_]struct { Outcome, []const []const u8 }{
             "too many open files",
         },
     },
+};
+
+/// Phrases of errors about an unknown block, transaction, checkpoint or package, in lower case.
+const not_found_wordings = [_][]const u8{
+    "not found",
+    "could not find", // IOTA Rebased
+    "does not exist", // IOTA Rebased
+    "unknown block", // geth, Besu
+    "could not be found", // Nethermind
+    "no header found", // Reth
 };
 
 /// Methods whose result is never null, and those whose result is null only for a block that does not exist.

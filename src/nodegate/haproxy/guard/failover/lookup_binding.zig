@@ -1,0 +1,173 @@
+//! The HAProxy binding for lookups: reads them from a request, and finds other nodes for those that a response has not
+//! found. `config/firewall/failover.py` has the rules.
+
+const std = @import("std");
+const api = @import("../lua.zig");
+const blocks = @import("../blocks.zig");
+const cache = @import("../cache/lookup.zig");
+const classify = @import("classify.zig");
+const clock = @import("../clock.zig");
+const decisions = @import("../decision.zig");
+const failover = @import("binding.zig");
+const guard = @import("../guard.zig");
+const haproxy = @import("../haproxy.zig");
+const lookups = @import("lookups.zig");
+const node_heights = @import("../node_heights.zig");
+const pools = @import("../pools.zig");
+const sightings = @import("sightings.zig");
+const Lua = api.Lua;
+const Sample = haproxy.Sample;
+const toString = api.toString;
+
+threadlocal var request: lookups.Request = undefined;
+threadlocal var results: [lookups.max_items]lookups.Result = undefined;
+threadlocal var server_ids: [node_heights.max_nodes]u64 = undefined;
+
+fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
+    const pool = failover.poolOf(backend);
+    const loaded = pools.policyOf(pool) orelse return null;
+    return .{ .pool = pool, .policy = &loaded.policy, .decision = decision };
+}
+
+/// Parsing runs under panic protection: a request that causes one has no lookups.
+const RequestReader = struct {
+    context: lookups.Context,
+    /// The target of a REST request, otherwise the body.
+    text: []const u8,
+
+    /// The value for `txn.lookups`; empty if there is nothing to keep.
+    fn read(self: *RequestReader, shape: lookups.Request.Shape) []const u8 {
+        request.at = clock.monotonic();
+        request.shape = shape;
+        request.count = 0;
+        if (shape == .write) return request.bytes();
+        return if (guard.protected(run, self) and request.count > 0) request.bytes() else "";
+    }
+
+    fn run(pointer: *anyopaque) callconv(.c) void {
+        const self: *RequestReader = @ptrCast(@alignCast(pointer));
+        if (self.context.policy.form == .rest) return lookups.readTarget(self.context, self.text, &request);
+        lookups.readBody(self.context, guard.threadScratch(), self.text, &request);
+    }
+};
+
+/// Reads the response to `request`, also under panic protection.
+const ResponseReader = struct {
+    context: lookups.Context,
+    server: i64,
+    status: i64,
+    body: []const u8,
+    /// More of the body may arrive.
+    is_partial: bool,
+    needs_more: bool = false,
+
+    /// Record what the node has, and return the nodes to retry on; null if more of the body is needed first.
+    fn alternatives(self: *ResponseReader) ?[]const u64 {
+        if (!guard.protected(run, self)) return &.{};
+        if (self.needs_more) return null;
+        const own_results = results[0..request.count];
+        const is_missing = std.mem.findAny(lookups.Result, own_results, &.{ .not_found, .failed }) != null;
+        const is_paid = is_missing and isPaid(self.context.pool);
+        defer node_heights.unlock();
+        const response: sightings.Response = .{
+            .pool = node_heights.lock(self.context.pool) orelse return &.{},
+            .server = std.math.cast(u32, self.server) orelse return &.{},
+            .request = &request,
+            .results = own_results,
+            .is_paid = is_paid,
+            .now = clock.monotonic(),
+        };
+        response.record();
+        // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
+        const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
+        return if (is_missing and !reads_pending) response.alternatives(&server_ids) else &.{};
+    }
+
+    fn run(pointer: *anyopaque) callconv(.c) void {
+        const self: *ResponseReader = @ptrCast(@alignCast(pointer));
+        const is_whole_read = lookups.needsMore(self.context, &request, classify.decompressed(self.body, .start));
+        self.needs_more = is_whole_read and self.is_partial and self.body.len < failover.enough_bytes;
+        if (self.needs_more) return;
+        const body = classify.decompressed(self.body, if (is_whole_read) .all else .start);
+        if (request.shape != .write) return lookups.readResponse(self.context, &request, self.status, body, results[0..request.count]);
+        lookups.readCreated(self.context, self.status, body, &request);
+        @memset(results[0..request.count], .found);
+    }
+};
+
+fn isPaid(pool: []const u8) bool {
+    const store = cache.lock();
+    defer cache.unlock();
+    return (store.pools.getPtr(pool) orelse return false).state.paid;
+}
+
+// ---- Native converters
+
+var fetches: struct { target: *const haproxy.Fetch, body: *const haproxy.Fetch, response_body: *const haproxy.Fetch, backend: *const haproxy.Fetch, server: *const haproxy.Fetch } = undefined;
+
+pub fn register() !void {
+    fetches = .{
+        .target = try haproxy.findFetch("pathq"),
+        .body = try haproxy.findFetch("req.body"),
+        .response_body = try haproxy.findFetch("res.body"),
+        .backend = try haproxy.findFetch("be_name"),
+        .server = try haproxy.findFetch("srv_id"),
+    };
+    try haproxy.addConverter("nodegate_lookups", readRequest, 0);
+    try haproxy.addConverter("nodegate_alternatives", readResponse, 0);
+}
+
+/// Converter: a decision to the value for `txn.lookups`; no sample if the request is neither a lookup nor a write.
+/// The decision stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
+fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const decision = sample.bytes();
+    if (!fetches.backend.of(sample)) return 0;
+    const context = contextOf(sample.bytes(), decision) orelse return 0;
+    const shape = context.shape() orelse return 0;
+    const source = if (context.policy.form == .rest) fetches.target else fetches.body;
+    var reader: RequestReader = .{ .context = context, .text = if (shape != .write and source.of(sample)) sample.bytes() else "" };
+    const value = reader.read(shape);
+    haproxy.setString(sample, value);
+    return @intFromBool(value.len > 0);
+}
+
+/// Converter: a status to a sample if the current response has not found what another node may have. Waits for enough of
+/// the body.
+pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const status = sample.value.number;
+    if (!request.restore(failover.variable(sample, "txn.lookups") orelse return 0)) return 0;
+    const decision = failover.variable(sample, "txn.line") orelse return 0;
+    if (!fetches.backend.of(sample)) return 0;
+    const context = contextOf(sample.bytes(), decision) orelse return 0;
+    if (!fetches.server.of(sample)) return 0;
+    const server = sample.value.number;
+    if (!fetches.response_body.of(sample)) return 0;
+    var reader: ResponseReader = .{ .context = context, .server = server, .status = status, .body = sample.bytes(), .is_partial = sample.flags & failover.may_change != 0 };
+    const ids = reader.alternatives() orelse return 0;
+    haproxy.setString(sample, "retry"); // also ends the wait
+    return @intFromBool(ids.len > 0);
+}
+
+// ---- Lua
+
+/// lookups(BACKEND, DECISION, TARGET, BODY): same as the converter.
+fn luaLookups(lua: *Lua) callconv(.c) c_int {
+    const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return 0;
+    var reader: RequestReader = .{ .context = context, .text = toString(lua, if (context.policy.form == .rest) 3 else 4) };
+    const value = reader.read(context.shape() orelse return 0);
+    return if (value.len > 0) api.pushString(lua, value) else 0;
+}
+
+/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL): the server ids to retry on, best first
+/// and separated by spaces; nil if more of the body is needed.
+fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
+    const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
+    if (!request.restore(toString(lua, 3))) return api.pushString(lua, "");
+    var reader: ResponseReader = .{ .context = context, .server = api.toInteger(lua, 4), .status = api.toInteger(lua, 5), .body = toString(lua, 6), .is_partial = api.toBoolean(lua, 7) };
+    var buffer: [node_heights.max_nodes * 21]u8 = undefined;
+    var words: std.Io.Writer = .fixed(&buffer);
+    for (reader.alternatives() orelse return 0) |id| words.print("{d} ", .{id}) catch break;
+    return api.pushString(lua, words.buffered());
+}
+
+pub const functions = .{ .{ "lookups", luaLookups }, .{ "alternatives", luaAlternatives } };

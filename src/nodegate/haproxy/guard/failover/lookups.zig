@@ -1,0 +1,252 @@
+//! Lookups: calls that ask for one thing, such as a receipt, which a node that is behind does not have yet. This file reads
+//! what a request looks up, and what the response has found. Pure.
+
+const std = @import("std");
+const blocks = @import("../blocks.zig");
+const classify = @import("classify.zig");
+const decisions = @import("../decision.zig");
+const json = @import("../json.zig");
+const policies = @import("../policy.zig");
+const Document = @import("../cache/keys.zig").Document;
+const find = @import("../headers.zig").find;
+const rawText = @import("../compare.zig").rawText;
+const Value = json.Value;
+const Wyhash = std.hash.Wyhash;
+
+/// As many calls as HAProxy forwards in one batch. Further lookups of a request are ignored.
+pub const max_items = 100;
+/// The lengths of ids in the response to a write: from a digest in base58 to a hash in trytes.
+const min_id_bytes = 43;
+const max_id_bytes = 81;
+
+/// One thing that is looked up. `key` identifies it within all pools, and `call` is the hash of its JSON-RPC call's id.
+pub const Item = extern struct { key: u64, call: u64 = 0 };
+
+/// A request's lookups. HAProxy keeps the bytes in use in a variable until the response arrives.
+pub const Request = extern struct {
+    /// When the request was read, in ms.
+    at: i64,
+    shape: Shape,
+    count: u32 = 0,
+    items: [max_items]Item = undefined,
+
+    /// `list`: one call for several ids. `write`: the request looks nothing up, but its response names what it has created.
+    pub const Shape = enum(u32) { single, list, batch, write };
+    const header_bytes = @offsetOf(Request, "items");
+
+    pub fn bytes(self: *const Request) []const u8 {
+        return std.mem.asBytes(self)[0 .. header_bytes + self.count * @sizeOf(Item)];
+    }
+
+    /// The inverse of `bytes`; false if `text` has another format.
+    pub fn restore(self: *Request, text: []const u8) bool {
+        if (text.len < header_bytes or text.len > @sizeOf(Request)) return false;
+        @memcpy(std.mem.asBytes(self)[0..text.len], text);
+        return text.len == header_bytes + @as(usize, self.count) * @sizeOf(Item);
+    }
+
+    pub fn all(self: *const Request) []const Item {
+        return self.items[0..self.count];
+    }
+
+    fn add(self: *Request, item: Item) void {
+        if (self.count == max_items) return;
+        self.items[self.count] = item;
+        self.count += 1;
+    }
+};
+
+/// An allowed request: its pool, the pool's policy and the guard's decision.
+pub const Context = struct {
+    pool: []const u8,
+    policy: *const policies.Policy,
+    decision: []const u8,
+
+    /// The request's method; of a batch, the most dangerous one.
+    fn method(self: Context) ?*const policies.Method {
+        const key = decisions.extract(self.decision, .key);
+        const slash = find(key, 0, '/') orelse return null;
+        return self.policy.by_name.get(key[slash + 1 ..]);
+    }
+
+    fn isBatch(self: Context) bool {
+        return json.eql(decisions.extract(self.decision, .id), "[");
+    }
+
+    /// Whether a call of this method may find nothing on a node that is behind. The decision names no block for the
+    /// latest and for old ones, which all nodes have, and the end of a range is routed to a node that has it.
+    fn isLookup(self: Context, called: *const policies.Method) bool {
+        if (!called.lookup) return false;
+        const names_block = called.state != null or called.blocks != null or called.receipts != null;
+        if (!names_block or self.policy.form == .rest) return true;
+        const newest = decisions.newestOf(self.decision);
+        return newest != 0 and (called.range == null or newest < blocks.required);
+    }
+
+    /// The shape of the request as far as the decision shows it; null if it is neither a lookup nor a write.
+    pub fn shape(self: Context) ?Request.Shape {
+        const called = self.method() orelse return null;
+        if (json.eql(called.class, "write") or json.eql(called.class, "pow")) return .write;
+        if (!self.isBatch()) return if (self.isLookup(called)) .single else null;
+        return if (decisions.newestOf(self.decision) == 0) null else .batch;
+    }
+
+    /// The key of an id, or of a whole call of `method_name`. Case and whitespace are ignored.
+    fn keyOf(self: Context, method_name: []const u8, text: []const u8) u64 {
+        var hash: Wyhash = .init(Wyhash.hash(Wyhash.hash(0, self.pool), method_name));
+        var buffer: [128]u8 = undefined;
+        var used: usize = 0;
+        for (text) |char| {
+            if (char <= ' ') continue;
+            buffer[used] = std.ascii.toLower(char);
+            used += 1;
+            if (used < buffer.len) continue;
+            hash.update(&buffer);
+            used = 0;
+        }
+        hash.update(buffer[0..used]);
+        return hash.final();
+    }
+};
+
+// ---- Requests
+
+/// Add the lookup of a REST request. `target` is its path and query.
+pub fn readTarget(context: Context, target: []const u8, request: *Request) void {
+    const method = context.method() orelse return;
+    const position = method.lookup_id orelse return request.add(.{ .key = context.keyOf(method.name, target) });
+    var segments = std.mem.tokenizeAny(u8, target, "/?");
+    for (0..position.parts[0].index orelse return) |_| _ = segments.next();
+    request.add(.{ .key = context.keyOf("", segments.next() orelse return) });
+}
+
+/// Add the lookups of a JSON-RPC call or batch, or of an IRI command.
+pub fn readBody(context: Context, scratch: *json.Scratch, body: []const u8, request: *Request) void {
+    const document = Document.parse(scratch, body, context.policy.depth, context.policy.values) orelse return;
+    const root = &document.values[0];
+    if (root.kind != .array) return readCall(context, document, root, request);
+    var at = document.firstChild(root);
+    for (0..root.count) |_| {
+        readCall(context, document, &document.values[at], request);
+        at = document.values[at].next;
+    }
+}
+
+fn readCall(context: Context, document: Document, call: *const Value, request: *Request) void {
+    const is_command = context.policy.form == .command;
+    const name = document.field(call, if (is_command) "command" else "method") orelse return;
+    const method = context.policy.by_name.get(name.text) orelse return;
+    if (!context.isLookup(method)) return;
+    const arguments = if (is_command) call else document.field(call, "params") orelse return;
+    const call_hash = if (document.field(call, "id")) |id| Wyhash.hash(0, rawText(id)) else 0;
+    const path = method.lookup_id orelse return request.add(.{ .key = context.keyOf(method.name, arguments.text), .call = call_hash });
+    const id = argumentAt(document, arguments, path) orelse return;
+    if (id.kind != .array) return request.add(.{ .key = context.keyOf("", id.text), .call = call_hash });
+    if (id.count > 1 and request.shape == .single) request.shape = .list;
+    var at = document.firstChild(id);
+    for (0..id.count) |_| {
+        request.add(.{ .key = context.keyOf("", document.values[at].text), .call = call_hash });
+        at = document.values[at].next;
+    }
+}
+
+fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) ?*const Value {
+    var value = arguments;
+    for (path.parts) |part| switch (value.kind) {
+        .object => value = document.field(value, part.name) orelse return null,
+        .array => {
+            const index = part.index orelse return null;
+            if (index >= value.count) return null;
+            var at = document.firstChild(value);
+            for (0..index) |_| at = document.values[at].next;
+            value = &document.values[at];
+        },
+        else => return null,
+    };
+    return value;
+}
+
+// ---- Responses
+
+/// What a response says about an item. `failed` is a "not found" that may also be the node's fault, such as `header not
+/// found`. `unknown`: it is another error, or the item lies beyond the response's beginning.
+pub const Result = enum { unknown, found, not_found, failed };
+
+/// Whether more of the body could change the results. `body` is decompressed.
+pub fn needsMore(context: Context, request: *const Request, body: []const u8) bool {
+    if (request.shape != .single) return true;
+    const method = context.method() orelse return false;
+    return method.not_found != null or (context.policy.form == .jsonrpc and classify.readSingle(body).needs_more);
+}
+
+/// Write the result for each item of the request.
+pub fn readResponse(context: Context, request: *const Request, status: i64, body: []const u8, results: []Result) void {
+    if (request.shape != .batch) return @memset(results, resultOfCall(context, status, body));
+    @memset(results, .unknown);
+    if (status != 200 or !std.mem.startsWith(u8, body, "[")) return;
+    var at: usize = 0;
+    while (find(body, at, '{')) |start| {
+        at = start + (classify.endOfObject(body[start..]) orelse body.len - start);
+        const response = body[start..at];
+        const call = Wyhash.hash(0, callIdOf(response) orelse continue);
+        for (request.all(), results) |item, *result| if (item.call == call) {
+            result.* = resultOfRpc(response);
+        };
+    }
+}
+
+fn resultOfCall(context: Context, status: i64, body: []const u8) Result {
+    const is_rpc = context.policy.form == .jsonrpc;
+    if (status != 200) return if (status == 404 and !is_rpc) .not_found else .unknown;
+    const method = context.method() orelse return .unknown;
+    for (method.not_found orelse &.{}) |phrase| if (hasPhrase(body, phrase)) return .not_found;
+    return if (is_rpc) resultOfRpc(body) else .found;
+}
+
+/// A `*` in the phrase stands for the text up to the next quote.
+fn hasPhrase(body: []const u8, phrase: []const u8) bool {
+    const before, const after = std.mem.cutScalar(u8, phrase, '*') orelse return classify.contains(body, phrase);
+    var at: usize = 0;
+    while (std.mem.findPos(u8, body, at, before)) |start| {
+        const quote = find(body, start + before.len, '"') orelse return false;
+        if (std.mem.startsWith(u8, body[quote..], after)) return true;
+        at = quote + 1;
+    }
+    return false;
+}
+
+fn resultOfRpc(response: []const u8) Result {
+    const reading = classify.readSingle(response);
+    if (reading.is_null) return .not_found;
+    if (reading.says_not_found) return if (reading.outcome.isFault()) .failed else .not_found;
+    return if (reading.outcome == .ok and !reading.needs_more) .found else .unknown;
+}
+
+/// The source of a response's own `id`, which may follow its result.
+fn callIdOf(response: []const u8) ?[]const u8 {
+    var at: usize = 1;
+    while (at < response.len) switch (response[at]) {
+        '{' => at += classify.endOfObject(response[at..]) orelse return null,
+        '"' => {
+            const start = at;
+            at = classify.endOfString(response, start) orelse return null;
+            if (!json.eql(response[start..at], "\"id\"")) continue;
+            const value = classify.valueAt(response, at) orelse continue;
+            const end = if (std.mem.startsWith(u8, value, "\"")) classify.endOfString(value, 0) else std.mem.findAny(u8, value, ",} \r\n\t");
+            return value[0 .. end orelse return null];
+        },
+        else => at += 1,
+    };
+    return null;
+}
+
+/// Add the ids in the response to a write: transactions, blocks and objects that its node now has.
+pub fn readCreated(context: Context, status: i64, body: []const u8, request: *Request) void {
+    if (status >= 300 or (context.policy.form == .jsonrpc and classify.readSingle(body).outcome != .ok)) return;
+    var at: usize = 0;
+    while (find(body, at, '"')) |start| {
+        at = classify.endOfString(body, start) orelse return;
+        const text = body[start + 1 .. at - 1];
+        if (text.len >= min_id_bytes and text.len <= max_id_bytes) request.add(.{ .key = context.keyOf("", text) });
+    }
+}
