@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import aiohttp
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import key_hash
 from support.dataplane_support import Answer, Request
-from support.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, responding, rpc, rpc_pool
+from support.rpc_nodes import ADDRESS, MISSING, NONCE, RpcPool, encoded, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
 
@@ -23,15 +24,18 @@ def returning(*results: object) -> list[Answer]:
     return [responding({"result": each}) for each in results]
 
 
+def votes(pool: RpcPool) -> list[int]:
+    """The balance reads that each node got; voters are also asked for their heads."""
+    return [sum(b"eth_getBalance" in each.body for each in node.requests) for node in pool.nodes]
+
+
 async def test_one_wrong_node_of_three_is_outvoted_and_reported() -> None:
     async with rpc_pool(TWO) as pool:
         for _ in range(5):
             pool.reset()
             response = await pool.rig.ask(encoded(BALANCE))
-            assert (response.json["result"], sorted(pool.reached)) == (
-                "0x1",
-                [0, 1, 1],
-            )  # and never from the cache
+            assert response.json["result"] == "0x1"
+            assert sorted(votes(pool)) == [0, 1, 1]  # and never from the cache
         pool.reset(*returning("0xbad"))
         for _ in range(20):
             response = await pool.rig.ask(encoded(BALANCE))
@@ -39,7 +43,7 @@ async def test_one_wrong_node_of_three_is_outvoted_and_reported() -> None:
             assert not {"x-nodegate-quorum", "x-nodegate-answered"} & response.headers.keys()
         wrong, *right = (node.name for node in pool.nodes)
         report = f"outvoted nodes disagree on eth_getBalance: {', '.join(sorted(right))} against {wrong}"
-        assert (await pool.counts())[report] == pool.reached[0] > 0
+        assert (await pool.counts())[report] == votes(pool)[0] > 0
 
 
 async def test_disagreement_and_too_few_nodes_are_clear_errors() -> None:
@@ -73,16 +77,20 @@ async def test_a_node_that_fails_or_hangs_is_replaced_and_a_revert_is_a_result()
         assert (await pool.call(BALANCE))["error"] in errors
 
 
-async def test_nodes_at_different_heights_are_compared_at_the_pools_head() -> None:
+async def test_nodes_at_different_heights_are_compared_at_the_newest_block_that_enough_of_them_have() -> None:
     def at(height: int) -> Answer:
-        return responding(
-            lambda call: {"result": hex(height) if call["params"][1] == "latest" else call["params"][1]}
-        )
+        def respond(call: dict[str, Any]) -> dict[str, object]:
+            if call["method"] == "eth_getBlockByNumber":
+                return {"result": {"number": hex(height), "hash": f"0x{height:064x}"}}
+            block = height if call["params"][1] == "latest" else int(call["params"][1], 16)
+            return {"result": hex(block)} if block <= height else MISSING
+
+        return responding(respond)
 
     async with rpc_pool(TWO) as pool:
-        await pool.rig.driver.set_heights({"main": Heights(head=100)})
+        await pool.rig.driver.set_heights({"main": Heights(head=90)})
         pool.reset(at(100), at(101), at(102))
-        assert (await pool.call(BALANCE))["result"] == hex(100)
+        assert (await pool.call(BALANCE))["result"] == hex(101)
 
 
 async def test_a_keys_quorum_covers_its_batches_and_websockets_but_no_transaction() -> None:

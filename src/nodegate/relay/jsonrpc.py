@@ -94,6 +94,11 @@ def json_field(response: bytes | bytearray, name: str) -> Any:
     return json_object(response).get(name)
 
 
+def hash_prefix(block_or_transaction: str) -> str:
+    """The leading hex digits by which HAProxy identifies a hash."""
+    return block_or_transaction[2:14]
+
+
 def parsed_size(body: bytes | bytearray) -> int:
     """An estimate of the bytes that a request takes once it is parsed, split and encoded again. The guard limits its values."""
     return 3 * len(body) + 100 * min(body.count(b","), 100_000)

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import aiohttp
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, NODE, POOL, RESPONDER, SERVER
+from nodegate.haproxy.config.relay.headers import CLIENT, NODE, POOL, RESPONDER, SERVER
 from nodegate.relay.jsonrpc import json_field, to_bytes
 
 T = TypeVar("T")
@@ -36,14 +36,8 @@ SURVEY_NUMBERS = 16
 SURVEY_TRIES = 4
 """Numbers that one survey tries for each node that it lacks."""
 
-MAX_HASH_DIGITS = 9_600
-"""The digits of 800 hashes, which fit into a request head."""
-
 MAX_RESPONSE_BYTES = 32 * 2**20
 """Limit for a block or its logs. A larger response counts as none."""
-
-ANNOUNCE_TIMEOUT = aiohttp.ClientTimeout(total=1)
-"""For announcing a block to HAProxy. Subscribers wait meanwhile."""
 
 
 async def first_result(
@@ -71,7 +65,6 @@ class NodeClient:
 
     def __init__(self, pool: str, path: Path) -> None:
         self.pool = pool
-        self._path = path
         self.node = ""  # id of the node that responded last
         self.best = 1  # number of the node that reported the newest block
         self._servers: dict[int, str] = {}  # HAProxy's server names by node number
@@ -119,18 +112,9 @@ class NodeClient:
         responses = dict(task.result() for task in done)
         return [json_field(response, "result") for node, response in responses.items() if node]
 
-    async def announce_block(self, height: int, number: int, hashes: str) -> None:
-        """Announce block `height` to HAProxy: it serves no older head from now on, routes calls for the block to node
-        `number`, and treats `hashes` (`Block.hashes`) as new. An HAProxy that does not respond serves no head at all."""
-        announcement = f"{height} {hashes[:MAX_HASH_DIGITS]} {self._servers.get(number % NODE_NUMBERS, '')}"
-        headers = {**self.headers(1), ANNOUNCED: announcement}
-        with suppress(aiohttp.ClientError, OSError, TimeoutError):
-            # A new connection: after a reload, a kept-alive one would reach the old worker.
-            async with (
-                aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(self._path))) as session,
-                session.get(URL, headers=headers, timeout=ANNOUNCE_TIMEOUT),
-            ):
-                pass
+    def server_of(self, number: int) -> str:
+        """The id and name of the server that last responded for this node number; empty if none has."""
+        return self._servers.get(number % NODE_NUMBERS, "")
 
     async def send(self, body: bytes, node: int | str) -> tuple[str, bytes]:
         """Send a call to the node with this number, or to exactly the server with this name. Returns its id and

@@ -20,6 +20,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
 from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.headers import (
+    CLIENT,
     CLIENT_KEY,
     CONNECTION,
     GRPC,
@@ -57,6 +58,9 @@ from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
 from nodegate.relay.subscriptions.follower import Follower, keep_running
 from nodegate.relay.workers import WORKER_DRAIN_TIMEOUT, Workers, max_workers, report_load
+
+LOG_INDEX = "x-nodegate-log-index"
+"""From `guard/log_index.lua`: a block, and the servers that have to be checked for its logs."""
 
 MAX_HEAD_BYTES = 1_048_576
 """Generous, because HAProxy enforces the limits for clients."""
@@ -123,6 +127,8 @@ class Server:
             if request.headers.get(CONNECTION):  # from `_recheck`
                 return web.Response(status=204)
             return await self._websocket(request)
+        if LOG_INDEX in request.headers:
+            return await self._log_index(request)
         if request.method == "POST":
             return await self._call(request)
         if CLIENT_KEY in request.headers:  # a client's request that HAProxy allowed
@@ -181,6 +187,13 @@ class Server:
             self._followers[pool] = Follower(pool, self._paths.reads_socket, self._budget)
         return self._followers[pool]
 
+    async def _log_index(self, request: web.BaseRequest) -> web.Response:
+        """A line `STATE HEIGHT SERVER` for each server that HAProxy asks about."""
+        block, *servers = request.headers[LOG_INDEX].split(" ")
+        states = await self._follower(request.headers[POOL]).log_index.states(block, servers)
+        lines = (f"{index.state} {index.height} {server}\n" for server, index in states.items())
+        return web.Response(text="".join(lines))
+
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:
         socket = web.WebSocketResponse(
             heartbeat=PING_INTERVAL, autoping=False, compress=False, max_msg_size=MAX_BODY_BYTES
@@ -237,7 +250,7 @@ class Server:
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_KEY]) as reservation:
             caller = Caller(
-                who=headers[CLIENT_KEY], pool=headers[POOL], max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
+                who=headers[CLIENT_KEY], client=headers[CLIENT], pool=headers[POOL], max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
                 connection=self._connections.get(headers.get(CONNECTION, "")), websocket=bool(headers.get(CONNECTION)),
                 call=lambda method, params: self._call_as_client(request, reservation, method, params),
             )  # fmt: skip

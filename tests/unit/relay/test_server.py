@@ -73,7 +73,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
 async def asked(directory: Path, call: dict[str, Any]) -> Any:
     """The code of the error with which the service answers a call that HAProxy hands to it."""
     server, place = Server(Paths(directory=directory)), str(directory / "socket")
-    headers = {CLIENT_KEY: "somebody", POOL: "main", SUBSCRIPTION_LIMIT: "1"}
+    headers = {CLIENT: "192.0.2.1", CLIENT_KEY: "somebody", POOL: "main", SUBSCRIPTION_LIMIT: "1"}
     try:
         async with (
             await asyncio.get_running_loop().create_unix_server(web.Server(server.handle), place),

@@ -30,10 +30,16 @@ Ask = Callable[[dict[str, Any]], Awaitable[Any]]
 
 @asynccontextmanager
 async def service(
-    respond: Respond, toml: str = "", kind: str = "evm", divided: str = "", memory: int = TOTAL_BYTES
+    respond: Respond,
+    toml: str = "",
+    kind: str = "evm",
+    divided: str = "",
+    memory: int = TOTAL_BYTES,
+    branch: Callable[[], str] = lambda: "a",
 ) -> AsyncIterator[Ask]:
     """The service in front of nodes that `respond` to a call with a result, or raise ValueError with the message of an error, or
-    ConnectionError to break off. To a command of IRI they respond with all of the answer. HAProxy has kept answers to the calls that are `divided` from others by a 1."""
+    ConnectionError to break off. To a command of IRI they respond with all of the answer. HAProxy has kept answers to the calls that are `divided` from others by a 1.
+    A block's hash repeats the digit that `branch` returns."""
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
     policy = load_policy(kind, parse(f'kind = "{kind}"\n{toml}', file="own.toml")).policy
     paths.map_file(GUARD).parent.mkdir(exist_ok=True)
@@ -47,6 +53,9 @@ async def service(
             results = [{"jsonrpc": "2.0", "id": each["id"], "result": respond(each)} for each in call]
             return web.json_response(results)
         answer = {"jsonrpc": "2.0", "id": call.get("id")}
+        if call.get("method") == "eth_getBlockByNumber":
+            height = hex(HEAD) if call["params"][0] == "latest" else call["params"][0]
+            return web.json_response({**answer, "result": {"number": height, "hash": "0x" + branch() * 64}})
         number = request.headers[CLIENT].rpartition(".")[2]
         try:
             if "command" in call:
@@ -164,6 +173,22 @@ async def test_when_a_part_cannot_be_had_the_client_gets_an_error_and_nothing_el
         answer = await ask(logs(0))
     assert (answer["id"], answer["error"]["code"]) == ("mine", -32603)
     assert "result" not in answer
+
+
+async def test_the_parts_of_a_range_come_from_one_branch_or_the_client_gets_an_error() -> None:
+    branches = ["a", "b"]
+
+    def respond(call: dict[str, Any]) -> list[str]:
+        if len(blocks(call)) > 200:
+            raise ValueError("exceed maximum block range: 200")
+        if blocks(call).stop > HEAD and len(branches) > 1:
+            branches.pop(0)
+        return [branches[0] for _ in blocks(call)]
+
+    async with service(respond, branch=lambda: branches[0]) as ask:
+        assert (await ask(logs(HEAD - 999)))["result"] == ["b"] * 1000
+        branches += ["c", "d"]
+        assert "reorganised" in (await ask(logs(HEAD - 999, HEAD)))["error"]["message"]
 
 
 async def test_a_part_is_asked_for_again_when_its_node_dies() -> None:

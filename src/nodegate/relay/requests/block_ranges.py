@@ -1,5 +1,6 @@
 """Block range splitting, for calls such as eth_getLogs. The whole range is tried first, and the response streamed. If
-the node refuses the range, it is fetched in parts, and the client gets either all of them or an error."""
+the node refuses the range, it is fetched in parts, and the client gets either all of them, from one branch of
+the chain, or an error."""
 
 from __future__ import annotations
 
@@ -18,10 +19,12 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
+from nodegate.common.model import BlockRef, Heights
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.haproxy.guard.decision import Decision
 from nodegate.relay.jsonrpc import CallFailed, error_object, error_responses, json_field, to_bytes
 from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.blocks import fetch_block, requiring
 from nodegate.relay.requests.responses import (
     CHUNK_BYTES,
     MISSING_RESPONSE,
@@ -40,6 +43,14 @@ MAX_CONCURRENT_PARTS = 3
 
 LIMIT_TTL = 600.0
 """Seconds for which a pool's ranges are split up front, after a node has stated a limit that holds for any filter."""
+
+MAX_REORG_BLOCKS = 128
+"""Blocks below the head that a reorg may replace, unless they are final."""
+
+MAX_FETCHES = 2
+"""Attempts to fetch all parts of a range without a reorg in between."""
+
+_REORGANISED = error_object(INTERNAL_ERROR, "the chain was reorganised while the range was read, try again")
 
 _PART_FAILED = error_object(INTERNAL_ERROR, "no node responded for a part of the range, try again")
 
@@ -83,13 +94,47 @@ class BlockRanges:
             if blocks and holds_for_any_filter(refusal):
                 self._limits[key] = _Limit(blocks, time.monotonic() + LIMIT_TTL)
         try:
-            items = await _RangeFetcher(sender, call, decision).fetch(requested, blocks, refusal)
+            items = await _fetch_parts(sender, call, decision, requested, blocks, refusal)
         except CallFailed as failed:
             headers = {**RESPONSE_HEADERS, **failed.headers}
             return web.Response(
                 status=failed.status, headers=headers, body=error_responses([decision.id], failed.error)
             )
         return await _write_result(sender, decision.id, items)
+
+
+async def _fetch_parts(
+    sender: Sender, call: dict[str, Any], decision: Decision, requested: Range, blocks: int, refusal: object
+) -> list[memoryview]:
+    """Fetch a range in parts. If a reorg could affect it, its last block must be the same before and after that.
+    Raises CallFailed and OverBudget."""
+    if requested.last <= _settled_block(heights_of(sender.request)):
+        return await _RangeFetcher(sender, call, decision).fetch(requested, blocks, refusal)
+    reserved = sender.reservation.size
+    for _ in range(MAX_FETCHES):
+        last = await _last_block(sender, decision, requested)
+        if last is None or last.height < requested.first:  # as for any node, the parts' responses decide
+            return await _RangeFetcher(sender, call, decision).fetch(requested, blocks, refusal)
+        height = last.height if requested.end == "latest" else requested.last
+        pinned = replace(requested, last=height, end=hex(height))
+        fetcher = _RangeFetcher(sender, call, requiring(decision, height))
+        items = await fetcher.fetch(pinned, blocks, refusal)
+        if await fetch_block(sender, requiring(decision, height), pinned.end) == last:
+            return items
+        items.clear()
+        sender.reservation.try_resize(reserved)
+        decision = decision.without_cost()
+    raise CallFailed(_REORGANISED)
+
+
+async def _last_block(sender: Sender, decision: Decision, requested: Range) -> BlockRef | None:
+    """The last block of a range. None for `pending`, or if a node has no block at that height."""
+    return None if requested.end == "pending" else await fetch_block(sender, decision, requested.end)
+
+
+def _settled_block(heights: Heights) -> int:
+    """The newest block that no reorg is expected to replace."""
+    return max((heights.head or 0) - MAX_REORG_BLOCKS, heights.final or 0)
 
 
 async def _write_result(sender: Sender, call_id: str, parts: list[memoryview]) -> web.StreamResponse:

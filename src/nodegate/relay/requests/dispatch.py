@@ -79,6 +79,7 @@ class Dispatcher:
 
     def __init__(self, paths: Paths, gateway: aiohttp.ClientSession, budget: MemoryBudget) -> None:
         self._socket_path = str(paths.calls_socket)
+        self._reads_socket = paths.reads_socket
         self._guards = Guards(paths.map_file(GUARD))
         self._api_keys = paths.api_keys
         self._budget = budget
@@ -175,7 +176,7 @@ class Dispatcher:
         needs_quorum = decision.allowed is not None and decision.allowed.cached_for is CachedFor.QUORUM
         decision = decision.admitted(rates_counted=bool(sender.request.headers.get(RATED)))
         if needs_quorum:
-            return await handle_quorum_read(sender, decision, body)
+            return await handle_quorum_read(sender, decision, body, self._reads_socket)
         if not decision.id:  # an IRI command
             return await handle_get_trytes(sender, decision, body)
         if decision.allowed and decision.allowed.nodes > 1:

@@ -12,8 +12,8 @@ from aiohttp import web
 from nodegate.common.model import BlockRef
 from nodegate.haproxy.config.relay.headers import CLIENT
 from nodegate.haproxy.guard.decision import Decision
-from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
-from nodegate.relay.jsonrpc import json_field, parsed_size, to_bytes
+from nodegate.relay.jsonrpc import json_field, to_bytes
+from nodegate.relay.requests.blocks import block_in_response
 from nodegate.relay.requests.responses import MISSING_RESPONSE, HttpResponse, failure
 from nodegate.relay.requests.sender import Sender
 
@@ -63,11 +63,4 @@ async def _fetch(
         response = await sender.fetch(body, decision)
     except (aiohttp.ClientError, OSError):
         return failure(MISSING_RESPONSE), None
-    await sender.reservation.grow(parsed_size(bytes(response.body)))
-    result = json_field(response.body, "result")
-    if not isinstance(result, dict):
-        return response, None
-    height, block_hash = optional_quantity(result.get("number")), optional_hash(result.get("hash"))
-    return response, None if height is None or block_hash is None else BlockRef(
-        height=height, hash=block_hash
-    )
+    return response, await block_in_response(sender, response)

@@ -4,27 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
+from pathlib import Path
 
 import aiohttp
 from aiohttp import web
 
+from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
-from nodegate.haproxy.config.relay.headers import PICK, QUORUM, RESPONDER
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.config.relay.headers import CLIENT, PICK, QUORUM, RESPONDER
+from nodegate.haproxy.guard.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.guard.library import classify
-from nodegate.relay.jsonrpc import OVER_BUDGET, error_object, error_responses, parsed_size
+from nodegate.relay.announcements import announce_block
+from nodegate.relay.jsonrpc import OVER_BUDGET, error_object, error_responses, hash_prefix, parsed_size
 from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of, requiring
 from nodegate.relay.requests.responses import CHUNK_BYTES, BodyWriter, HttpResponse
-from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
-from nodegate.relay.requests.votes import at_block, vote_of
+from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.votes import LATEST, at_block, newest_common, reads_latest, vote_of
 
 HEDGE_DELAY = 1.0
 """Seconds without a response after which a further node gets the call."""
 
 SECOND_ROUND_DELAY = 0.5
-"""Seconds before nodes that disagree get the call again: one of them may have been importing a block."""
+"""Seconds before nodes that disagree get the call again, unless their heights explain it: one of them may have been
+importing a block."""
+
+HEAD_TIMEOUT = 2.0
+"""Seconds for a voter to return its head."""
 
 SPARE_NODES = 2
 """How many nodes that fail are replaced by others."""
@@ -32,15 +42,19 @@ SPARE_NODES = 2
 OUTVOTED, FAILED = "outvoted", "failed"
 """The first word of a report in the header `QUORUM`. A sentence for the operator follows."""
 
+_EVM_METHODS = ("eth_", "debug_", "trace_")
+
 
 @dataclass(slots=True)
 class _Round:
-    """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `refusal` is the gateway's
+    """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `picks` has the `PICK` of
+    each node. `refusal` is the gateway's
     response to one of the calls, if it has refused any for a limit."""
 
     needed: int
     groups: dict[bytes, list[str]] = field(default_factory=dict)
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
+    picks: dict[str, str] = field(default_factory=dict)
     refusal: HttpResponse | None = None
 
     @property
@@ -58,29 +72,38 @@ class _Round:
         return next((self.responses[vote] for vote in agreed), None)
 
     @property
+    def majority(self) -> list[str]:
+        return max(self.groups.values(), key=len)
+
+    @property
     def sides(self) -> str:
         groups = sorted(map(sorted, self.groups.values()), key=lambda nodes: (-len(nodes), nodes))
         return " against ".join(", ".join(nodes) for nodes in groups)
 
-    def add(self, node: str, vote: bytes, response: HttpResponse) -> None:
+    def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
         # HAProxy goes on to another node if the chosen one refuses the connection.
-        if not any(node in nodes for nodes in self.groups.values()):
+        if node not in self.picks:
+            self.picks[node] = pick
             self.groups.setdefault(vote, []).append(node)
             self.responses.setdefault(vote, response)
 
 
-async def handle_quorum_read(sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+async def handle_quorum_read(
+    sender: Sender, decision: Decision, body: bytes, reads_socket: Path
+) -> web.StreamResponse:
     """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
     assert decision.allowed is not None
     needed, method = decision.allowed.nodes, decision.call.method
     # HAProxy must not move a call to a node that votes anyway.
     decision = replace(decision, allowed=replace(decision.allowed, idempotent=False))
     try:
-        votes = await _vote(sender, decision, body, needed)
-        if votes.winner is None and len(votes.groups) > 1:
-            await asyncio.sleep(SECOND_ROUND_DELAY)
-            body = at_block(body, heights_of(sender.request).head)
-            votes = await _vote(sender, decision.without_cost(), body, needed)
+        votes, shown = await _decide(sender, decision, body, needed)
+        if shown is not None:
+            hashes = hash_prefix(shown.hash)
+            clients = [sender.request.headers[CLIENT]]
+            await announce_block(
+                reads_socket, sender.pool, height=shown.height, hashes=hashes, clients=clients
+            )
     except OverBudget:
         return web.Response(body=error_responses([decision.id], OVER_BUDGET), headers=RESPONSE_HEADERS)
     if votes.winner is not None:
@@ -101,31 +124,83 @@ async def handle_quorum_read(sender: Sender, decision: Decision, body: bytes) ->
     )
 
 
+async def _decide(
+    sender: Sender, decision: Decision, body: bytes, needed: int
+) -> tuple[_Round, BlockRef | None]:
+    """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
+    is_evm = decision.call.method.startswith(_EVM_METHODS)
+    at_latest = is_evm and reads_latest(body)
+    if is_evm:
+        decision = _no_older_than(decision, floor_of(sender.request), at_latest=at_latest)
+    votes = await _vote(sender, decision, body, needed)
+    decision = decision.without_cost()
+    pinned = None
+    if votes.winner is None and len(votes.groups) > 1:
+        heads = await _heads(sender, decision, votes.picks.values()) if at_latest else []
+        if len({head.height for head in heads}) <= 1:
+            await asyncio.sleep(SECOND_ROUND_DELAY)
+        common = newest_common(heads, needed)
+        if common is not None and (at_common := at_block(body, common.height)) != body:
+            pinned = common
+            body = at_common
+            decision = requiring(decision, common.height)
+        votes = await _vote(sender, decision, body, needed)
+    if votes.winner is None or not is_evm:
+        return votes, None
+    shown = pinned or await block_in_response(sender, votes.winner)
+    if shown is None and at_latest:
+        heads = await _heads(sender, decision, (votes.picks[node] for node in votes.majority))
+        shown = min(heads, key=lambda head: head.height, default=None)
+    return votes, shown
+
+
+def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decision:
+    """Let only nodes vote that have block `floor`, or the older block that the call names."""
+    assert decision.allowed is not None
+    named = decision.allowed.newest_block
+    if at_latest or ANY_BLOCK <= named < REQUIRED_BLOCK:
+        return requiring(decision, floor)
+    return requiring(decision, min(named % REQUIRED_BLOCK, floor))
+
+
+async def _heads(sender: Sender, decision: Decision, picks: Iterable[str]) -> list[BlockRef]:
+    """The heads of those of these nodes that return one in time. Raises OverBudget."""
+
+    async def head_of(pick: str) -> BlockRef | None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HEAD_TIMEOUT):
+                return await fetch_block(sender, decision, LATEST, node={PICK: pick})
+        return None
+
+    return [head for head in await asyncio.gather(*map(head_of, picks)) if head is not None]
+
+
 async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int) -> _Round:
     """Call `needed` nodes, and more while they fail, are slow or disagree. At most `2 * needed - 1` vote, so that two
     results cannot both have a quorum. Raises OverBudget."""
     votes, max_voters, seed = _Round(needed), 2 * needed - 1, random.randrange(1000)
-    calls: set[asyncio.Task[HttpResponse | None]] = set()
+    calls: dict[asyncio.Task[HttpResponse | None], str] = {}  # with their picks
     started, max_calls, is_slow = 0, max_voters + SPARE_NODES, False
     try:
         while votes.lacking > 0:
             wanted = min(max(votes.lacking, len(calls) + is_slow), max_voters - votes.voters)
             while len(calls) < wanted and started < max_calls:
                 charged = decision.without_cost() if started else decision
-                calls.add(asyncio.create_task(_call(sender, charged, body, f"{seed} {started}")))
+                pick = f"{seed} {started}"
+                calls[asyncio.create_task(_call(sender, charged, body, pick))] = pick
                 started += 1
             if not calls:
                 break
             done, _ = await asyncio.wait(calls, timeout=HEDGE_DELAY, return_when=asyncio.FIRST_COMPLETED)
             is_slow = not done
             for call in done:
-                calls.remove(call)
+                pick = calls.pop(call)
                 if (response := call.result()) is None:
                     continue
                 if PICK in response.headers:  # the lane has no further node
                     max_calls = started
                 else:
-                    await _count(votes, response, sender, decision.call.method)
+                    await _count(votes, pick, response, sender)
     finally:
         for call in calls:
             call.cancel()
@@ -141,7 +216,7 @@ async def _call(sender: Sender, decision: Decision, body: bytes, pick: str) -> H
         return None
 
 
-async def _count(votes: _Round, response: HttpResponse, sender: Sender, method: str) -> None:
+async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender) -> None:
     """Add a response to the votes, unless it is the gateway's own or shows a fault of its node. Raises OverBudget."""
     node, start = response.headers.get(RESPONDER), bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
@@ -156,4 +231,4 @@ async def _count(votes: _Round, response: HttpResponse, sender: Sender, method: 
             await parsed.grow(parsed_size(response.body))
             vote = await asyncio.to_thread(vote_of, response.body)
     if vote is not None:
-        votes.add(node, vote, response)
+        votes.add(node, pick, vote, response)

@@ -1,17 +1,22 @@
-"""Compares nodes' responses to one call, for quorum reads. Pure."""
+"""Compares nodes' responses to one call, and chooses the block at which they are compared, for quorum reads. Pure."""
 
 from __future__ import annotations
 
 import hashlib
 import json
+import re
+from collections.abc import Iterable
 from typing import Any
 
+from nodegate.common.model import BlockRef
 from nodegate.relay.jsonrpc import to_bytes
 
 NOT_COMPARED = frozenset({"totalDifficulty", "yParity", "blockTimestamp", "author", "sealFields"})
 """Fields of blocks, transactions and logs that only some node software returns."""
 
 LATEST = "latest"
+
+_OTHER_BLOCK = re.compile(r"0x[0-9a-fA-F]{1,16}|0x[0-9a-fA-F]{64}|earliest|safe|finalized")
 
 
 def vote_of(body: bytes | bytearray) -> bytes | None:
@@ -36,10 +41,30 @@ def _comparable_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None and name not in NOT_COMPARED}
 
 
-def at_block(body: bytes, height: int | None) -> bytes:
+def reads_latest(body: bytes) -> bool:
+    """True if a call names `latest`, or has no parameter that could be another block or a hash."""
+    params = json.loads(body).get("params")
+    names = []
+    for each in params if isinstance(params, list) else ():
+        if isinstance(each, dict):
+            names += [each.get(field) for field in ("toBlock", "blockNumber", "blockHash")]
+        else:
+            names.append(each)
+    return LATEST in names or not any(
+        isinstance(name, str) and _OTHER_BLOCK.fullmatch(name) for name in names
+    )
+
+
+def newest_common(heads: Iterable[BlockRef], needed: int) -> BlockRef | None:
+    """The newest of these heads that `needed` of them have reached; None if there are too few."""
+    ordered = sorted(heads, key=lambda head: head.height, reverse=True)
+    return ordered[needed - 1] if len(ordered) >= needed else None
+
+
+def at_block(body: bytes, height: int) -> bytes:
     """A call with the tag `latest` replaced by `height`, in its parameters and in their fields."""
     call = json.loads(body)
-    if height is None or not isinstance(params := call.get("params"), list):
+    if not isinstance(params := call.get("params"), list):
         return body
 
     def pinned(value: Any) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from enum import StrEnum
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -33,18 +33,20 @@ REVIEW_INTERVAL = 10.0
 NO_RECEIPTS_TTL = 600.0
 """Seconds for which a node that does not offer eth_getBlockReceipts is not asked again."""
 
+HASH_LENGTH = 66
+
 _NOT_YET = frozenset({CallOutcome.MISSING, CallOutcome.PRUNED})
 """Errors of a node that offers a method, but lacks the block's data."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeLogs:
-    """A block's logs at one node: `indexed` from eth_getLogs, and `in_receipts` if it has returned all receipts.
-    `is_complete` is false if the block's own data shows, or is about to show, that `indexed` lacks some."""
+class IndexState(StrEnum):
+    """Whether a node's eth_getLogs returns the logs of a block."""
 
-    indexed: list[Log]
-    in_receipts: list[Log] | None = None
-    is_complete: bool
+    INDEXED = "indexed"
+    LATE = "late"  # the node has the block, but not all of its logs
+    ABSENT = "absent"  # the node lacks the block, or does not respond
+    EMPTY = "empty"  # the block has no logs
+    UNKNOWN = "unknown"  # the block has no evidence, or the node refuses the call
 
 
 class BlockLogs:
@@ -72,48 +74,51 @@ class BlockLogs:
         return logs
 
     async def _complete_at(self, block: Block, node: int) -> list[Log] | None:
-        found = await self._fetch(block, node, {"blockHash": block.hash})
-        if found is None:
-            return None
-        if found.is_complete:
-            return found.indexed
-        if found.in_receipts is not None or self.trusts_evidence:
-            return found.in_receipts
-        return found.indexed
+        indexed, (has_receipts, in_receipts) = await asyncio.gather(
+            self._logs({"blockHash": block.hash}, node), self._receipts(block, node)
+        )
+        if in_receipts is not None:
+            # Some chains have logs outside of receipts, so those from eth_getLogs come first.
+            return max(indexed or [], in_receipts, key=len)
+        if indexed is None or not self.trusts_evidence:
+            return indexed
+        is_complete = not has_receipts and not await asyncio.to_thread(contradicts_bloom, block, indexed)
+        self._note(block, is_complete=is_complete)
+        return indexed if is_complete else None
 
-    async def by_range(self, block: Block, node: int | str) -> NodeLogs | None:
-        """A block's logs as a range returns them, which uses the node's index; None without a result."""
-        number = hex(block.number)
-        found = await self._fetch(block, node, {"fromBlock": number, "toBlock": number})
-        if found is not None and not found.is_complete:
-            self._note_incomplete(block)
-        return found
+    async def index_state(self, block: Block, node: int | str) -> IndexState:
+        """Compare a block's logs at a node with the evidence. Only a range uses the node's index; a hash may not."""
+        if block.transactions == 0:
+            return IndexState.EMPTY
+        has_receipts, in_receipts = await self._receipts(block, node)
+        if in_receipts == []:
+            return IndexState.EMPTY
+        if has_receipts and in_receipts is None:
+            self._note(block, is_complete=False)
+            return IndexState.LATE
+        if not has_receipts and not block.bloom:
+            return IndexState.UNKNOWN
+        indexed = await self._logs({"fromBlock": hex(block.number), "toBlock": hex(block.number)}, node)
+        if indexed is None:
+            return IndexState.UNKNOWN
+        if in_receipts is not None:
+            is_complete = len(indexed) >= len(in_receipts)
+        else:
+            is_complete = not await asyncio.to_thread(contradicts_bloom, block, indexed)
+        self._note(block, is_complete=is_complete)
+        return IndexState.INDEXED if is_complete else IndexState.LATE
 
     async def header(self, name: str, node: int | str) -> Block | None:
-        """The block with this number or tag at a node; None without a result."""
-        response = await self._reads.request("eth_getBlockByNumber", [name, False], node)
+        """The block with this number, tag or hash at a node; None without a result."""
+        method = "eth_getBlockByHash" if len(name) == HASH_LENGTH else "eth_getBlockByNumber"
         try:
-            return parse_block(json_field(response, "result"))
+            return parse_block(json_field(await self._reads.request(method, [name, False], node), "result"))
         except Malformed:
             return None
 
-    async def _fetch(self, block: Block, node: int | str, criteria: dict[str, str]) -> NodeLogs | None:
-        response, (has_receipts, in_receipts) = await asyncio.gather(
-            self._reads.request("eth_getLogs", [criteria], node), self._receipts(block, node)
-        )
-        result = _result_of(response)
-        if not isinstance(result, list):
-            return None
-        indexed = [each for each in result if is_log(each)]
-        if has_receipts:
-            is_complete = in_receipts is not None and len(indexed) >= len(in_receipts)
-        else:
-            is_complete = not await asyncio.to_thread(contradicts_bloom, block, indexed)
-        if is_complete and self.trusts_evidence and self._incomplete == block.number:
-            self._incomplete = None
-        elif not is_complete and in_receipts is None:
-            self._note_incomplete(block)
-        return NodeLogs(indexed=indexed, in_receipts=in_receipts, is_complete=is_complete)
+    async def _logs(self, criteria: dict[str, str], node: int | str) -> list[Log] | None:
+        result = _result_of(await self._reads.request("eth_getLogs", [criteria], node))
+        return list(filter(is_log, result)) if isinstance(result, list) else None
 
     async def _receipts(self, block: Block, node: int | str) -> tuple[bool, list[Log] | None]:
         """Whether a node offers the block's receipts, and their logs if it has all of them already."""
@@ -134,8 +139,13 @@ class BlockLogs:
         has_failed = not response or outcome is CallOutcome.INTERNAL
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 
-    def _note_incomplete(self, block: Block) -> None:
-        if self._incomplete is None:
+    def _note(self, block: Block, *, is_complete: bool) -> None:
+        """Remember the first block that is found incomplete, until a node returns all of its logs."""
+        if not self.trusts_evidence:
+            return
+        if is_complete and self._incomplete == block.number:
+            self._incomplete = None
+        elif not is_complete and self._incomplete is None:
             self._incomplete = block.number
             self._review_at = asyncio.get_running_loop().time() + MAX_INDEX_DELAY
 
@@ -161,9 +171,10 @@ class BlockLogs:
         is_complete = None
         for node in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
             block = await self.header(hex(height), node)
-            if block is not None and (found := await self.by_range(block, node)) is not None:
-                if found.is_complete:
-                    return True
+            state = IndexState.ABSENT if block is None else await self.index_state(block, node)
+            if state in {IndexState.INDEXED, IndexState.EMPTY}:
+                return True
+            if state is IndexState.LATE:
                 is_complete = False
         return is_complete
 

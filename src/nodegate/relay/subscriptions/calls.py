@@ -59,10 +59,11 @@ _FILTER_TOPICS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """The origin of a call. `who` is the key under which the client is counted. `connection` is its WebSocket, if that
+    """The origin of a call. `who` is the key under which the client is counted, `client` its address. `connection` is its WebSocket, if that
     is still open in this process. `call` calls another method on its behalf."""
 
     who: str
+    client: str
     pool: str
     max_subscriptions: int
     websocket: bool
@@ -135,7 +136,9 @@ class SubscriptionCalls:
         while (name := subscription_id(caller.pool, topic, number)) in connection.subscriptions:
             number += 1
         close = partial(connection.drop, code=WSCloseCode.INTERNAL_ERROR)
-        new = Subscription(id=name, topic=topic, notify=connection.notify, close=close, charge=charge)
+        new = Subscription(
+            id=name, topic=topic, client=caller.client, notify=connection.notify, close=close, charge=charge
+        )
         connection.held[name] = []
         connection.subscriptions[name] = new
         await self._add(caller, follower, new, lambda: self._remove(connection, name))
@@ -172,7 +175,12 @@ class SubscriptionCalls:
         return name
 
     async def _changes(self, call: Mapping[str, Any], caller: Caller) -> RawJson:
-        return RawJson([b"[", b",".join(self._find_filter(call, caller).take()), b"]"])
+        filter_ = self._find_filter(call, caller)
+        count = len(filter_.items)
+        if count and filter_.topic.shows_blocks:
+            await self._follower(caller.pool).announce_to(caller.client)
+            self._find_filter(call, caller)  # it may have been lost meanwhile
+        return RawJson([b"[", b",".join(filter_.take(count)), b"]"])
 
     async def _logs(self, call: Mapping[str, Any], caller: Caller) -> object:
         filter_ = self._find_filter(call, caller)
@@ -225,7 +233,11 @@ class SubscriptionCalls:
         self, caller: Caller, follower: Follower, new: Subscriber, undo: Callable[[], object]
     ) -> None:
         self._count[caller.who] += 1
+        is_notified = caller.client in follower.feed.notified_clients
         follower.feed.add(new)
+        if new.topic.shows_blocks and not is_notified:
+            # The subscription begins after the head, so a backfill up to `latest` must reach that.
+            await follower.announce_to(caller.client)
         if not await follower.offers(new.topic):
             undo()
             raise CallFailed(

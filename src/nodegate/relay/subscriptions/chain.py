@@ -6,13 +6,10 @@ from dataclasses import dataclass
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.blooms import parse_bloom
-from nodegate.relay.jsonrpc import to_bytes
+from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 
 MAX_BLOCKS = 256
 """Blocks to remember. A longer reorg or gap starts a new chain."""
-
-HASH_PREFIX_DIGITS = 12
-"""Leading hex digits that identify a hash."""
 
 MAX_HASHES = 800
 """Per block: HAProxy is given no more."""
@@ -26,7 +23,7 @@ _BODY_FIELDS = frozenset({"transactions", "uncles", "withdrawals", "size", "tota
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Block:
-    """`header` is the JSON that `newHeads` subscribers get. `hashes` concatenates the first `HASH_PREFIX_DIGITS` of the
+    """`header` is the JSON that `newHeads` subscribers get. `hashes` concatenates the `hash_prefix` of the
     block's hash and of its known transactions' hashes. `transactions` is their number, and like `bloom` None if unknown."""
 
     hash: str
@@ -70,7 +67,7 @@ def parse_block(document: object) -> Block:
             parent=str(header["parentHash"]),
             number=int(header["number"], 16),
             header=encoded,
-            hashes="".join(each[2 : 2 + HASH_PREFIX_DIGITS] for each in hashes if isinstance(each, str)),
+            hashes="".join(hash_prefix(each) for each in hashes if isinstance(each, str)),
             transactions=len(transactions) if isinstance(transactions, list) else None,
             bloom=parse_bloom(document.get("logsBloom")),
         )

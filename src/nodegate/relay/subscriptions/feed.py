@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -40,11 +41,12 @@ class Charge:
 @dataclass(eq=False, slots=True, kw_only=True)
 class Subscription:
     """Equal subscriptions share an `id`. `notify` is called with the id and a frame, and must neither block nor raise.
-    `close` ends the client's connection with a reason."""
+    `close` ends the client's connection with a reason. `client` is its address."""
 
     id: str
     topic: Topic
     notify: Callable[[str, bytes], None]
+    client: str = ""
     close: Callable[[str], None] = lambda _: None
     charge: Charge = field(default_factory=Charge)
 
@@ -74,9 +76,10 @@ class Filter:
             self.lost = True
             self.take()
 
-    def take(self) -> list[bytes]:
-        """Remove and return the items collected since the last poll."""
-        items, self.items = self.items, []
+    def take(self, count: int | None = None) -> list[bytes]:
+        """Remove and return the oldest `count` items, or all."""
+        items = self.items[:count]
+        del self.items[:count]
         self.charge.try_resize(self.charge.size - sum(map(len, items)) - len(items) * ITEM_BYTES)
         return items
 
@@ -90,6 +93,12 @@ class Feed:
     def __init__(self) -> None:
         self._subscribers: dict[Topic, set[Subscriber]] = {}
         self._logs: dict[IndexKey, set[Topic]] = {}  # index of the log topics
+        self._clients: Counter[str] = Counter()  # subscriptions to heads and logs, by address
+
+    @property
+    def notified_clients(self) -> Collection[str]:
+        """The addresses of the clients that are notified of new blocks or their logs."""
+        return self._clients.keys()
 
     @property
     def has_subscribers(self) -> bool:
@@ -107,12 +116,18 @@ class Feed:
     def add(self, subscriber: Subscriber) -> None:
         topic = subscriber.topic
         self._subscribers.setdefault(topic, set()).add(subscriber)
+        if isinstance(subscriber, Subscription) and topic.shows_blocks:
+            self._clients[subscriber.client] += 1
         for key in topic.logs.index_keys if topic.logs else ():
             self._logs.setdefault(key, set()).add(topic)
 
     def remove(self, subscriber: Subscriber) -> None:
         topic = subscriber.topic
         self._subscribers[topic].discard(subscriber)
+        if isinstance(subscriber, Subscription) and topic.shows_blocks:
+            self._clients[subscriber.client] -= 1
+            if not self._clients[subscriber.client]:
+                del self._clients[subscriber.client]
         if self._subscribers[topic]:
             return
         del self._subscribers[topic]

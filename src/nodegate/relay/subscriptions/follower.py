@@ -16,12 +16,14 @@ from pathlib import Path
 from typing import Any
 
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.relay.jsonrpc import to_bytes
+from nodegate.relay.announcements import announce_block
+from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions.block_logs import BlockLogs
 from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, parse_block
 from nodegate.relay.subscriptions.feed import Feed
+from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.topics import Topic
 
@@ -59,8 +61,10 @@ class Follower:
         self.chain = Chain()
         self.reads = NodeClient(pool, path)
         self.logs = BlockLogs(self.reads, self.feed.lose_logs)
+        self.log_index = LogIndex(self.logs)
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
+        self._path = path
         self._turn = 0  # number of the node that was polled last
         self._jumps = 0  # consecutive heads that could not be linked to the chain
         self._unopposed_until = 0.0  # loop time
@@ -89,10 +93,19 @@ class Follower:
             or await self._poller.offers(topic)
         )
 
+    async def announce_to(self, client: str) -> None:
+        """Keep the reads of the client with this address from being older than the blocks published so far."""
+        if (head := self.chain.head) is not None:
+            hashes = hash_prefix(head.hash)
+            await announce_block(
+                self._path, self.reads.pool, height=head.number, hashes=hashes, clients=[client]
+            )
+
     async def close(self) -> None:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.log_index.close()
         await self.reads.session.close()
 
     async def _watch(self) -> None:
@@ -150,8 +163,14 @@ class Follower:
                 await self._fetch_ancestor(change, number)
             if (top := self.chain.head) and head.hash == top.hash:
                 # A notified client may request the block at once.
-                await self.reads.announce_block(
-                    head.number, number, "".join(each.hashes for each in change.added[::-1])
+                await announce_block(
+                    self._path,
+                    self.reads.pool,
+                    height=top.number,
+                    hashes="".join(each.hashes for each in change.added[::-1]) or hash_prefix(top.hash),
+                    clients=self.feed.notified_clients,
+                    server=self.reads.server_of(number),
+                    is_reorg=bool(change.removed),
                 )
             for block in change.added:
                 self.reads.best = number

@@ -145,6 +145,10 @@ class Topic:
     full: bool = False
 
     @property
+    def shows_blocks(self) -> bool:
+        return self.name in (HEADS, LOGS)
+
+    @property
     def params(self) -> list[object]:
         return [self.name, True] if self.full else [self.name]
 

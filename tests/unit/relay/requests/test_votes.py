@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.relay.requests.votes import at_block, vote_of
+from nodegate.relay.requests.votes import at_block, reads_latest, vote_of
 
 
 def vote(**fields: object) -> bytes | None:
@@ -56,4 +56,18 @@ def test_only_the_tag_latest_is_pinned() -> None:
     pinned = [{"fromBlock": "0x1", "toBlock": "0x10"}, "0x10", "pending"]
     body = json.dumps(call).encode()
     assert json.loads(at_block(body, 16)) == call | {"params": pinned}
-    assert at_block(body, None) == body
+
+
+@pytest.mark.parametrize(
+    ("params", "expected"),
+    [
+        (["0x" + "1" * 40, "0x0", "latest"], True),
+        ([{"to": "0x" + "1" * 40, "value": "0x1"}], True),
+        ([{"fromBlock": "0x1"}], True),
+        ([{"fromBlock": "0x1", "toBlock": "0x2"}], False),
+        (["0x" + "1" * 40, "finalized"], False),
+        (["0x" + "1" * 64], False),
+    ],
+)
+def test_a_call_reads_latest_by_the_tag_or_by_default(params: list[object], expected: bool) -> None:
+    assert reads_latest(json.dumps({"params": params}).encode()) is expected

@@ -28,9 +28,13 @@ class Pool:
 
     def __init__(self) -> None:
         self.feed, self.offered = Feed(), True
+        self.announced: list[str] = []
 
     async def ready(self) -> None:
         """At once."""
+
+    async def announce_to(self, client: str) -> None:
+        self.announced.append(client)
 
     async def offers(self, topic: Topic) -> bool:
         return self.offered or topic.name == HEADS
@@ -55,7 +59,9 @@ async def ask(method: str, params: list[Any]) -> Any:
     return [method, *params]
 
 
-CALLER = Caller(who="x", pool="main", max_subscriptions=2, websocket=False, connection=None, call=ask)
+CALLER = Caller(
+    who="x", client="192.0.2.1", pool="main", max_subscriptions=2, websocket=False, connection=None, call=ask
+)
 
 
 @pytest.fixture
@@ -217,3 +223,14 @@ async def test_only_a_websocket_can_subscribe_and_one_of_a_service_that_was_repl
     assert await answer(calls, "eth_subscribe", HEADS) == NO_SUCH_METHOD
     assert await answer(calls, "eth_subscribe", HEADS, caller=replace(CALLER, websocket=True)) == SERVER_ERROR
     assert await answer(calls, "eth_chainId") == NO_SUCH_METHOD
+
+
+async def test_a_filters_client_is_announced_before_it_is_shown_a_block(
+    calls: SubscriptionCalls, pools: dict[str, Pool]
+) -> None:
+    name = await answer(calls, "eth_newBlockFilter")
+    assert await answer(calls, "eth_getFilterChanges", name) == []
+    assert pools["main"].announced == [CALLER.client]
+    pools["main"].feed.publish(Topic(HEADS), b'"0x1"')
+    assert await answer(calls, "eth_getFilterChanges", name, caller=replace(CALLER, client="::1")) == ["0x1"]
+    assert pools["main"].announced == [CALLER.client, "::1"]

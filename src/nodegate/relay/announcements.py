@@ -1,0 +1,52 @@
+"""Tells HAProxy about a block before the relay shows it to clients, so that their later reads are no older."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+import aiohttp
+
+from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, POOL
+from nodegate.relay.reads import URL
+
+SHOWN_TO = "x-nodegate-shown-to"
+REORG = "x-nodegate-reorg"
+
+MAX_HASH_DIGITS = 9_600
+"""The digits of 800 hashes, which fit into a request head."""
+
+MAX_CLIENTS = 100
+"""Addresses in one announcement. With more, the block counts as seen by all clients."""
+
+TIMEOUT = aiohttp.ClientTimeout(total=1)
+"""Clients wait meanwhile. An HAProxy that does not respond serves no older block either."""
+
+
+async def announce_block(
+    path: Path,
+    pool: str,
+    *,
+    height: int,
+    hashes: str,
+    clients: Collection[str],
+    server: str = "",
+    is_reorg: bool = False,
+) -> None:
+    """Announce block `height` on HAProxy's socket at `path`, as seen by the `clients` with these addresses.
+
+    `hashes` are as in `Block.hashes`, and begin with the block's own. `server` is the id and name of one that has it.
+    `is_reorg`: the block replaces others that were announced."""
+    headers = {CLIENT: "127.0.0.1", POOL: pool, ANNOUNCED: f"{height} {hashes[:MAX_HASH_DIGITS]} {server}"}
+    if len(clients) <= MAX_CLIENTS:
+        headers[SHOWN_TO] = " ".join(clients) or "-"
+    if is_reorg:
+        headers[REORG] = "1"
+    with suppress(aiohttp.ClientError, OSError, TimeoutError):
+        # A new connection: after a reload, a kept-alive one would reach the old worker.
+        async with (
+            aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session,
+            session.get(URL, headers=headers, timeout=TIMEOUT),
+        ):
+            pass

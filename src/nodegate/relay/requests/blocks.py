@@ -1,0 +1,65 @@
+"""The blocks behind a client's calls: which one it has seen, which one a node must have, and which one a response shows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+import aiohttp
+from aiohttp import web
+
+from nodegate.common.model import BlockRef
+from nodegate.common.offload import offload
+from nodegate.haproxy.guard.decision import REQUIRED_BLOCK, Decision
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.relay.jsonrpc import json_field, parsed_size, to_bytes
+from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.requests.sender import Sender
+
+FLOOR = "x-nodegate-floor"
+
+
+def floor_of(request: web.BaseRequest) -> int:
+    """The newest block that the request's client is known to have seen; 0 if none."""
+    return int(request.headers.get(FLOOR) or 0)
+
+
+def requiring(decision: Decision, height: int) -> Decision:
+    """Let only a node that has block `height` serve an allowed call. HAProxy waits briefly for one."""
+    if decision.allowed is None or not height:
+        return decision
+    newest = max(decision.allowed.newest_block, REQUIRED_BLOCK + height)
+    return replace(decision, allowed=replace(decision.allowed, newest_block=newest))
+
+
+async def fetch_block(
+    sender: Sender, decision: Decision, name: str, *, node: Mapping[str, str] | None = None
+) -> BlockRef | None:
+    """The block with this number or tag, fetched free of charge in the lane of a call with `decision`. None without a
+    result. Raises OverBudget."""
+    body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": "eth_getBlockByNumber", "params": [name, False]})
+    try:
+        async with sender.send(body, decision.without_cost(), whole=True, node=node) as response:
+            return await block_in_response(sender, response)
+    except (aiohttp.ClientError, OSError):
+        return None
+
+
+async def block_in_response(sender: Sender, response: HttpResponse) -> BlockRef | None:
+    """`block_in` the result of a whole response. Raises OverBudget."""
+    with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
+        await parsed.grow(parsed_size(response.body))
+        return block_in(await offload(len(response.body), json_field, response.body, "result"))
+
+
+def block_in(result: object) -> BlockRef | None:
+    """The block that a result is, or belongs to; for a list of logs or receipts, that of the last one."""
+    if isinstance(result, list) and result:
+        result = result[-1]
+    if not isinstance(result, dict):
+        return None
+    height = optional_quantity(result.get("blockNumber", result.get("number")))
+    block_hash = optional_hash(result.get("blockHash", result.get("hash")))
+    if height is None or block_hash is None or not block_hash.strip("0x"):  # a preconfirmed receipt has zeros
+        return None
+    return BlockRef(height=height, hash=block_hash)
