@@ -25,6 +25,7 @@ from support import running
 
 NODES = 4
 CLIENTS_PER_ROLE = 6
+MAX_CATCH_UP_SECONDS = 3.0
 SAMPLE_SECONDS = 0.05
 """How often the nodes' heads are recorded."""
 
@@ -53,7 +54,9 @@ class LabWorkload(Workload):
     def __init__(self, run: Run) -> None:
         super().__init__(run)
         # The workload makes the blocks itself, so the lab's interval is longer than any run.
-        options = LabOptions(seed=str(run.seed), interval=Seconds(3600.0), spread=Seconds(0.2))
+        options = LabOptions(
+            seed=str(run.seed), interval=Seconds(3600.0), spread=Seconds(self.max_lateness / 3)
+        )
         self.lab = Lab(options)
         self.first_height = 0
         """The height when the run began."""
@@ -167,8 +170,13 @@ class LabWorkload(Workload):
 
     @asynccontextmanager
     async def _dying_node(self, random: Random) -> AsyncIterator[None]:
-        async with self._inject(random, "refuse", Condition.UNAVAILABLE):
+        """The node returns at the height at which it died, and takes a moment to catch up."""
+        async with self._inject(random, "refuse", Condition.UNAVAILABLE) as node:
+            died = self.lab.now()
             yield
+            if node is not None:
+                await self.lab.fault(node.id, "frozen", seconds=self.lab.now() - died)
+                await asyncio.sleep(random.uniform(0.0, MAX_CATCH_UP_SECONDS))
 
     @asynccontextmanager
     async def _pruned_node(self, random: Random) -> AsyncIterator[None]:
