@@ -16,6 +16,8 @@ from consistency.runner import Options, Result, run_seed
 
 WORKLOADS = {
     "evm": "consistency.evm.workload:EvmWorkload",
+    "geth": "consistency.real.workload:GethWorkload",
+    "anvil": "consistency.real.workload:AnvilWorkload",
     "rebased": "consistency.lab.rebased:RebasedWorkload",
     "hornet": "consistency.lab.hornet:HornetWorkload",
     "iri": "consistency.lab.iri:IriWorkload",
@@ -24,6 +26,8 @@ WORKLOADS = {
 TARGETS = {
     "nodegate": "consistency.targets:Nodegate",
     "direct": "consistency.targets:Direct",
+    "haproxy": "consistency.proxies:PlainHAProxy",
+    "nginx": "consistency.proxies:Nginx",
 }
 
 
