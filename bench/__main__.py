@@ -52,6 +52,9 @@ BENCHMARKS = {
     "mainnet": Benchmark(
         module="mainnet.compare", title="node load and tail latency at mainnet sizes", entry_point="run"
     ),
+    "consistency": Benchmark(
+        module="consistency", title="violations of the guarantees, beside other proxies", entry_point="run"
+    ),
     "firewall": Benchmark(module="firewall", title="what each part of the gateway costs", entry_point="iri"),
     "jsonrpc": Benchmark(module="firewall", title="the same for EVM nodes", entry_point="evm"),
     "rebased": Benchmark(module="firewall", title="the same for IOTA Rebased", entry_point="rebased"),
@@ -129,6 +132,18 @@ def _arguments() -> tuple[list[str], Options]:
         metavar="NAME=COMMAND",
         help="an additional proxy for `peers`",
     )
+    defaults = Options()
+    size = parser.add_argument_group("the size of `consistency`")
+    size.add_argument("--kinds", default=",".join(defaults.kinds), help="default: %(default)s")
+    size.add_argument(
+        "--seeds", type=_positive, default=defaults.seeds, help="per kind; default: %(default)s"
+    )
+    size.add_argument(
+        "--operations", type=_positive, default=defaults.operations, help="per seed; default: %(default)s"
+    )
+    size.add_argument(
+        "--jobs", type=_positive, default=defaults.jobs, help="concurrent runs; default: %(default)s"
+    )
     arguments = parser.parse_args()
     names = list(dict.fromkeys(FORMER_NAMES.get(name, name) for name in arguments.names))
     if unknown := [name for name in names if name not in BENCHMARKS]:
@@ -139,7 +154,20 @@ def _arguments() -> tuple[list[str], Options]:
     chosen = names or [name for name, benchmark in BENCHMARKS.items() if not benchmark.opt_in]
     if peers and "peers" not in chosen:
         parser.error("--with adds a proxy to the `peers` benchmark, which is not selected")
-    return chosen, Options(quick=arguments.quick, peers=peers)
+    return chosen, Options(
+        quick=arguments.quick,
+        peers=peers,
+        kinds=list(dict.fromkeys(arguments.kinds.split(","))),
+        seeds=arguments.seeds,
+        operations=arguments.operations,
+        jobs=arguments.jobs,
+    )
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive number")
+    return int(text)
 
 
 def _side_by_side(grid: Grid) -> Table:

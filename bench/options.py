@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """`quick`: fewer rounds, and less certain figures. `peers`: commands of further proxies, by name."""
+    """`quick`: fewer rounds, and less certain figures. `peers`: commands of further proxies, by name. The others
+    give the size of `consistency`: seeds per kind, operations per seed, and how many runs share the machine."""
 
     quick: bool = False
     peers: Mapping[str, str] = field(default_factory=dict)
+    kinds: Sequence[str] = ("evm", "rebased", "hornet", "iri", "beacon")
+    seeds: int = 3
+    operations: int = 10_000
+    jobs: int = 3
 
     @property
     def rounds(self) -> int:

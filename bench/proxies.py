@@ -73,8 +73,11 @@ OTHERS = (
 class Proxy:
     """A peer in front of a node, in a child process. Use it as an async context manager."""
 
-    def __init__(self, peer: Peer, node_port: int, workdir: Path) -> None:
-        """Raises NotFound if its program or a configuration file is missing, Refused for an unclosed quote."""
+    def __init__(
+        self, peer: Peer, node_port: int, workdir: Path, placeholders: Mapping[str, str] | None = None
+    ) -> None:
+        """`placeholders` adds to the usual ones. Raises NotFound if the program or a configuration file is missing,
+        Refused for an unclosed quote."""
         self.name = peer.name
         self._port = free_port()
         directory = workdir / re.sub(r"\W+", "-", peer.name)
@@ -83,6 +86,7 @@ class Proxy:
             "{port}": str(self._port), "{node}": f"http://127.0.0.1:{node_port}",
             "{node_port}": str(node_port), "{dir}": str(directory),
         }  # fmt: skip
+        values.update(placeholders or {})
         try:
             program, *arguments = shlex.split(peer.command)
         except ValueError as error:
@@ -145,6 +149,10 @@ class Proxy:
         except OSError:
             return False
         return True
+
+
+def is_installed(peer: Peer) -> bool:
+    return _program(shlex.split(peer.command)[0])[0] is not None
 
 
 def _program(name: str) -> tuple[str | None, dict[str, str]]:

@@ -1,0 +1,103 @@
+"""The consistency checker's seeds against plain HAProxy, nginx and nodegate: violations by guarantee."""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import pkgutil
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from itertools import product
+
+import uvloop
+
+from bench.environment import use_tests
+from bench.figures import Figure, Grid, Outcome
+from bench.options import Options
+from bench.proxies import NGINX, is_installed
+from nodegate.common.errors import Refused
+
+use_tests()
+
+from consistency import runner  # noqa: E402
+from consistency.__main__ import TARGETS, WORKLOADS  # noqa: E402
+from consistency.history import Guarantee  # noqa: E402
+from consistency.report import count_violations, format_seed, format_summary  # noqa: E402
+
+COLUMNS = {"haproxy": "plain HAProxy", "nginx": "nginx", "nodegate": "nodegate"}
+"""Titles by the checker's name of each target."""
+
+Results = Mapping[str, Sequence[runner.Result]]
+"""By target."""
+
+
+async def run(options: Options) -> Outcome:
+    """Raises Refused for an unknown kind. nginx is left out if it is not installed."""
+    if unknown := set(options.kinds) - WORKLOADS.keys():
+        raise Refused(f"unknown kinds: {', '.join(sorted(unknown))}; there are {', '.join(WORKLOADS)}")
+    targets = [target for target in COLUMNS if target != "nginx" or is_installed(NGINX)]
+    by_kind = {kind: {target: [] for target in targets} for kind in options.kinds}
+    cases = list(product(options.kinds, range(1, options.seeds + 1), targets))
+    loop = asyncio.get_running_loop()
+    with ProcessPoolExecutor(options.jobs, mp_context=multiprocessing.get_context("spawn")) as processes:
+        pending = [loop.run_in_executor(processes, _run_case, *case, options.operations) for case in cases]
+        try:
+            for (kind, _, target), future in zip(cases, pending, strict=True):
+                result = await future
+                print(f"{kind}, {COLUMNS[target]}, {format_seed(result)}", flush=True)
+                by_kind[kind][target].append(result)
+        finally:
+            processes.shutdown(cancel_futures=True)
+    return _outcome(by_kind, targets)
+
+
+def _run_case(kind: str, seed: int, target: str, operations: int) -> runner.Result:
+    options = runner.Options(
+        workload=pkgutil.resolve_name(WORKLOADS[kind]),
+        target=pkgutil.resolve_name(TARGETS[target]),
+        operations=operations,
+    )
+    return uvloop.run(runner.run_seed(seed, options))
+
+
+def _outcome(by_kind: Mapping[str, Results], targets: Sequence[str]) -> Outcome:
+    total = {target: [result for each in by_kind.values() for result in each[target]] for target in targets}
+    tables = [_table(kind, results) for kind, results in by_kind.items()]
+    if len(by_kind) > 1:
+        tables.append(_table("all kinds", total))
+    own = total["nodegate"]
+    operations = sum(result.operations for result in own)
+    figures = (
+        Figure(
+            what=f"violations in {operations:,} operations",
+            value=sum(len(result.violations) for result in own),
+            at_most=0,
+        ),
+        Figure(
+            what="seeds with too many errors",
+            value=sum(result.has_too_many_errors for result in own),
+            at_most=0,
+        ),
+    )
+    details = {
+        kind: {target: format_summary(results[target]).splitlines() for target in targets}
+        for kind, results in by_kind.items()
+    }
+    return Outcome(figures=figures, tables=tuple(tables), details=details)
+
+
+def _table(kinds: str, results: Results) -> Grid:
+    columns = [_column(each) for each in results.values()]
+    names = (*Guarantee, "errors", "operations", "seeds")
+    rows = tuple((name, *(f"{column[name]:,}" for column in columns)) for name in names)
+    titles = (COLUMNS[target] for target in results)
+    return Grid(title=f"Violations by guarantee: {kinds}", columns=("", *titles), rows=rows)
+
+
+def _column(results: Sequence[runner.Result]) -> dict[str, int]:
+    return {
+        **count_violations(results),
+        "errors": sum(result.errors.total() for result in results),
+        "operations": sum(result.operations for result in results),
+        "seeds": len(results),
+    }
