@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import pkgutil
 import sys
 from collections.abc import Sequence
@@ -73,6 +74,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         duration=parsed.duration,
         faults=None if parsed.faults is None else parsed.faults.replace(",", " ").split(),
     )
+    for name in [name for name in os.environ if name.startswith("NODEGATE_")]:
+        del os.environ[name]  # the gateway must have its default settings
     results = []
     with ProcessPoolExecutor(parsed.jobs) as processes:
         for result in processes.map(partial(_run, options), parsed.seeds):

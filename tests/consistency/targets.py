@@ -96,7 +96,7 @@ class Nodegate(Target):
     def faults(self) -> Sequence[Fault]:
         faults = [
             Fault("reload", self._reload, seconds=(0.0, 0.0)),
-            Fault("kill-relay", self._kill_relay, seconds=(0.0, 0.0)),
+            Fault("kill-relay", self._kill_relay, seconds=(1.5, 1.5)),
             Fault("kill-daemon", self._kill_daemon, seconds=(0.5, 3.0)),
         ]
         if cache_server.IS_INSTALLED:
@@ -209,11 +209,13 @@ class Nodegate(Target):
 
     @asynccontextmanager
     async def _kill_relay(self, _: Random) -> AsyncIterator[None]:
-        for process in await asyncio.to_thread(self._processes):
-            if any(word.startswith("nodegate.relay") for word in process.info["cmdline"]):
-                with suppress(psutil.NoSuchProcess):
-                    process.kill()
-        yield
+        """Only the daemon restarts the relay, so it is left running meanwhile."""
+        async with self._daemon_lock:
+            for process in await asyncio.to_thread(self._processes):
+                if any(word.startswith("nodegate.relay") for word in process.info["cmdline"]):
+                    with suppress(psutil.NoSuchProcess):
+                        process.kill()
+            yield
 
     @asynccontextmanager
     async def _kill_daemon(self, _: Random) -> AsyncIterator[None]:

@@ -21,6 +21,8 @@ OLD_BLOCKS = range(400, 1000)
 RETAINED_FROM = 700
 """The oldest block of a node that prunes, with or without saying so."""
 
+_LATE_INDEXES = ("late-index", "partial-index")
+"""Their missing logs could not be told from those of a fault with wrong data."""
 _NO_MAJORITY = ("dying-node", "stalled-node", "rewind", "kill-daemon")
 """With one of these, a wrong node cannot be outvoted in time."""
 
@@ -31,8 +33,8 @@ def all_faults(network: Network) -> list[Fault]:
 
     instant = {"seconds": (0.0, 0.0)}
     permanent = {"seconds": None}
-    hidden = {"seconds": None, "wrong_data": True, "excludes": ("pruned-node",)}
-    evident = {"seconds": (12.0, 16.0), "wrong_data": True, "excludes": _NO_MAJORITY}
+    hidden = {"seconds": None, "wrong_data": True, "excludes": ("pruned-node", *_LATE_INDEXES)}
+    evident = {"seconds": (12.0, 16.0), "wrong_data": True, "excludes": (*_NO_MAJORITY, *_LATE_INDEXES)}
     return [
         fault("lag", _lag, seconds=(3.0, 8.0), episodes=3),
         fault("stalled-node", _stalled_node, seconds=(3.0, 12.0)),

@@ -1,0 +1,172 @@
+"""Each check reports a hand-made violation, and accepts the nearest history that one correct node can produce."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from consistency.checks import Limits, check_contained, check_ejections, check_reads
+from consistency.history import Defect, Ejection, Guarantee, Operation, Read, Violation
+from consistency.truth import Condition, NodeFault, Truth
+
+LIMITS = Limits()
+
+
+@pytest.fixture
+def truth() -> Truth:
+    """Blocks 1, 2 and 3 appear at those seconds. At second 10, block 3' replaces block 3. One node stays at block 1."""
+    truth = Truth()
+    for block, height, parent in (("1", 1, None), ("2", 2, "1"), ("3", 3, "2"), ("3'", 3, "2")):
+        truth.add_block(block, height, parent)
+    for block, at in (("1", 1), ("2", 2), ("3", 3), ("3'", 10)):
+        truth.move_node("fast", truth.announce(block, at), at)
+    truth.move_node("slow", 0, 1)
+    return truth
+
+
+def call(at: float, client: str = "alice", seconds: float = 0.1, **fields: Any) -> Operation:
+    return Operation(client=client, call="call()", invoked=at, completed=at + seconds, **fields)
+
+
+def head(at: float, block: str, **fields: Any) -> Operation:
+    return call(at, read=Read.HEAD, block=block, **fields)
+
+
+def guarantees(violations: Iterable[Violation]) -> list[Guarantee]:
+    return [violation.guarantee for violation in violations]
+
+
+def broken(truth: Truth, *history: Operation) -> list[Guarantee]:
+    return guarantees(check_reads(history, truth, LIMITS))
+
+
+def test_a_block_that_no_node_had_yet_is_not_valid(truth: Truth) -> None:
+    assert broken(truth, head(2.5, "3")) == [Guarantee.VALID]
+    assert broken(truth, head(2.5, "unknown")) == [Guarantee.VALID]
+    assert broken(truth, head(2.5, "3", seconds=1)) == []
+
+
+def test_a_result_is_not_valid_long_after_the_last_node_has_moved_on(truth: Truth) -> None:
+    truth.move_node("slow", 3, 11)
+    assert broken(truth, head(12, "1"), call(12, "bob", missing="2")) == []
+    assert broken(truth, head(30, "1")) == [Guarantee.VALID]
+    assert broken(truth, call(30, missing="2")) == [Guarantee.VALID]
+
+
+def test_a_defect_is_a_violation_of_its_guarantee(truth: Truth) -> None:
+    assert broken(truth, call(4, defect=Defect(Guarantee.COMPLETE, "1 of 2 logs"))) == [Guarantee.COMPLETE]
+
+
+def test_an_error_violates_nothing(truth: Truth) -> None:
+    assert broken(truth, head(4, "3"), call(5, error="no node")) == []
+
+
+@pytest.mark.parametrize("read", Read)
+def test_the_head_must_not_be_older_than_a_block_seen_in_any_way(truth: Truth, read: Read) -> None:
+    seen = call(4, read=read, block="3")
+    assert broken(truth, seen, head(5, "2")) == [Guarantee.MONOTONIC]
+    assert broken(truth, seen, call(5, read=Read.HEAD, height=2)) == [Guarantee.MONOTONIC]
+    assert broken(truth, seen, head(5, "3"), call(6, read=Read.CANONICAL, block="1")) == []
+
+
+def test_concurrent_calls_and_other_clients_may_get_an_older_head(truth: Truth) -> None:
+    assert broken(truth, head(4, "3", seconds=1), head(4.5, "2")) == []
+    assert broken(truth, head(4, "3"), head(5, "2", client="bob")) == []
+
+
+def test_an_orphan_is_served_only_by_hash_once_the_client_has_seen_the_reorg(truth: Truth) -> None:
+    assert broken(truth, head(11, "3"), head(12, "3'")) == []
+    assert broken(truth, head(11, "3'"), head(12, "3")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(11, "3'"), call(12, read=Read.CANONICAL, block="3")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(11, "3'"), call(12, read=Read.KNOWN, block="3")) == []
+
+
+def test_a_height_alone_does_not_show_a_reorg(truth: Truth) -> None:
+    assert broken(truth, call(11, read=Read.HEAD, height=3), head(12, "3")) == []
+
+
+def test_the_head_goes_back_with_a_rewound_chain_but_does_not_return(truth: Truth) -> None:
+    truth.announce("2", 11)
+    history = (head(10.5, "3'"), head(11.5, "2"))
+    assert broken(truth, *history) == []
+    assert broken(truth, *history, head(12, "3'")) == [Guarantee.MONOTONIC]
+
+
+def test_null_is_wrong_for_what_the_client_or_another_has_seen(truth: Truth) -> None:
+    assert broken(truth, head(4, "3"), call(5, missing="2")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(4, "3"), call(5, "bob", missing="3")) == [Guarantee.SHARED]
+    assert broken(truth, head(4, "2"), call(5, "bob", missing="3")) == []
+
+
+def test_null_is_right_for_a_seen_block_that_was_orphaned(truth: Truth) -> None:
+    assert broken(truth, head(4, "3"), call(11, missing="3")) == []
+
+
+def test_a_write_may_be_missing_only_if_its_node_has_failed(truth: Truth) -> None:
+    truth.writes["transfer"] = ("fast", 4)
+    lookup = call(5, missing_write="transfer")
+    truth.faults.append(NodeFault("slow", "dead", Condition.UNAVAILABLE, 4.5))
+    assert broken(truth, lookup) == [Guarantee.READ_YOUR_WRITES]
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 4.5))
+    assert broken(truth, lookup) == []
+
+
+def test_a_counterexample_shows_both_calls_and_the_nodes(truth: Truth) -> None:
+    (violation,) = check_reads([head(4, "3", via="ws"), head(5, "2", via="http hit")], truth, LIMITS)
+    assert violation.counterexample == (
+        "  4.000 to 4.100 s  alice [ws] call() -> block 3 (3)",
+        "  5.000 to 5.100 s  alice [http hit] call() -> block 2 (2)",
+        "when that call began: fast at block 3 (3), slow at block 1 (1)",
+    )
+
+
+@pytest.mark.parametrize(
+    ("block", "at", "expected"),
+    [
+        ("1", 4.95, []),
+        ("1", 6, [Guarantee.CONTAINED]),
+        ("3", 6, []),
+        ("3", 30, [Guarantee.CONTAINED]),
+        ("2", 4.95, [Guarantee.CONTAINED]),
+    ],
+)
+def test_wrong_data_must_come_from_a_node_during_the_call_or_from_the_head_cache(
+    truth: Truth, block: str, at: float, expected: list[Guarantee]
+) -> None:
+    truth.finalized_height = 1
+    truth.record_wrong_response("1", 5)
+    truth.record_wrong_response("3", 5)
+    history = [call(at, defect=Defect(Guarantee.VALID, "wrong balance", block))]
+    assert guarantees(check_contained(history, truth, LIMITS)) == expected
+
+
+def ejection_rules(truth: Truth, *ejections: Ejection) -> list[str]:
+    return [violation.rule for violation in check_ejections(ejections, truth, LIMITS, end=60)]
+
+
+def test_only_a_node_with_a_fault_of_that_sort_may_be_taken_out(truth: Truth) -> None:
+    truth.faults.append(NodeFault("slow", "dead", Condition.UNAVAILABLE, 5, 8))
+    assert ejection_rules(truth, Ejection("slow", 9, "refused", for_wrong_data=False)) == []
+    assert ejection_rules(truth, Ejection("slow", 9, "fork", for_wrong_data=True)) == ["correct node ejected"]
+    for ejection in (Ejection("fast", 9, "lag", False), Ejection("slow", 40, "lag", False)):
+        assert ejection_rules(truth, ejection) == ["available node taken out"]
+
+
+@pytest.mark.parametrize(
+    ("end", "ejected", "expected"),
+    [
+        (math.inf, 14, []),
+        (math.inf, 16, ["wrong node stayed in service"]),
+        (math.inf, None, ["wrong node stayed in service"]),
+        (12, None, []),
+    ],
+)
+def test_a_wrong_node_must_be_out_within_ten_seconds(
+    truth: Truth, end: float, ejected: float | None, expected: list[str]
+) -> None:
+    truth.faults.append(NodeFault("fast", "fork", Condition.WRONG, 5, end))
+    ejections = [] if ejected is None else [Ejection("fast", ejected, "fork", for_wrong_data=True)]
+    assert ejection_rules(truth, *ejections) == expected
