@@ -14,7 +14,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Config, Words, words
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
-from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
 from nodegate.haproxy.config.service_routes import access, rules
 
 HEADER_BYTES = 17_408
@@ -51,6 +51,7 @@ def build(gateway: GatewaySpec) -> Config:
             *([listeners.calls(gateway)] if gateway.policies else []),
             *([listeners.history_reads(gateway)] if history.is_enabled(guarded) else []),
             *subscriptions.reads(gateway),
+            *([finalized.evidence_frontend(gateway)] if gateway.policies else []),
             rewriting.frontend(gateway),
             listeners.exporter(gateway),
             *health.frontends(gateway),

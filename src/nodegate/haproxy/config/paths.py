@@ -74,6 +74,8 @@ class Paths:
     """Where that socket is created, to replace the previous one atomically."""
     reads_socket = _File("reads.sock")
     """HTTP on a UNIX socket: the relay's own requests to nodes."""
+    evidence_socket = _File("evidence.sock")
+    """HTTP on a UNIX socket: the persistent cache's own requests, each for one node."""
     grpc_socket = _File("grpc.sock")
     """HTTP on a UNIX socket: gRPC calls that the relay sends back."""
     grpc_streams_socket = _File("grpc-streams.sock")

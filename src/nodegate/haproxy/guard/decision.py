@@ -288,9 +288,9 @@ def _first_line(decision: Decision) -> str:
     return line
 
 
-def internal_call_line(method: str, *, timeout: int) -> str:
-    """The first line for one of the gateway's own calls, which is free and may be retried. `timeout` is in ms."""
-    allowed = AllowedCall(idempotent=True, timeout_ms=timeout, rate_key=f"/{method}")
+def internal_call_line(method: str, *, timeout: int, idempotent: bool = True) -> str:
+    """The first line for one of the gateway's own calls, which is free. `timeout` is in ms."""
+    allowed = AllowedCall(idempotent=idempotent, timeout_ms=timeout, rate_key=f"/{method}")
     unlimited = AccountLimits(*(10**field.value.length - 1 for field in _LIMITS))
     return _first_line(Decision(outcome=Outcome.ALLOWED, limits=unlimited, allowed=allowed))
 

@@ -8,12 +8,20 @@ from __future__ import annotations
 
 from nodegate.haproxy.config.firewall.cache import FILL_BACKEND
 from nodegate.haproxy.config.firewall.counters import METHODS, TRACK_LONG, TRACK_METHOD, TRACK_SHORT
+from nodegate.haproxy.config.frontend.proxy_headers import REQUEST_ID
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, from_guard, guard_flag, if_found, if_outcome
-from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    guard_flag,
+    if_found,
+    if_outcome,
+    set_var,
+)
+from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.headers import DECISION, SOURCE
-from nodegate.haproxy.guard.decision import DecisionField, Outcome
+from nodegate.haproxy.config.relay.headers import DECISION, POOL, SERVER, SOURCE
+from nodegate.haproxy.guard.decision import DecisionField, Outcome, internal_call_line
 
 BACKEND = "bodies:finalized."
 """The name prefix of the backends, one per policy: those for large bodies, with a fallback."""
@@ -29,6 +37,11 @@ UNITS = "x-nodegate-units"
 
 MAX_REQUEST_BYTES = {"req.body_len": 10_240, "req.hdrs,length": 2048, "url,length": 512}
 """By part. A larger request would not fit into HAProxy's buffer with the fallback's headers, so it is handled as a large body."""
+
+EVIDENCE_TIMEOUT = 30
+"""Seconds that a node may take for one of the cache's own requests."""
+
+MAX_EVIDENCE_CONNECTIONS = 1000
 
 _FALLBACK = "direct"
 
@@ -86,3 +99,25 @@ def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
         words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}"),
     )
     return Backend(name=BACKEND + policy, lines=lines)
+
+
+def evidence_frontend(gateway: GatewaySpec) -> Frontend:
+    """For the cache's own requests. Each goes to the server that it names, and is neither retried nor hedged. It counts
+    for a provider's quota, but for no client."""
+    decision = internal_call_line("evidence", timeout=1000 * EVIDENCE_TIMEOUT, idempotent=False)
+    return Frontend(
+        name="evidence",
+        lines=(
+            words("bind", gateway.paths.evidence_socket, "mode", "600"),
+            words("maxconn", MAX_EVIDENCE_CONNECTIONS),
+            words("unique-id-format", REQUEST_ID),
+            words("http-request", "set-src", "ipv4(127.0.0.1)"),
+            *(set_var(name, "src") for name in (Var.SESS_CLIENT, Var.SESS_KEY, Var.CLIENT, Var.CLIENT_KEY)),
+            set_var(Var.POOL, f"req.hdr({POOL})"),
+            set_var(Var.PINNED, f"req.hdr({SERVER})"),
+            set_var(Var.DECISION, f"str({decision})"),
+            words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
+            words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]"),
+            words("use_backend", f"pool_%[var({Var.POOL})]"),
+        ),
+    )
