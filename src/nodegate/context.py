@@ -142,8 +142,8 @@ class PersistentCache(Protocol):
     async def figures(self) -> PersistentFigures | None:
         """Its state; None if it is disabled."""
 
-    async def purge(self, method: str | None, text: str | None) -> int:
-        """Like `Cache.purge`. Raises Unavailable."""
+    async def purge(self, method: str | None, text: str | None, node: str | None = None) -> int:
+        """Like `Cache.purge`; with `node`, only the entries that it has supplied or confirmed. Raises Unavailable."""
 
 
 async def _no_other_gateways(subject: str) -> None:

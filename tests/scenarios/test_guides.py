@@ -176,7 +176,7 @@ async def test_allow_a_method() -> None:
 async def test_caching_for_indexers() -> None:
     page = Page.read("guides/caching.md")
     reload, request, statistics, purge = page.commands()
-    size, policy, _shared = page.blocks("toml")
+    size, _relaxed, policy, _shared = page.blocks("toml")
     async with Anvil("node") as node:
         await ask(node, [("anvil_mine", 100)])  # block 1 is then finalized
         async with operating([node]) as operator:

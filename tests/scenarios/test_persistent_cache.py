@@ -1,4 +1,6 @@
-"""The persistent cache behind a real HAProxy. Every response is compared with the node's."""
+"""The persistent cache behind a real HAProxy. Every response is compared with the node's.
+
+Most pools here have one trusted node, so that its calls can be counted. `test_cache_evidence.py` has the default settings."""
 
 from __future__ import annotations
 
@@ -6,6 +8,7 @@ import asyncio
 import json
 import os
 import shutil
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any
 
@@ -15,10 +18,21 @@ import pytest
 from nodegate.common.model import PoolView
 from nodegate.common.model.lanes import HISTORY_LANE, backend_name
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
-from nodegate.haproxy.runtime import changes
-from nodegate.relay.cache import service, sqlite, store
+from nodegate.relay.cache import sqlite, store
 from support import free_port, until
-from support.cache_rig import FINALIZED, HEAD, TOKEN, CacheRig, ChainNode, get_logs, hash_of, rpc
+from support.cache_rig import (
+    FINALIZED,
+    HEAD,
+    TOKEN,
+    CacheRig,
+    ChainNode,
+    block,
+    get_logs,
+    hash_of,
+    is_cached,
+    rpc,
+    without_deadlines,
+)
 from support.dataplane_support import Request, http, server
 from support.policy_rig import BEHIND, rule
 
@@ -28,18 +42,8 @@ OTHER = "0x" + "cd" * 20
 
 
 @pytest.fixture(autouse=True)
-def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy machine must not turn hits into misses."""
-    monkeypatch.setattr(store, "WRITE_WAIT", 30.0)
-    monkeypatch.setattr(store, "READ_TIMEOUT", 30.0)
-    monkeypatch.setattr(store, "RETRY_DELAY", 0.0)
-    monkeypatch.setattr(store, "RECORD_INTERVAL", 0.05)
-    monkeypatch.setattr(changes, "HEIGHTS_INTERVAL", 0.0)
-    monkeypatch.setattr(service, "MAINTENANCE_INTERVAL", 0.0)
-
-
-def block(number: int, id: object = 1) -> dict[str, Any]:
-    return rpc("eth_getBlockByNumber", hex(number), True, id=id)
+def _without_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
+    without_deadlines(monkeypatch)
 
 
 async def reaching(rig: CacheRig, node: ChainNode, request: Any, **headers: str) -> list[dict[str, Any]]:
@@ -48,12 +52,6 @@ async def reaching(rig: CacheRig, node: ChainNode, request: Any, **headers: str)
     response = await rig.post(request, **headers)
     assert (response.status, response.json) == (200, ChainNode(node.transactions).respond(request))
     return node.calls[before:]
-
-
-async def is_cached(rig: CacheRig, request: Any) -> bool:
-    """Whether a request is served without a node, and without the head cache."""
-    await rig.driver.cache.purge()
-    return (await rig.post(request)).headers.get("x-cache") == "hit"
 
 
 async def test_finalized_data_reaches_a_node_once_even_across_a_restart_of_the_relay() -> None:
@@ -70,10 +68,11 @@ async def test_finalized_data_reaches_a_node_once_even_across_a_restart_of_the_r
         rpc("eth_getLogs", {"blockHash": hash_of(106)}),
         get_logs(1, 12),
     ]
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node(transactions=300)
         for call in calls:
             assert call in await reaching(rig, node, call)
+            assert await is_cached(rig, call)
         await rig.stop_relay()
         await rig.start_relay()
         await rig.driver.cache.purge()
@@ -85,7 +84,7 @@ async def test_finalized_data_reaches_a_node_once_even_across_a_restart_of_the_r
 
 
 async def test_large_blocks_by_hash_are_stored_although_they_pass_the_head_cache() -> None:
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node(transactions=300)
         await rig.driver.set_pools(
             {"main": PoolSnapshot(view=PoolView(pool="main", height=HEAD), level=True)}
@@ -101,7 +100,8 @@ async def test_large_blocks_by_hash_are_stored_although_they_pass_the_head_cache
 
 async def test_hits_are_logged_counted_and_charged_a_tenth() -> None:
     async with CacheRig(
-        BEHIND + "[budget]\nper_10s = 6000\nper_1m = 6000\n[methods.eth_getBlockReceipts]\ncost = 2900\n"
+        BEHIND + "[budget]\nper_10s = 6000\nper_1m = 6000\n[methods.eth_getBlockReceipts]\ncost = 2900\n",
+        trust_single_node=True,
     ) as rig:
         await rig.chain_node()
         call = rpc("eth_getBlockReceipts", "0x1")
@@ -131,7 +131,7 @@ async def test_hits_are_logged_counted_and_charged_a_tenth() -> None:
 
 async def test_a_key_gets_no_cached_result_of_a_method_that_it_may_not_call() -> None:
     key = f'[keys.narrow]\nhash = "{sha256(b"narrow").hexdigest()}"\nmethods = ["eth_getBalance"]\n'
-    async with CacheRig(BEHIND + key) as rig:
+    async with CacheRig(BEHIND + key, trust_single_node=True) as rig:
         node = await rig.chain_node()
         balance = rpc("eth_getBalance", TOKEN, "0x1", id=2)
         await reaching(rig, node, [block(1), balance])
@@ -145,7 +145,7 @@ async def test_a_key_gets_no_cached_result_of_a_method_that_it_may_not_call() ->
 
 async def test_a_quorum_read_bypasses_the_cache() -> None:
     key = f'[keys.bridge]\nhash = "{sha256(b"bridge").hexdigest()}"\nquorum = 2\n'
-    async with CacheRig(BEHIND + key) as rig:
+    async with CacheRig(BEHIND + key, trust_single_node=True) as rig:
         nodes = [await rig.chain_node(name) for name in ("one", "two")]
         assert [await is_cached(rig, block(1)) for _ in range(2)] == [False, True]
         for request in (block(1), [block(1), block(2, id=2)]):
@@ -157,7 +157,7 @@ async def test_a_quorum_read_bypasses_the_cache() -> None:
 
 async def test_only_the_misses_of_a_batch_reach_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "MAX_READ_BYTES", 2000)  # so that the entries are loaded in several steps
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node()
         first = [*(block(number, id=number) for number in range(1, 40)), {**get_logs(1, 9), "id": "logs"}]
         assert await reaching(rig, node, first) == first
@@ -170,7 +170,7 @@ async def test_only_the_misses_of_a_batch_reach_a_node(monkeypatch: pytest.Monke
 
 
 async def test_a_batch_with_equal_ids_cannot_store_one_result_for_another_call() -> None:
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = ChainNode()
         await rig.serve(
             "one", lambda request: http(json.dumps(node.respond(json.loads(request.body))[::-1]).encode())
@@ -188,16 +188,18 @@ async def test_a_batch_with_equal_ids_cannot_store_one_result_for_another_call()
         assert not figures.sizes
 
 
-async def test_log_ranges_hit_however_they_are_cut() -> None:
-    async with CacheRig() as rig:
+async def test_log_ranges_that_may_be_combined_hit_however_they_are_cut() -> None:
+    async with CacheRig(trust_single_node=True, combine_log_ranges=True) as rig:
         node = await rig.chain_node(transactions=1)
         node.max_range = 700
         for first, last in ((1, 1500), (1501, 1600), (1700, 1800)):
             assert await reaching(rig, node, get_logs(first, last, address=TOKEN))
+            await rig.until_stored(get_logs(first, last, address=TOKEN))
         for first, last in ((1, 1600), (499, 501), (20, 20), (1490, 1555)):
             assert await reaching(rig, node, get_logs(first, last, address="0x" + "AB" * 20)) == []
         gaps = await reaching(rig, node, get_logs(1550, 1850, address=TOKEN))
         assert gaps == [get_logs(1601, 1699, address=TOKEN), get_logs(1801, 1850, address=TOKEN)]
+        await rig.until_stored(get_logs(1550, 1850, address=TOKEN))
         assert await reaching(rig, node, get_logs(1, 1850, address=TOKEN)) == []
         assert await reaching(rig, node, get_logs(1, 10))  # another filter
 
@@ -207,14 +209,14 @@ async def test_nothing_is_stored_that_is_not_final_or_could_be_a_fault() -> None
     faulty = {
         "eth_getTransactionReceipt": (rpc("eth_getTransactionReceipt", hash_of(1, 0)), None),
         "eth_getBlockReceipts": (rpc("eth_getBlockReceipts", "0x1"), []),
-        "eth_getLogs": (get_logs(1, 9), []),
+        "eth_getLogs": (get_logs(1, 9), ChainNode().respond(get_logs(11, 12))["result"]),
         "eth_call": (rpc("eth_call", {"to": TOKEN}, "0x1"), "0x"),
         "eth_getBlockByHash": (
             rpc("eth_getBlockByHash", hash_of(1), True),
             ChainNode().respond(block(2))["result"],
         ),
     }
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node()
         for call in (block(FINALIZED + 1), receipt, rpc("debug_traceTransaction", hash_of(HEAD - 1, 0)), get_logs(FINALIZED, HEAD)):  # fmt: skip
             await reaching(rig, node, call)
@@ -235,7 +237,7 @@ async def test_nothing_is_stored_that_is_not_final_or_could_be_a_fault() -> None
 
 
 async def test_a_hash_that_is_not_final_stops_passing_through_the_relay() -> None:
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node()
         for call in (rpc("eth_getTransactionReceipt", hash_of(number, 0)) for number in (HEAD - 1, HEAD + 1)):
             for _ in range(2):
@@ -248,20 +250,14 @@ async def test_a_hash_that_is_not_final_stops_passing_through_the_relay() -> Non
         ] * 2  # a field of the frontend `calls`
 
 
-async def test_an_empty_result_is_stored_once_the_block_or_a_second_node_confirms_it() -> None:
-    async with CacheRig() as rig:
-        node = await rig.chain_node()
-        for call in (rpc("eth_getBlockReceipts", hex(10)), get_logs(20, 20)):
-            await reaching(rig, node, call)
-            await until(lambda call=call: is_cached(rig, call), what="an empty block confirms the result")
-        await rig.chain_node("two")
-        await until(
-            lambda: is_cached(rig, get_logs(1, 600, address=OTHER)), what="both nodes have no such logs"
-        )
+async def test_an_empty_list_of_receipts_is_stored_if_the_block_has_no_transactions() -> None:
+    async with CacheRig(trust_single_node=True) as rig:
+        await rig.chain_node()
+        assert [await is_cached(rig, rpc("eth_getBlockReceipts", hex(10))) for _ in range(2)] == [False, True]
 
 
 async def test_identical_calls_are_coalesced() -> None:
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node(transactions=300)
         rig.nodes[0].gate.clear()
         calls = asyncio.gather(
@@ -280,7 +276,7 @@ async def test_identical_calls_are_coalesced() -> None:
 
 
 async def test_entries_go_with_their_node_and_their_chain() -> None:
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         await rig.chain_node()
 
         async def twice(number: int) -> list[bool]:
@@ -288,7 +284,7 @@ async def test_entries_go_with_their_node_and_their_chain() -> None:
 
         assert await twice(1) == [False, True]
         await rig.agree(unverified={"one"})
-        assert await twice(1) == await twice(2) == [False, False]
+        assert await twice(2) == [False, False]
         await rig.agree()  # it was a reorg
         assert await twice(1) == [True, True]
         await rig.agree(wrong={"one"})
@@ -304,7 +300,7 @@ async def test_entries_go_with_their_node_and_their_chain() -> None:
 
 
 async def test_a_dead_relay_a_damaged_file_and_an_unreachable_server_cost_only_speed() -> None:
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node()
         await reaching(rig, node, block(1))
         await rig.stop_relay()
@@ -329,7 +325,7 @@ async def test_a_dead_relay_a_damaged_file_and_an_unreachable_server_cost_only_s
 
 async def test_a_full_disk_costs_only_speed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite, "MIN_RESERVE_BYTES", 2**20)
-    async with CacheRig() as rig:
+    async with CacheRig(trust_single_node=True) as rig:
         disk = rig.state / "cache"
         disk.mkdir()
         mount = await asyncio.create_subprocess_exec("mount", "-t", "tmpfs", "-o", "size=8m", "none", disk)
@@ -337,8 +333,9 @@ async def test_a_full_disk_costs_only_speed(monkeypatch: pytest.MonkeyPatch) -> 
             pytest.skip("a small disk cannot be mounted")
         try:
             node = await rig.chain_node(transactions=300)
-            await reaching(rig, node, block(1))
-            (disk / "stuffing").write_bytes(bytes(shutil.disk_usage(disk).free))
+            await rig.until_stored(block(1))
+            with suppress(OSError):  # the relay has written something meanwhile
+                (disk / "stuffing").write_bytes(bytes(shutil.disk_usage(disk).free))
             for number in (1, 2, 2, 3):
                 await reaching(rig, node, block(number))
                 await rig.cache.maintain()
@@ -352,7 +349,7 @@ async def test_a_full_disk_costs_only_speed(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_calls_over_a_websocket_use_the_cache() -> None:
-    async with CacheRig() as rig, aiohttp.ClientSession() as session:
+    async with CacheRig(trust_single_node=True) as rig, aiohttp.ClientSession() as session:
         node = await rig.chain_node()
         async with session.ws_connect(f"http://127.0.0.1:{rig.port}") as socket:
             for number in range(2):
@@ -372,7 +369,7 @@ async def test_finalized_beacon_data_is_cached_in_each_format() -> None:
         return http(json.dumps(document).encode(), headers="Content-Type: application/json\r\n")
 
     blocks = "/eth/v2/beacon/blocks/"
-    async with CacheRig(kind="beacon") as rig:
+    async with CacheRig(kind="beacon", trust_single_node=True) as rig:
         node = await rig.serve("one", respond)
         await rig.agree()
         for path, accept, calls in (
@@ -399,7 +396,7 @@ async def test_finalized_beacon_data_is_cached_in_each_format() -> None:
 async def test_iota_checkpoints_are_cached_by_number_and_digest() -> None:
     digest = "9zA7Q9Ka1ykvYjSQGhQCdCf32FZkcWNWx7L22JczXGsk"
     response = {"jsonrpc": "2.0", "id": 1, "result": {"sequenceNumber": "77", "digest": digest}}
-    async with CacheRig(kind="rebased") as rig:
+    async with CacheRig(kind="rebased", trust_single_node=True) as rig:
         node = await rig.serve("one", lambda _: http(json.dumps(response).encode()))
         await rig.agree()
         for name, calls in (("77", 1), (digest, 1), ("78", 2)):  # the node returns the wrong one for 78
@@ -413,7 +410,7 @@ async def test_iota_checkpoints_are_cached_by_number_and_digest() -> None:
 async def test_a_checkpoint_from_a_history_retry_belongs_to_the_node_that_had_it() -> None:
     call = rpc("iota_getCheckpoint", "77")
     found = {"jsonrpc": "2.0", "id": 1, "result": {"sequenceNumber": "77"}}
-    async with CacheRig(kind="rebased") as rig:
+    async with CacheRig(kind="rebased", trust_single_node=True) as rig:
         pruned = await rig.node("pruned", lambda _: http(b'{"jsonrpc":"2.0","id":1,"result":null}'))
         archive = await rig.node("archive", lambda _: http(json.dumps(found).encode()))
         await rig.add(server(pruned), server(archive, backend=backend_name("main", HISTORY_LANE)))

@@ -16,6 +16,9 @@ from support.valkey import cache_server
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
+TRUSTING = f"{QUICK}[cache]\ntrust_single_node = true\n"
+"""Each pool here has one node."""
+
 BACKFILL = [
     *(rpc("eth_getBlockByNumber", hex(number), True) for number in range(1, 6)),
     *(rpc("eth_getBlockReceipts", hex(number)) for number in range(1, 6)),
@@ -66,7 +69,7 @@ async def test_a_backfill_is_cached_across_crashes_but_not_across_a_deep_reorg_o
     async with SharedChain("one") as chain:
         (node,) = chain.peers
         await extend(chain, 5)
-        async with Gateway(chain.peers) as gateway:
+        async with Gateway(chain.peers, toml=TRUSTING) as gateway:
             await until_cached(gateway.url, node)
             await gateway.kill()
             gateway.kill_haproxy()
@@ -106,7 +109,7 @@ async def test_two_pools_with_one_chain_id_never_share_entries() -> None:
         await second.forget(1)  # its blocks now have other timestamps
         for chain in (first, second):
             await extend(chain, 5)
-        toml = QUICK + '[pools.other]\npaths = ["/other"]\n' + declared(second.peers, "other")
+        toml = TRUSTING + '[pools.other]\npaths = ["/other"]\n' + declared(second.peers, "other")
         async with Gateway(first.peers, toml=toml) as gateway:
             await until_cached(gateway.url, first.peers[0])
             assert await hits(f"{gateway.url}/other", second.peers[0]) == 0
@@ -119,7 +122,7 @@ async def test_gateways_share_a_server_and_keep_serving_without_it() -> None:
         async with SharedChain("one") as chain:
             (node,) = chain.peers
             await extend(chain, 5)
-            toml = f'{QUICK}[cache]\nurl = "{url}"\n'
+            toml = f'{TRUSTING}url = "{url}"\n'
             async with Gateway(chain.peers, toml=toml) as first, Gateway(chain.peers, toml=toml) as second:
                 await until_cached(first.url, node)
                 await until(

@@ -3,26 +3,36 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 from hashlib import sha256
 from typing import Any, Self
 
 import aiohttp
+import pytest
 
 from nodegate.common import model
 from nodegate.common.model import (
+    BlockParameter,
     BlockRef,
+    Check,
     Consensus,
     FleetHealth,
     Heights,
     Instant,
+    Mismatch,
     NodeHealth,
     PoolView,
     Seconds,
 )
 from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
+from nodegate.haproxy.runtime import changes
+from nodegate.monitoring.telemetry.events import Event
+from nodegate.relay.cache import admission, anchors, rechecks, service, state, store
 from nodegate.relay.cache.service import CacheService
+from support import until
 from support.dataplane_support import Request, Response, http
 from support.policy_rig import BEHIND, PolicyRig, running_relay
 
@@ -111,11 +121,25 @@ def _number(block: str) -> int:
 
 
 class CacheRig(PolicyRig):
-    """`cache` has the settings of `[cache]`."""
+    """`cache` has the settings of `[cache]`, and `events` those that the cache has emitted. `declared` overrides fields
+    of the nodes by name, or removes a node from the registry with None."""
 
     def __init__(self, toml: str = BEHIND, kind: str = "evm", **cache: Any) -> None:
         super().__init__(toml, kind)
-        self.cache = CacheService(CacheSettings(**cache), self.state, self.policies.in_use)
+        self.events: list[Event] = []
+        self.declared: dict[str, dict[str, Any] | None] = {}
+        self._cache_settings = CacheSettings(**cache)
+        self.cache = self._new_service()
+
+    def _new_service(self) -> CacheService:
+        return CacheService(self._cache_settings, self.state, self.policies.in_use, self.events.append)
+
+    async def restart(self) -> None:
+        """Restart the daemon's part of the cache, and the relay."""
+        await self.stop_relay()
+        self.cache.close()
+        self.cache = self._new_service()
+        await self.start_relay()
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
@@ -144,18 +168,32 @@ class CacheRig(PolicyRig):
         finalized: int = FINALIZED,
         unverified: Collection[str] = (),
         wrong: Collection[str] = (),
+        finalized_hash: str | None = None,
+        **probed: Any,
     ) -> None:
-        """What a reconciliation does after the nodes have been compared."""
+        """What a reconciliation does after the nodes have been compared. `probed` are further fields of `Consensus`."""
         await self.driver.running()
-        names = [node.name for node in self.nodes]
+        declared = {node.name: self.declared.get(node.name, {}) for node in self.nodes}
+        nodes = [
+            model.Node(**{"id": name, "url": f"http://{name}", "kind": self.kind, **fields})
+            for name, fields in declared.items()
+            if fields is not None
+        ]
         consensus = Consensus(
-            finalized=BlockRef(height=finalized, hash=hash_of(finalized)), identity=identity,
-            verified=frozenset(names) - {*unverified, *wrong},
-        )  # fmt: skip
-        facts = facts_of(self.settings, names, consensus, wrong)
+            finalized=BlockRef(height=finalized, hash=finalized_hash or hash_of(finalized)),
+            identity=identity,
+            verified=frozenset(declared) - {*unverified, *wrong},
+            mismatches=dict.fromkeys(wrong, (Mismatch(check=Check.FORK, text="on a fork"),)),
+            first_logs=dict.fromkeys(declared, 0),
+            block_parameter=dict.fromkeys(declared, BlockParameter.HONOURED),
+        )
+        facts = facts_of(self.settings, nodes, replace(consensus, **probed))
         await self.driver.set_heights(
             await self.cache.update(facts, {"main": Heights(head=HEAD, final=finalized)})
         )
+
+    async def until_stored(self, request: object) -> None:
+        await until(lambda: is_cached(self, request), what="the result is stored")
 
     async def post(self, body: object, by: str = "192.0.2.1", **headers: str) -> Response:
         """Send a JSON-RPC request as the client `by`."""
@@ -175,23 +213,42 @@ class CacheRig(PolicyRig):
             return Response(status=response.status, headers=received, body=await response.read())
 
 
-def facts_of(
-    settings: Any, names: Collection[str], consensus: Consensus, wrong: Collection[str] = ()
-) -> ReconcileFacts:
-    """The facts about responsive nodes of the pool `main`. Those in `wrong` are on a fork."""
+def facts_of(settings: Any, nodes: Collection[model.Node], consensus: Consensus) -> ReconcileFacts:
+    """The facts about responsive nodes of the pool `main`."""
     now = Instant(0)
-    nodes = tuple(model.Node(id=name, url=f"http://{name}", kind="evm") for name in names)
+    names = [node.id for node in nodes]
     health = {
-        name: NodeHealth(
-            node_id=name, status=model.Status.UP, since=now, height=HEAD, rules=("fork",) * (name in wrong)
-        )
-        for name in names
+        name: NodeHealth(node_id=name, status=model.Status.UP, since=now, height=HEAD) for name in names
     }
     observations = {
         name: model.Observation(node_id=name, at=now, duration=Seconds(0), latency=Seconds(0), outcome=model.Reading(height=HEAD))
         for name in names
     }  # fmt: skip
     return ReconcileFacts(
-        now=now, settings=settings, inventory=model.Inventory(nodes=nodes, index=0, read_at=now), observations=observations,
+        now=now, settings=settings, inventory=model.Inventory(nodes=tuple(nodes), index=0, read_at=now), observations=observations,
         judgement=FleetHealth(verdicts=health, pools={"main": PoolView(pool="main", consensus=consensus)}),
     )  # fmt: skip
+
+
+def block(number: int, id: object = 1) -> dict[str, Any]:
+    return rpc("eth_getBlockByNumber", hex(number), True, id=id)
+
+
+async def is_cached(rig: CacheRig, request: Any) -> bool:
+    """Whether a request is served without a node, and without the head cache."""
+    await rig.driver.cache.purge()
+    return (await rig.post(request)).headers.get("x-cache") == "hit"
+
+
+def without_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine must not turn hits into misses. Rechecks are off, because tests count the nodes' calls."""
+    monkeypatch.setattr(store, "WRITE_WAIT", 30.0)
+    monkeypatch.setattr(store, "READ_TIMEOUT", 30.0)
+    monkeypatch.setattr(store, "RETRY_DELAY", 0.0)
+    monkeypatch.setattr(store, "RECORD_INTERVAL", 0.05)
+    monkeypatch.setattr(admission, "PENDING_WAIT", 30.0)
+    monkeypatch.setattr(anchors, "LOOKUP_WAIT", 30.0)
+    monkeypatch.setattr(rechecks, "HITS_PER_RECHECK", 10**9)
+    monkeypatch.setattr(changes, "HEIGHTS_INTERVAL", 0.0)
+    monkeypatch.setattr(service, "MAINTENANCE_INTERVAL", 0.0)
+    monkeypatch.setattr(state.StateFile.read, "__defaults__", (math.inf,))  # no daemon renews the file

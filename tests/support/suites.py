@@ -11,7 +11,7 @@ from fnmatch import fnmatch
 SUITES = ("quick", "extended")
 
 QUICK_SCENARIOS = (
-    "api_keys", "beacon", "cache", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
+    "api_keys", "beacon", "cache", "cache_evidence", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
     "persistent_cache", "policy_restricted", "proxies", "ready", "status",
 )  # fmt: skip
 """The scenarios of the quick suite, all with real HAProxy. Other scenarios are extended."""

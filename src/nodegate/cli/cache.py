@@ -54,11 +54,18 @@ def purge(
             metavar="TEXT", help="Only entries for calls that contain this address, hash or other string."
         ),
     ] = None,
+    node: Annotated[
+        str | None,
+        Option(
+            metavar="ID",
+            help="Only entries that this node supplied or confirmed. The head cache drops those of other nodes too.",
+        ),
+    ] = None,
     everything: Annotated[bool, Option("--all", help="Delete all entries.")] = False,
     options: JsonOptions,
 ) -> None:
     """Delete entries from both caches, so that the next calls go to a node."""
-    if everything == (method is not None or address is not None):
-        raise typer.BadParameter("name a method, an address, or both; or --all")
-    done = options.call(CachePurged, "DELETE", "cache", method=method, address=address)
+    if everything == (method is not None or address is not None or node is not None):
+        raise typer.BadParameter("give --method, --address or --node; or else --all")
+    done = options.call(CachePurged, "DELETE", "cache", method=method, address=address, node=node)
     options.report(done, f"{done.purged:,} cache entries purged")

@@ -37,6 +37,8 @@ def test_hits_and_answers_by_method_and_what_is_deleted(
     assert json.loads(command("cache", "purge", "--all", "--json").out) == {"purged": 1}
     assert daemon.answers.purged == [("getTrytes", "A9"), (None, None)]
     assert command("cache", "purge").code == 3
+    assert command("cache", "purge", "--node", "one").code == 0
+    assert command("cache", "purge", "--all", "--node", "one").code == 3
     assert command("cache", "purge", "--all", "--method", "getTrytes").code == 3
 
 

@@ -109,7 +109,7 @@ def busy() -> DaemonDouble:
         faults=("HAProxy refused: no",),
         caches=CacheSummary(
             pools=(PoolCacheRow(pool="main", cache="head", hits=3, misses=1, entries=1, bytes=90, saved={"EUR": "0.5"}),),
-            persistent=PersistentCacheView(shared=False, fault=None, bytes=0, max_bytes=2**20, finalized={}),
+            persistent=PersistentCacheView(shared=False, fault=None, bytes=0, max_bytes=2**20, finalized={}, mismatches={"main": 1}),
         ),
     )  # fmt: skip
     daemon.telemetry.count_scaling("main", "start", ok=True)

@@ -49,7 +49,7 @@ ALERT_EVENTS = (
     "key-changed", "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
     "node-changed", "token-changed", "password-changed", "cache-purged", "silence", "registration-ban", "loss-resolved",
-    "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted",
+    "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted", "cache-mismatch",
 )  # fmt: skip
 """One-off events: a rule on one of them fires at once and resolves after `clear` seconds."""
 

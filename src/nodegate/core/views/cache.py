@@ -18,7 +18,8 @@ from nodegate.core.views.models import View
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PersistentFigures:
     """The persistent cache. `sizes` are (entries, bytes) by pool and method, `counts` (hits, misses) by pool, and
-    `finalized` the pools' highest cacheable blocks. `limit` is in bytes; `fault` is empty while the cache works."""
+    `finalized` the pools' highest cacheable blocks. `limit` is in bytes; `fault` is empty while the cache works.
+    `mismatches` counts the failed rechecks by pool."""
 
     shared: bool = False
     fault: str = ""
@@ -26,6 +27,7 @@ class PersistentFigures:
     sizes: Mapping[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
     counts: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     finalized: Mapping[str, int | None] = field(default_factory=dict)
+    mismatches: Mapping[str, int] = field(default_factory=dict)
 
 
 class PoolCacheRow(View):
@@ -61,6 +63,10 @@ class PersistentCacheView(View):
     max_bytes: int = Field(description="the configured limit, or less if space is short")
     finalized: Mapping[str, int | None] = Field(
         description="the highest cacheable block by pool; null while the nodes do not agree on one"
+    )
+    mismatches: Mapping[str, int] = Field(
+        default_factory=dict,
+        description="by pool, how often a recheck has found an entry that differs from a node's result",
     )
 
 
@@ -138,7 +144,7 @@ def _persistent_view(figures: PersistentFigures | None) -> PersistentCacheView |
         return None
     return PersistentCacheView(
         shared=figures.shared, fault=figures.fault or None, bytes=sum(size for _, size in figures.sizes.values()),
-        max_bytes=figures.limit, finalized=figures.finalized,
+        max_bytes=figures.limit, finalized=figures.finalized, mismatches=figures.mismatches,
     )  # fmt: skip
 
 

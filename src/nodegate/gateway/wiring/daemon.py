@@ -101,8 +101,8 @@ class Daemon:
         self.relay_monitor = RelayMonitor(self.relay.query, lambda: self.driver.pools_with_subscriptions)
         self.policies = Policies(settings, directory.policies, self.driver)
         self.history: History = previous.history if previous else History()
-        self.cache = CacheService(settings.cache, directory.path, self.policies.in_use)
         self.alerting = self._make_alerting()
+        self.cache = CacheService(settings.cache, directory.path, self.policies.in_use, self.alerting.emit)
         self.context = self._make_context()
         self._validator_store = RegistrationStore(directory.path)
         self.replay = Replay(

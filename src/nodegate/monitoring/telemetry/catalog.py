@@ -91,6 +91,8 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_cache_saved": _gauge(
             "Money saved by cache hits, at the mean price of the serving nodes.", "pool", "cache", "currency"),
         "nodegate_persistent_cache_up": _gauge("1 while the persistent cache's storage works."),
+        "nodegate_persistent_cache_mismatches_total": _counter(
+            "Rechecks in which an entry of the persistent cache differed from a node's result.", "pool"),
         "nodegate_persistent_cache_limit_bytes": _gauge("Size limit of the persistent cache in bytes."),
     },
     "Providers": {

@@ -79,6 +79,8 @@ class Kind(StrEnum):
     """Too few nodes agreed on a [quorum read](concepts/failover.md#quorum-reads)."""
     QUORUM_OUTVOTED = "quorum-outvoted"
     """A quorum read succeeded, but one node disagreed."""
+    CACHE_MISMATCH = "cache-mismatch", _W
+    """A [recheck](concepts/caching.md#rechecks) found a cache entry that differs from a node's result."""
     WITHHELD = "withheld", _W, "safety"
     """A [safety check](concepts/health-checks.md#safety-checks) is blocking changes to a pool."""
     RELEASED = "released", _I, "safety"

@@ -201,6 +201,8 @@ def _caches(caches: CacheSummary) -> Iterator[Family]:
     if (persistent := caches.persistent) is not None:
         yield family("nodegate_persistent_cache_up", persistent.fault is None)
         yield family("nodegate_persistent_cache_limit_bytes", persistent.max_bytes)
+        mismatches = {(pool,): count for pool, count in persistent.mismatches.items()}
+        yield family("nodegate_persistent_cache_mismatches_total", mismatches)
 
 
 def _cluster(document: GatewaysDocument) -> Iterator[Family]:

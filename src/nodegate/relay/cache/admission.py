@@ -1,186 +1,271 @@
-"""Decides which JSON-RPC responses enter the cache. Where a response alone does not prove that it is final and complete,
-the relay looks for evidence with a call of its own."""
+"""Decides which responses enter the cache, and looks for the evidence in the background.
+
+A result is stored once a second node has returned the same. A pool that has no second node of its own stores only blocks
+whose body fits their header."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Coroutine, Sequence
-from pathlib import Path
-from typing import Any
+import random
+import time
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 
-import msgspec
 from msgspec import Raw
 
-from nodegate.relay.cache import logs
+from nodegate.relay.cache import evidence, logs
 from nodegate.relay.cache.calls import Call, Finding, canonical, height_of, is_empty, key_of, result_of
+from nodegate.relay.cache.evidence import Query
+from nodegate.relay.cache.logs import Span
+from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.store import Entry, PoolCache
-from nodegate.relay.jsonrpc import Buffer, to_bytes
-from nodegate.relay.reads import NodeClient
+from nodegate.relay.jsonrpc import Buffer
 
-MAX_CONFIRMATIONS = 1000
-"""Empty results that wait for evidence. Further ones are not cached."""
+MAX_PENDING = 10_000
+"""Results that wait for evidence. Further ones are not cached."""
 
-CONCURRENT_CONFIRMATIONS = 4
+MAX_PENDING_BYTES = 64 * 2**20
+
+CALLS_PER_NODE = 8
+"""Calls for evidence that one node gets at a time."""
+
+MAX_WITNESSES = 2
+"""Nodes that are asked for one result, if the first returns an error. Logs get only one call."""
+
+FAILURE_MEMORY = 60.0
+"""Seconds for which a node that has returned an error is asked last for that method."""
+
+PENDING_WAIT = 0.5
+"""Seconds for which a call waits for the evidence on an identical one, before it goes to a node itself."""
 
 MAX_LOOKUPS = 16
 """Hashes per request whose height is looked up."""
 
 MAX_KNOWN_HEIGHTS = 10_000
 
-MAX_NODE_NUMBERS = 8
-"""How many of `NodeClient`'s numbers are tried to reach a second node."""
-
 _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
 """The endings of methods whose hash names a transaction and whose result lacks its block."""
 
 
-class _Block(msgspec.Struct, rename="camel"):
-    transactions: list[Raw]
-    logs_bloom: str = ""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Candidate:
+    """The `entry` for what `node` has returned for `query`, about the blocks in `span`. `log_query` is set for a range
+    of logs, and `log_count` for all logs."""
+
+    node: str
+    query: Query
+    span: Span
+    entry: Entry
+    log_query: logs.LogQuery | None = None
+    log_count: int = 0
 
 
 class Admission:
-    """`reads` is HAProxy's socket for the relay's own calls."""
-
-    def __init__(self, reads: Path) -> None:
-        self._reads = reads
-        self._clients: dict[str, NodeClient] = {}
-        self._routes: dict[str, dict[int, str]] = {}  # by pool: the node that each number has led to
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
         self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()  # of final hashes
-        self._confirmations: set[asyncio.Task[None]] = set()
-        self._slots = asyncio.Semaphore(CONCURRENT_CONFIRMATIONS)
+        self._pending: dict[tuple[str, str], asyncio.Task[None]] = {}  # by pool and key
+        self._pending_bytes = 0
+        self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(CALLS_PER_NODE)
+        )
+        self._failed_at: dict[tuple[str, str], float] = {}  # by node and method
+        self._comparing = asyncio.Lock()  # a parsed result takes many times its size
 
     async def close(self) -> None:
-        for task in self._confirmations:
+        for task in self._pending.values():
             task.cancel()
-        await asyncio.gather(*self._confirmations, return_exceptions=True)
-        for client in self._clients.values():
-            await client.session.close()
+        await asyncio.gather(*self._pending.values(), return_exceptions=True)
+
+    async def wait_for(self, cache: PoolCache, keys: Iterable[str], node_seconds: float = 0.0) -> None:
+        """Wait briefly for those of these entries that are about to be stored. `node_seconds` is how long the first node
+        has taken, if that is known."""
+        if tasks := [task for key in keys if (task := self._pending.get((cache.name, key)))]:
+            await asyncio.wait(tasks, timeout=PENDING_WAIT + node_seconds)
 
     async def offer(
         self, cache: PoolCache, node: str, responses: Sequence[tuple[Call, Buffer]]
     ) -> dict[str, int | None]:
-        """Store those of `node`'s responses that qualify. Returns the requested hashes that are not final, each with its
-        height, or None if the node does not know it."""
-        entries: list[Entry] = []
+        """Submit those of `node`'s JSON-RPC responses that are final. Returns the requested hashes that are not, each
+        with its height, or None if the node does not know it."""
         unfinalized: dict[str, int | None] = {}
-        lookups = MAX_LOOKUPS if node in cache.state.sources else 0
+        can_store = cache.settings.trust_single_node or any(_others(cache, node))
+        lookups = MAX_LOOKUPS if node in cache.state.sources and can_store else 0
         for call, response in responses:
             assert call.block is not None
             result = result_of(response, call.id)
-            if result is None or is_empty(result):
-                if result is None and isinstance(call.block, str):
-                    unfinalized[call.block] = None
-                elif result is not None and bytes(result).startswith(b"[") and node in cache.state.sources:
-                    self._in_background(self._confirm_empty(cache, node, call))
+            if result is None and isinstance(call.block, str):
+                unfinalized[call.block] = None
+            if result is None or not _is_storable(call, result):
                 continue
             height = call.block if _is_range(call) else height_of(result, call.block)
             if height is Finding.NO_HEIGHT and lookups:
                 lookups -= (cache.name, cache.state.identity, call.block) not in self._heights
-                height = await self._look_up(cache, call)
-            if isinstance(height, int) and cache.accepts(node, height):
-                entries += _entries(call, result)
-            elif isinstance(height, int) and isinstance(call.block, str) and height > cache.finalized:
+                height = await self._look_up(cache, node, call)
+            if not isinstance(height, int):
+                continue
+            if isinstance(call.block, str) and height > cache.finalized:
                 unfinalized[call.block] = height
-        await cache.put(node, entries)
+            elif (candidate := _candidate(node, call, height, bytes(result))) is not None:
+                self.submit(cache, candidate)
         return unfinalized
 
-    async def _look_up(self, cache: PoolCache, call: Call) -> int | Finding:
+    def submit(self, cache: PoolCache, candidate: Candidate) -> None:
+        """Store the candidate later, if there is evidence for it."""
+        name = cache.name, candidate.entry.key
+        size = len(candidate.entry.value) + len(candidate.entry.request)
+        if name in self._pending or not cache.accepts(candidate.node, candidate.query.method, candidate.span):
+            return
+        if len(self._pending) >= MAX_PENDING or self._pending_bytes + size > MAX_PENDING_BYTES:
+            return
+
+        def done(_: object) -> None:
+            del self._pending[name]
+            self._pending_bytes -= size
+
+        self._pending_bytes += size
+        self._pending[name] = asyncio.create_task(self._admit(cache, candidate))
+        self._pending[name].add_done_callback(done)
+
+    async def _admit(self, cache: PoolCache, candidate: Candidate) -> None:
+        method = candidate.query.method
+        nodes = [candidate.node]
+        for witness in self._witnesses(cache, candidate):
+            agrees = await self._agrees(cache, witness, candidate)
+            if agrees is False:
+                return
+            if agrees:
+                nodes.append(witness)
+                break
+        if len(nodes) == 1 and not _needs_no_witness(cache, candidate):
+            return
+        is_empty_list = method != logs.METHOD and is_empty(Raw(candidate.entry.value))
+        if is_empty_list and not await self._is_empty_block(cache, nodes[-1], candidate.span.last):
+            return
+        if all(cache.accepts(node, method, candidate.span) for node in nodes):
+            await cache.put(nodes, candidate.span.last, _entries(cache, candidate))
+
+    def _witnesses(self, cache: PoolCache, candidate: Candidate) -> list[str]:
+        """The nodes to ask, in order."""
+        method = candidate.query.method
+        nodes = [
+            node for node in _others(cache, candidate.node) if cache.accepts(node, method, candidate.span)
+        ]
+        random.shuffle(nodes)
+        forgotten = time.monotonic() - FAILURE_MEMORY
+        nodes.sort(key=lambda node: max(forgotten, self._failed_at.get((node, method), forgotten)))
+        return nodes[: 1 if method == logs.METHOD else MAX_WITNESSES]
+
+    async def _agrees(self, cache: PoolCache, node: str, candidate: Candidate) -> bool | None:
+        """Whether `node` confirms the candidate; None if it returns no result."""
+        value = candidate.entry.value
+        query = candidate.query
+        compare: Callable[[bytes], bool] = partial(evidence.is_same, query, value)
+        if evidence.may_be_truncated(candidate.log_count):
+            if candidate.log_query is None:  # one block by hash, which cannot be widened
+                return None
+            source = cache.state.sources[node]
+            retained = Span(max(source.first_block, source.first_logs or 0), source.last_block)
+            query = query.for_span(evidence.widened(candidate.span, candidate.log_count, retained))
+            compare = partial(evidence.confirms_complete, query, candidate.span, value)
+        async with self._slots[node]:
+            other = await self._nodes.fetch(cache.name, cache.state, node, query, len(value))
+            if other is None:
+                self._failed_at[node, query.method] = time.monotonic()
+                return None
+            async with self._comparing:
+                return await asyncio.to_thread(compare, other)
+
+    async def _is_empty_block(self, cache: PoolCache, node: str, height: int) -> bool:
+        """Nodes that have pruned a block's receipts or traces may all return an empty list."""
+        method = "eth_getBlockByNumber"
+        block = await _cached(cache, Query(method=method, params=[hex(height), True]))
+        if block is None:
+            async with self._slots[node]:
+                block = await self._fetch(cache, node, Query(method=method, params=[hex(height), False]))
+        return block is not None and evidence.transaction_count(block) == 0
+
+    async def _look_up(self, cache: PoolCache, node: str, call: Call) -> int | Finding:
         """The height of the block or transaction whose hash the call names."""
         assert isinstance(call.block, str)
         name = (cache.name, cache.state.identity, call.block)
         if name in self._heights:
             return self._heights[name]
+        query = Query(method="eth_getBlockByHash", params=[call.block, False])
         if call.method.endswith(_BY_TRANSACTION):
-            result = await self._fetch(cache, "eth_getTransactionReceipt", [call.block])
-        else:
-            result = await self._fetch(cache, "eth_getBlockByHash", [call.block, False])
-        height = Finding.UNUSABLE if result is None else height_of(result, call.block)
+            query = Query(method="eth_getTransactionReceipt", params=[call.block])
+        if cache.state.sources[node].is_provider:
+            node = next(iter(_others(cache, node)), node)
+        result = await self._fetch(cache, node, query)
+        height = Finding.UNUSABLE if result is None else height_of(Raw(result), call.block)
         if isinstance(height, int) and height <= cache.finalized:
             self._heights[name] = height
             if len(self._heights) > MAX_KNOWN_HEIGHTS:
                 self._heights.popitem(last=False)
         return height
 
-    def _in_background(self, confirmation: Coroutine[Any, Any, None]) -> None:
-        if len(self._confirmations) >= MAX_CONFIRMATIONS:
-            confirmation.close()
-            return
-        task = asyncio.create_task(confirmation)
-        self._confirmations.add(task)
-        task.add_done_callback(self._confirmations.discard)
+    async def _fetch(self, cache: PoolCache, node: str, query: Query) -> bytes | None:
+        """A result from the cache, or else from `node`."""
+        return await _cached(cache, query) or await self._nodes.fetch(cache.name, cache.state, node, query)
 
-    async def _confirm_empty(self, cache: PoolCache, node: str, call: Call) -> None:
-        """Store an empty list if the block proves it right or, for logs, if a second node returns it as well."""
-        query = logs.parse_query(call)
-        if not isinstance(call.block, int) or (_is_range(call) and query is None):
-            return
-        async with self._slots:
-            confirmed = query is not None and await self._has_no_logs_elsewhere(cache, node, call, call.block)
-            if not confirmed and (query is None or query.span.first == query.span.last):
-                confirmed = await self._is_empty_block(cache, call.block, of_logs=query is not None)
-            if confirmed and cache.accepts(node, call.block):
-                await cache.put(node, _entries(call, Raw(b"[]")))
 
-    async def _is_empty_block(self, cache: PoolCache, height: int, *, of_logs: bool) -> bool:
-        method = "eth_getBlockByNumber"
-        result = await _cached(cache, method, [hex(height), True]) or await self._fetch(cache, method, [hex(height), False])  # fmt: skip
-        try:
-            block = msgspec.json.decode(result or b"", type=_Block)
-        except ValueError:
-            return False
-        return block.logs_bloom == "0x" + "0" * 512 if of_logs else not block.transactions
+def is_likely_stored(cache: PoolCache, method: str) -> bool:
+    """Whether there is usually evidence for this method's results."""
+    return cache.settings.trust_single_node or cache.state.is_redundant or method in evidence.BLOCK_METHODS
 
-    async def _has_no_logs_elsewhere(self, cache: PoolCache, node: str, call: Call, height: int) -> bool:
-        """Not attempted where it would cost money."""
-        if cache.state.paid or not cache.state.sources.keys() - {node}:
-            return False
-        client, routes = self._client(cache.name), self._routes.setdefault(cache.name, {})
-        for number in range(MAX_NODE_NUMBERS):
-            if number not in routes:  # a cheap call shows where it leads
-                routes[number], _ = await client.send(_request("eth_chainId", []), number)
-            if routes.get(number) in cache.state.sources.keys() - {node}:
-                other, response = await client.send(_request(call.method, call.params), number)
-                routes[number], result = other, result_of(response, b"1")
-                return (
-                    other != node and cache.accepts(other, height) and result is not None and is_empty(result)
-                )
-        routes.clear()
+
+def _others(cache: PoolCache, node: str) -> list[str]:
+    """The other sources that can be asked free of charge."""
+    return [name for name, source in cache.state.sources.items() if name != node and not source.is_provider]
+
+
+def _needs_no_witness(cache: PoolCache, candidate: Candidate) -> bool:
+    if cache.settings.trust_single_node:
+        return True
+    if cache.state.is_redundant or candidate.query.method not in evidence.BLOCK_METHODS:
         return False
-
-    async def _fetch(self, cache: PoolCache, method: str, params: list[Any]) -> Raw | None:
-        """A result from the cache, or else from a trusted node."""
-        if (cached := await _cached(cache, method, params)) is not None:
-            return cached
-        node, response = await self._client(cache.name).send(_request(method, params), 0)
-        return result_of(response, b"1") if node in cache.state.sources else None
-
-    def _client(self, pool: str) -> NodeClient:
-        if pool not in self._clients:
-            self._clients[pool] = NodeClient(pool, self._reads)
-        return self._clients[pool]
+    return evidence.transaction_count(candidate.entry.value) is not None
 
 
 def _is_range(call: Call) -> bool:
     return call.method == logs.METHOD and isinstance(call.block, int)
 
 
-def _entries(call: Call, result: Raw) -> list[Entry]:
-    if not _is_range(call):
-        return [Entry(call.key, call.method, call.request, bytes(result))]
-    if (query := logs.parse_query(call)) is None:
-        return []
-    segments = logs.segments_of(result, query.span) or ()
-    return [Entry(query.key(span), call.method, call.request, value) for span, value in segments]
+def _is_storable(call: Call, result: Raw) -> bool:
+    """Of the empty results, only a list for a block number can be proved."""
+    return not is_empty(result) or (isinstance(call.block, int) and bytes(result).startswith(b"["))
 
 
-async def _cached(cache: PoolCache, method: str, params: list[Any]) -> Raw | None:
-    key = key_of(method, canonical(params))
+def _candidate(node: str, call: Call, height: int, result: bytes) -> Candidate | None:
+    """None for logs with an unusual filter, or that are not in the requested range and in order."""
+    candidate = Candidate(
+        node=node,
+        query=Query(method=call.method, params=call.params),
+        span=Span(height, height),
+        entry=Entry(call.key, call.method, call.request, result),
+    )
+    if call.method != logs.METHOD:
+        return candidate
+    log_query = logs.parse_query(call)
+    span = log_query.span if log_query else candidate.span
+    located = logs.with_heights(result)
+    if (_is_range(call) and log_query is None) or located is None or not logs.is_within(located, span):
+        return None
+    return replace(candidate, span=span, log_query=log_query, log_count=len(located))
+
+
+def _entries(cache: PoolCache, candidate: Candidate) -> list[Entry]:
+    entry = candidate.entry
+    if candidate.log_query is None or not cache.settings.combine_log_ranges:
+        return [entry]
+    segments = logs.segments_of(entry.value, candidate.span) or ()
+    return [entry._replace(key=candidate.log_query.key(span), value=value) for span, value in segments]
+
+
+async def _cached(cache: PoolCache, query: Query) -> bytes | None:
+    key = key_of(query.method, canonical(query.params))
     entry = (await cache.get([key])).get(key)
     value = entry and entry.decompress()
-    return Raw(value) if value else None
-
-
-def _request(method: str, params: Any) -> bytes:
-    return to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+    return bytes(value) if value else None

@@ -12,7 +12,11 @@ MAX_REQUEST_CHARS = 2048
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """Where an entry came from. `request` is the lower-case text of the call's arguments; `stored_at` is Unix time."""
+    """Where an entry came from. `request` is the lower-case text of the call's arguments; `stored_at` is Unix time.
+
+    `node` has the labels (`ID@DIGEST`) of the nodes that returned the value, separated by spaces. `anchor` is
+    `HEIGHT:HASH` of a finalized block that is, or descends from, the entry's block. Release 0.4.0 wrote a plain node id
+    and no anchor."""
 
     pool: str
     identity: str
@@ -20,33 +24,41 @@ class Origin:
     request: str
     node: str
     stored_at: float
+    anchor: str = ""
 
 
 class Stored(NamedTuple):
-    """An entry as read. `value` is None if it was too large to load together with the others."""
+    """An entry as read; see `Origin`. `value` is None if it was too large to load together with the others."""
 
     node: str
-    stored_at: float
+    anchor: str
     value: bytes | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """The entries that match all given fields. `text` is searched in their requests; `since` is Unix time."""
+    """The entries that match all given fields. `text` is searched in their requests. `nodes` are labels or ids, of which
+    one must match."""
 
     pool: str | None = None
     identity: str | None = None
     method: str | None = None
-    node: str | None = None
+    anchor: str | None = None
+    nodes: frozenset[str] | None = None
     text: str | None = None
-    since: float = 0.0
 
     def matches(self, origin: Origin) -> bool:
-        return (
-            all(getattr(self, name) in {None, getattr(origin, name)} for name in ("pool", "identity", "method", "node"))
-            and (self.text is None or not origin.request or self.text.lower() in origin.request)
-            and origin.stored_at >= self.since
-        )  # fmt: skip
+        for name in ("pool", "identity", "method", "anchor"):
+            if getattr(self, name) not in {None, getattr(origin, name)}:
+                return False
+        labels = origin.node.split()
+        if self.nodes is not None and self.nodes.isdisjoint([*labels, *map(node_id_of, labels)]):
+            return False
+        return self.text is None or not origin.request or self.text.lower() in origin.request
+
+
+def node_id_of(label: str) -> str:
+    return label.rpartition("@")[0] or label
 
 
 class Counts(NamedTuple):
@@ -84,6 +96,9 @@ class Backend(Protocol):
 
     def record(self, counts: Mapping[str, Counts], used: Sequence[str], now: float) -> None:
         """Add to the pools' counts, and mark the keys in `used` as recently used."""
+
+    def remove(self, keys: Sequence[str]) -> None:
+        """Delete the entries with these keys."""
 
     def delete(self, selection: Selection) -> int:
         """Delete the selected entries, and return their number."""

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from hashlib import blake2b
 from typing import Any
-from urllib.parse import unquote
 
 import msgspec
 from msgspec import Raw
@@ -50,6 +49,7 @@ class Item(msgspec.Struct, rename="camel", gc=False):
     digest: str | None = None
     block_hash: str | None = None
     transaction_hash: str | None = None
+    transaction_index: int | str | None = None
     removed: bool | None = None
     error: Raw = NULL
     action: Raw = NULL
@@ -85,14 +85,6 @@ class Call:
 
 def key_of(*parts: str) -> str:
     return blake2b("\n".join(parts).encode(errors="surrogateescape"), digest_size=16).hexdigest()
-
-
-def document_key(method: str, target: str, accept: str) -> str:
-    """The key of a REST response. Release 0.4.0 stored beacon states from nodes that lacked their blocks and had computed
-    them wrongly. So states have other keys than there, also in a cache that is shared with such gateways."""
-    if "/states/" in unquote(target):
-        return key_of("from history", method, target, accept)
-    return key_of(method, target, accept)
 
 
 def canonical(value: object) -> str:

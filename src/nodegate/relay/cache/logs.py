@@ -1,4 +1,4 @@
-"""Log ranges as cache entries, so that a range hits however it is cut. Pure.
+"""Log ranges as cache entries, so that a range hits however it is cut (`cache.combine_log_ranges`). Pure.
 
 The logs that match one filter are stored in segments of consecutive blocks. Keys sort by filter and then by block, so the
 segments that overlap a range are found by one scan."""
@@ -96,17 +96,30 @@ def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
     return steps
 
 
-def segments_of(result: Buffer | Raw, span: Span) -> list[tuple[Span, bytes]] | None:
-    """Split a node's logs for `span` into segments. None unless they are all in that span, and in order."""
+def with_heights(result: Buffer | Raw) -> list[tuple[int, Raw]] | None:
+    """The logs of a result, each with its block's number. None unless all have one and are not removed."""
     try:
         items = msgspec.json.decode(result, type=list[Item])
         logs = msgspec.json.decode(result, type=list[Raw])
     except (ValueError, RecursionError):
         return None
     heights = [height for item in items if (height := item.height) is not None and not item.removed]
-    bounded = [span.first, *heights, span.last]
-    if len(heights) != len(logs) or bounded != sorted(bounded):
+    return list(zip(heights, logs, strict=True)) if len(heights) == len(logs) else None
+
+
+def is_within(located: Iterable[tuple[int, Raw]], span: Span) -> bool:
+    """Whether these logs are all in `span`, and in order."""
+    bounded = [span.first, *(height for height, _ in located), span.last]
+    return bounded == sorted(bounded)
+
+
+def segments_of(result: Buffer | Raw, span: Span) -> list[tuple[Span, bytes]] | None:
+    """Split a node's logs for `span` into segments. None unless they are all in that span, and in order."""
+    located = with_heights(result)
+    if located is None or not is_within(located, span):
         return None
+    heights = [height for height, _ in located]
+    logs = [log for _, log in located]
     return [(part, _encode(heights, logs, part)) for part in _aligned(span)]
 
 

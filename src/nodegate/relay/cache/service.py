@@ -6,49 +6,52 @@ import asyncio
 import logging
 import math
 import socket
-import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from msgspec.structs import replace as replace_fields
-
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import WRONG_DATA_RULES, Heights, Node, Reading
+from nodegate.common.model import Heights, Instant, Node, by_pool
 from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.active import ActivePolicy
 from nodegate.core.views.cache import PersistentFigures
-from nodegate.relay.cache.backend import Backend, Selection, Usage
-from nodegate.relay.cache.state import CacheState, Location, PoolState, StateFile, cache_directory
+from nodegate.monitoring.telemetry.events import Event, Kind, event
+from nodegate.relay.cache import logs, reports, sources
+from nodegate.relay.cache.backend import Backend, Selection, Usage, node_id_of
+from nodegate.relay.cache.state import (
+    FORMER_STATE_FILE,
+    CacheState,
+    Location,
+    PoolState,
+    StateFile,
+    cache_directory,
+)
 from nodegate.relay.cache.store import open_backend
 
 log = logging.getLogger("nodegate.cache")
 
-DISQUALIFYING_RULES = WRONG_DATA_RULES | {"chain"}
-"""A node that fails one of these health rules has returned wrong data. All its entries are deleted."""
-
-SUSPECT_SECONDS = 30.0
-"""A fault may precede the first failed check. So the entries that a node supplied this long before are withheld."""
-
-ACQUITTAL_TIMEOUT = 60.0
-"""Seconds for the node to pass its checks again, as it does after a reorg. Otherwise those entries are deleted."""
+EVENT_INTERVAL = 60.0
+"""Seconds between two events about equal mismatches."""
 
 MAINTENANCE_INTERVAL = 2.0
 """Seconds."""
 
 
 class CacheService:
-    """`policies` returns the active policies. `fault` says why the cache cannot be used, if so."""
+    """`policies` returns the active policies, and `emit` records an event. `fault` says why the cache cannot be used, if so."""
 
     def __init__(
         self,
         settings: CacheSettings,
         state_directory: Path,
         policies: Callable[[], Sequence[ActivePolicy]],
+        emit: Callable[[Event], None] = lambda _: None,
     ) -> None:
-        self._enabled = settings.enabled
+        self._settings = settings
+        self._emit = emit
         self._directory = cache_directory(state_directory)
         self._location = Location(
             url=settings.url.get_secret_value() if settings.url else None,
@@ -58,10 +61,16 @@ class CacheService:
         self._backend: Backend = open_backend(self._directory, self._location)
         self._policies = policies
         self._file = StateFile(self._directory)
-        previous = self._file.read(max_age=math.inf)  # with the deletions that an earlier run did not finish
-        self._pools = dict(previous.pools) if previous else {}
-        self._wrong: set[str] = set()
-        self._obsolete: list[Selection] = []
+        # The last run's state shows which nodes have been removed since, and which deletions it did not finish.
+        previous = self._file.read(max_age=math.inf) or CacheState(location=self._location, pools={})
+        self._pools = dict(previous.pools)
+        self._nodes = previous.nodes
+        self._purging = previous.purging
+        self._wrong: frozenset[str] = frozenset()
+        self._deletions: dict[Selection, str] = {}  # each with its reason
+        self._mismatches: Counter[str] = Counter()  # by pool
+        self._now = Instant(0.0)  # of the last reconciliation
+        self._reported_at: dict[reports.Mismatch, float] = {}
         self._backend_fault = self._file_fault = ""
 
     @property
@@ -70,30 +79,30 @@ class CacheService:
 
     async def update(self, facts: ReconcileFacts, heights: Mapping[str, Heights]) -> dict[str, Heights]:
         """Publish the state after a reconciliation. Returns `heights` with the blocks that are cacheable."""
-        methods = _cacheable_methods(self._policies()) if self._enabled else {}
-        members: dict[str, list[Node]] = {pool: [] for pool, cacheable in methods.items() if cacheable}
-        for node in facts.inventory.nodes:
-            members.get(node.pool, []).append(node)
-        health = facts.judgement.verdicts
-        wrong = {
-            node_id for node_id, each in health.items() if not DISQUALIFYING_RULES.isdisjoint(each.rules)
+        policies = {
+            pool: each.loaded.policy
+            for each in self._policies()
+            if self._settings.enabled and sources.cacheable_methods(each.loaded.policy)
+            for pool in each.pools
         }
-        states = {
-            pool: self._pool_state(pool, nodes, methods[pool], facts, wrong)
-            for pool, nodes in members.items()
-        }
-        self._pools = {pool: state for pool, state in states.items() if state is not None}
-        self._wrong = wrong
-        await asyncio.to_thread(self._publish, CacheState(location=self._location, pools=dict(self._pools)))
-        usable = {} if self.fault else self._pools
-        return {
-            pool: replace(each, cacheable=usable[pool].finalized if pool in usable else None)
-            for pool, each in heights.items()
-        }
+        members = by_pool(node for node in facts.inventory.nodes if node.pool in policies)
+        pools = {}
+        for pool, policy in policies.items():
+            before = self._pools.get(pool)
+            identity = before.identity if before else None
+            if state := sources.pool_state(pool, policy, members.get(pool, ()), facts, identity):
+                pools[pool] = state
+                self._plan_deletions(pool, before, state)
+        self._pools = pools
+        self._now = facts.now
+        self._track_nodes([node for nodes in members.values() for node in nodes], facts)
+        await asyncio.to_thread(self._publish, self._state())
+        finalized = {} if self.fault else self._finalized()
+        return {pool: replace(each, cacheable=finalized.get(pool)) for pool, each in heights.items()}
 
     async def run(self) -> None:
         while True:
-            if self._pools:
+            if self._pools or (self._settings.enabled and self._purging):
                 await self.maintain()
             await asyncio.sleep(MAINTENANCE_INTERVAL)
 
@@ -101,7 +110,9 @@ class CacheService:
         self._backend.close()
 
     async def maintain(self) -> None:
-        """Delete the entries of former chains and of faulty nodes, and shrink the cache if space has become short."""
+        """Report failed rechecks, delete untrustworthy entries, and shrink the cache if space has become short."""
+        for mismatch in await asyncio.to_thread(reports.take, self._directory):
+            self._report(mismatch)
         try:
             await asyncio.to_thread(self._backend.shrink)
             if self._backend_fault:
@@ -115,7 +126,7 @@ class CacheService:
 
     async def figures(self) -> PersistentFigures | None:
         """See `nodegate.context.PersistentCache`."""
-        if not self._enabled:
+        if not self._settings.enabled:
             return None
         usage, fault = Usage(sizes={}, counts={}, limit=self._location.max_bytes), self.fault
         if self._pools and not self._backend_fault:
@@ -124,61 +135,87 @@ class CacheService:
             except Unavailable as error:
                 fault = str(error)
         return PersistentFigures(
-            shared=self._location.url is not None, fault=fault, limit=usage.limit, sizes=usage.sizes, counts=usage.counts,
-            finalized={pool: state.finalized for pool, state in self._pools.items()},
-        )  # fmt: skip
+            shared=self._location.url is not None,
+            fault=fault,
+            limit=usage.limit,
+            sizes=usage.sizes,
+            counts=usage.counts,
+            finalized=self._finalized(),
+            mismatches={pool: self._mismatches[pool] for pool in self._pools},
+        )
 
-    async def purge(self, method: str | None, text: str | None) -> int:
+    async def purge(self, method: str | None, text: str | None, node: str | None = None) -> int:
         """See `nodegate.context.PersistentCache`."""
         if not self._pools:
             return 0
-        return await asyncio.to_thread(self._backend.delete, Selection(method=method, text=text))
+        selection = Selection(method=method, text=text, nodes=None if node is None else frozenset({node}))
+        return await asyncio.to_thread(self._backend.delete, selection)
 
-    def _pool_state(
-        self, pool: str, nodes: list[Node], methods: dict[str, str], facts: ReconcileFacts, wrong: set[str]
-    ) -> PoolState | None:
-        """None until the pool's chain has been identified for the first time."""
-        before, view = self._pools.get(pool), facts.judgement.pools.get(pool)
-        consensus = view.consensus if view else None
-        identity = (consensus and consensus.identity) or (before and before.identity)
-        if not identity:
-            return None
-        if before and before.identity != identity:
-            self._obsolete.append(Selection(pool=pool, identity=before.identity))
-        verified = consensus.verified - wrong if consensus else frozenset()
-        finalized = (
-            consensus.finalized.height if consensus and consensus.identity and consensus.finalized else None
-        )
-        # Checks cannot keep a third party's node from lying about a single call, which all clients would then be served.
-        own = [node.id for node in nodes if not node.is_third_party]
-        heights = {
-            node_id: facts.judgement.verdicts[node_id].height for node_id in own if node_id in verified
+    def _finalized(self) -> dict[str, int | None]:
+        return {
+            pool: state.finalized.height if state.finalized else None for pool, state in self._pools.items()
         }
-        suspects = {
-            node: since for node, since in (before.suspects if before else {}).items() if not since or node not in verified
-        }  # fmt: skip
-        for node_id in (before.sources.keys() if before else set()) - verified:
-            observation = facts.observations.get(node_id)
-            if observation is not None and isinstance(
-                observation.outcome, Reading
-            ):  # unreachable is not wrong
-                suspects.setdefault(node_id, time.time() - SUSPECT_SECONDS)
-        suspects |= {node.id: 0.0 for node in nodes if node.id in wrong and node.id not in self._wrong}
-        return PoolState(
-            identity=identity,
-            finalized=finalized,
-            methods=methods,
-            sources={
-                node: min(height, finalized or 0) for node, height in heights.items() if height is not None
-            },
-            first_blocks=_first_blocks(own, facts, before),
-            suspects=suspects,
-            paid=any(node.provider is not None and node.provider.counts_calls for node in nodes),
+
+    def _track_nodes(self, cached: Sequence[Node], facts: ReconcileFacts) -> None:
+        """Find the nodes whose entries must go: removed ones, and those that have just been proven wrong. `cached` are
+        the nodes of the cached pools."""
+        if not self._settings.enabled:
+            return
+        inventory = facts.inventory
+        self._nodes |= frozenset(map(sources.label_of, cached))
+        is_complete = inventory.nodes and all(source.read_at is not None for source in inventory.sources)
+        if self._nodes and is_complete:
+            removed = self._nodes - frozenset(map(sources.label_of, inventory.nodes))
+            self._nodes -= removed
+            self._purging |= removed
+        wrong = frozenset(sources.label_of(node) for node in cached if sources.has_wrong_data(node, facts))
+        self._purging |= wrong - self._wrong
+        self._wrong = wrong
+
+    def _plan_deletions(self, pool: str, before: PoolState | None, state: PoolState) -> None:
+        if before is None:
+            return
+        if before.identity != state.identity:
+            # In a shared server, other gateways may still be on that chain.
+            nodes = self._nodes if self._location.url else None
+            selection = Selection(pool=pool, identity=before.identity, nodes=nodes)
+            self._deletions[selection] = f"pool {pool} has another chain"
+        for node, source in state.sources.items():
+            if source.first_logs and node in before.sources and before.sources[node].first_logs == 0:
+                selection = Selection(pool=pool, method=logs.METHOD, nodes=frozenset({source.label}))
+                self._deletions[selection] = f"{node} lacks old logs"
+
+    def _report(self, mismatch: reports.Mismatch) -> None:
+        self._mismatches[mismatch.pool] += 1
+        node = node_id_of(mismatch.node)
+        outcome = "the entry was deleted"
+        if mismatch.is_retraction:
+            outcome = f"all entries of that method from {node} are deleted"
+            selection = Selection(
+                pool=mismatch.pool, method=mismatch.method, nodes=frozenset({mismatch.node})
+            )
+            self._deletions[selection] = mismatch.text
+        now = self._now
+        self._reported_at = {each: at for each, at in self._reported_at.items() if now - at < EVENT_INTERVAL}
+        if mismatch not in self._reported_at:
+            self._reported_at[mismatch] = now
+            text = f"{mismatch.text}; {outcome}"
+            subject = f"pool/{mismatch.pool}"
+            self._emit(event(now, Kind.CACHE_MISMATCH, subject, text, method=mismatch.method, node=node))
+
+    def _state(self) -> CacheState:
+        return CacheState(
+            location=self._location,
+            pools=dict(self._pools),
+            nodes=self._nodes,
+            purging=self._purging,
+            trust_single_node=self._settings.trust_single_node,
+            combine_log_ranges=self._settings.combine_log_ranges,
         )
 
     def _publish(self, state: CacheState) -> None:
         try:
-            if state.pools:
+            if state.pools or state.nodes or state.purging:
                 self._file.write(state)
             else:
                 self._file.withdraw()
@@ -187,45 +224,21 @@ class CacheService:
             self._file_fault = f"{self._directory} cannot be written: {error.strerror}"
 
     async def _delete_untrusted(self) -> None:
-        while self._obsolete:
-            count = await asyncio.to_thread(self._backend.delete, self._obsolete[0])
-            log.info("pool %s has another chain: %d cache entries deleted", self._obsolete.pop(0).pool, count)
-        deadline = time.time() - SUSPECT_SECONDS - ACQUITTAL_TIMEOUT
-        due = [
-            Selection(pool=pool, node=node, since=since)
-            for pool, state in self._pools.items()
-            for node, since in state.suspects.items()
-            if since < deadline
-        ]
-        if due:
+        former = self._directory / FORMER_STATE_FILE
+        if former.exists():
+            if self._location.url is None:  # in a shared server, gateways of that release may still use them
+                await self._delete(Selection(anchor=""), "release 0.4.0 stored results without evidence")
+            with suppress(OSError):
+                former.unlink()
+        for selection, reason in list(self._deletions.items()):
+            await self._delete(selection, reason)
+            del self._deletions[selection]
+        if labels := self._purging:
             await asyncio.sleep(MAINTENANCE_INTERVAL)  # for the relay's pending writes
-        for selection in due:
-            if count := await asyncio.to_thread(self._backend.delete, selection):
-                log.info("%s has failed its checks: %d cache entries deleted", selection.node, count)
-            with suppress(KeyError):  # the pool is gone
-                state = self._pools[str(selection.pool)]
-                rest = {node: since for node, since in state.suspects.items() if (node, since) != (selection.node, selection.since)}  # fmt: skip
-                self._pools[str(selection.pool)] = replace_fields(state, suspects=rest)
+            names = ", ".join(sorted(map(node_id_of, labels)))
+            await self._delete(Selection(nodes=labels), f"removed, replaced or wrong: {names}")
+            self._purging -= labels
 
-
-def _first_blocks(node_ids: Sequence[str], facts: ReconcileFacts, before: PoolState | None) -> dict[str, int]:
-    """`PoolState.first_blocks`. A node whose last probe has failed keeps its value."""
-    first_blocks = {}
-    for node_id in node_ids:
-        first = before.first_blocks.get(node_id) if before else None
-        observation = facts.observations.get(node_id)
-        if observation is not None and isinstance(observation.outcome, Reading):
-            first = observation.outcome.first_block
-        if first:
-            first_blocks[node_id] = first
-    return first_blocks
-
-
-def _cacheable_methods(policies: Sequence[ActivePolicy]) -> dict[str, dict[str, str]]:
-    """`PoolState.methods` by pool."""
-    methods: dict[str, dict[str, str]] = {}
-    for each in policies:
-        policy = each.loaded.policy
-        paths = {name: path for name, method in policy.methods.items() if (path := policy.persisted(method))}
-        methods |= dict.fromkeys(each.pools, paths)
-    return methods
+    async def _delete(self, selection: Selection, reason: str) -> None:
+        if count := await asyncio.to_thread(self._backend.delete, selection):
+            log.info("%d cache entries deleted (%s)", count, reason)

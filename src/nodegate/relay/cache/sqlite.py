@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 from nodegate.common.errors import Unavailable
 from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
@@ -29,6 +30,7 @@ ROWS_PER_TRANSACTION = 1000
 """Bulk deletions hold the write lock only briefly, and keep the write-ahead log small."""
 
 # Values have their own table, so that marking an entry as used, or searching entries, does not touch them.
+# The column `identity` also holds the anchor, after a space, so that release 0.4.0 can still write to the file.
 _SCHEMA = """
 PRAGMA auto_vacuum = INCREMENTAL;
 PRAGMA journal_mode = WAL;
@@ -53,8 +55,6 @@ PRAGMA user_version = 1;
 COMMIT;
 """
 
-_ORIGIN = ("pool", "identity", "method", "node", "stored_at", "request")
-
 _ENTRY_BYTES = 300
 """What an entry's row and index entries take, besides its value and request."""
 
@@ -77,14 +77,14 @@ class SqliteBackend:
         found: list[Stored | None] = []
         with self._transaction("DEFERRED") as db:
             for key in keys:
-                row = db.execute("SELECT id, node, stored_at FROM entries WHERE key = ?", (key,)).fetchone()
+                row = db.execute("SELECT id, node, identity FROM entries WHERE key = ?", (key,)).fetchone()
                 value = None
                 if row and max_bytes > 0:
                     (value,) = db.execute("SELECT value FROM blobs WHERE id = ?", row[:1]).fetchone() or (
                         b"",
                     )
                     max_bytes -= len(value)
-                found.append(row and Stored(row[1], row[2], value))
+                found.append(row and Stored(row[1], str(row[2]).partition(" ")[2], value))
         return found
 
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
@@ -99,7 +99,7 @@ class SqliteBackend:
                 size = len(value) + len(origin.request) + _ENTRY_BYTES
                 db.execute("DELETE FROM entries WHERE key = ?", (key,))
                 if size <= limit and _evict(db, limit - size):
-                    row = (key, origin.stored_at, size, *(getattr(origin, name) for name in _ORIGIN))
+                    row = (key, origin.stored_at, size, *_columns(origin))
                     added = db.execute("INSERT INTO entries VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
                     db.execute("INSERT INTO blobs VALUES (?, ?)", (added.lastrowid, value))
 
@@ -112,6 +112,10 @@ class SqliteBackend:
                 ((pool, *each) for pool, each in counts.items()),
             )
 
+    def remove(self, keys: Sequence[str]) -> None:
+        with self._transaction() as db:
+            db.executemany("DELETE FROM entries WHERE key = ?", ((key,) for key in keys))
+
     def delete(self, selection: Selection) -> int:
         deleted = last = 0
         query = "SELECT id, pool, identity, method, node, stored_at, request FROM entries WHERE id > ? ORDER BY id LIMIT ?"
@@ -121,11 +125,7 @@ class SqliteBackend:
             if not rows:
                 return deleted
             last = rows[-1][0]
-            ids = [
-                row[:1]
-                for row in rows
-                if selection.matches(Origin(**dict(zip(_ORIGIN, row[1:], strict=True))))
-            ]
+            ids = [row[:1] for row in rows if selection.matches(_origin(row[1:]))]
             if ids:
                 with self._transaction() as db:
                     deleted += db.executemany("DELETE FROM entries WHERE id = ?", ids).rowcount
@@ -215,6 +215,25 @@ class SqliteBackend:
         for suffix in ("-wal", "-shm", ""):
             with suppress(OSError):
                 self._path.with_name(FILE_NAME + suffix).unlink()
+
+
+def _columns(origin: Origin) -> tuple[str | float, ...]:
+    chain = f"{origin.identity} {origin.anchor}".rstrip()
+    return origin.pool, chain, origin.method, origin.node, origin.stored_at, origin.request
+
+
+def _origin(columns: Sequence[Any]) -> Origin:
+    pool, chain, method, node, stored_at, request = columns
+    identity, _, anchor = str(chain).partition(" ")
+    return Origin(
+        pool=pool,
+        identity=identity,
+        anchor=anchor,
+        method=method,
+        node=str(node),
+        stored_at=stored_at,
+        request=request,
+    )
 
 
 def _pragma(db: sqlite3.Connection, name: str) -> int:

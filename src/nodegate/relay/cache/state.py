@@ -7,8 +7,15 @@ from pathlib import Path
 
 import msgspec
 
+from nodegate.common.model import BlockRef
+from nodegate.relay.cache.logs import METHOD as LOGS
+from nodegate.relay.cache.logs import Span
+
 MAX_AGE = 15.0
 """Seconds after the daemon's last reconciliation. Then nobody checks the nodes, and the cache is bypassed."""
+
+FORMER_STATE_FILE = "state-1.json"
+"""Of release 0.4.0, whose entries lack evidence and are never served."""
 
 _TAG = b"Signature: 8a477f597d28d172789f06886806bc55\n# nodegate's cache. It can be deleted at any time.\n"
 """Makes backup tools skip the directory (Cache Directory Tagging Specification)."""
@@ -22,31 +29,65 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
     gateway: str = ""
 
 
+class Source(msgspec.Struct, frozen=True, kw_only=True):
+    """A node whose responses may be stored. `label` identifies it in entries, and `server` in HAProxy.
+
+    It has the final blocks from `first_block` to `last_block`, and their logs and state from `first_logs` and
+    `first_state` on. None means that it is not trusted with these. Calls to a provider may cost money."""
+
+    label: str
+    server: str
+    last_block: int
+    first_block: int = 0
+    first_logs: int | None = 0
+    first_state: int | None = 0
+    is_provider: bool = False
+
+
 class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. Entries belong to the chain `identity`; nothing is cached while `finalized` is None.
 
-    `methods` maps each cacheable method to the argument that names its block. `sources` are the nodes whose responses
-    may be stored, each with the highest final block that it has. `first_blocks` has the oldest block of those with a
-    partial history. Entries that a node in `suspects` has supplied since the given Unix time are not served. `paid`: calls
-    may cost money."""
+    `methods` maps each cacheable method to the argument that names its block, and `state_methods` are those that read
+    state. `sources` are by node id. `inactive` has the labels of the nodes that are drained, down or in doubt."""
 
+    kind: str
     identity: str
-    finalized: int | None
+    finalized: BlockRef | None
     methods: dict[str, str]
-    sources: dict[str, int]
-    first_blocks: dict[str, int] = {}
-    suspects: dict[str, float] = {}
-    paid: bool = False
+    state_methods: frozenset[str] = frozenset()
+    sources: dict[str, Source]
+    inactive: frozenset[str] = frozenset()
 
-    def has_block(self, node: str, height: int) -> bool:
-        """Whether `node` is a source that has the final block at `height`. All have the genesis block."""
-        is_retained = height == 0 or height >= self.first_blocks.get(node, 0)
-        return is_retained and height <= self.sources.get(node, -1)
+    @property
+    def is_redundant(self) -> bool:
+        """Whether every node's results can be confirmed by another one, free of charge."""
+        return sum(not source.is_provider for source in self.sources.values()) > 1
+
+    def has_data(self, node: str, method: str, span: Span) -> bool:
+        """Whether `node` is a source that has what `method` reads in these blocks. All have the genesis block."""
+        source = self.sources.get(node)
+        if source is None or span.last > source.last_block:
+            return False
+        first: int | None = 0
+        if method == LOGS:
+            first = source.first_logs
+        elif method in self.state_methods:
+            first = source.first_state
+        if first is None or span.first < first:
+            return False
+        return span.last == 0 or span.first >= source.first_block
 
 
 class CacheState(msgspec.Struct, frozen=True, kw_only=True):
+    """`nodes` has the labels of all cached pools' nodes. The entries of those in `purging` are not served, and are about
+    to be deleted. The other fields are the settings of that name."""
+
     location: Location
     pools: dict[str, PoolState]
+    nodes: frozenset[str] = frozenset()
+    purging: frozenset[str] = frozenset()
+    trust_single_node: bool = False
+    combine_log_ranges: bool = False
 
 
 def cache_directory(state_directory: Path) -> Path:
@@ -65,7 +106,7 @@ class StateFile:
     """The file in the cache's `directory`. Its modification time is the daemon's heartbeat."""
 
     def __init__(self, directory: Path) -> None:
-        self._path = directory / "state-1.json"
+        self._path = directory / "state-2.json"
         self._state: CacheState | None = None
         self._version = (0, 0)
 

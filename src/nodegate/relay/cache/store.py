@@ -18,9 +18,11 @@ from typing import NamedTuple, TypeVar
 import zstandard
 
 from nodegate.common.errors import Unavailable
-from nodegate.relay.cache.backend import MAX_REQUEST_CHARS, Backend, Counts, Origin
+from nodegate.relay.cache.anchors import Anchors
+from nodegate.relay.cache.backend import MAX_REQUEST_CHARS, Backend, Counts, Origin, Stored
+from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.sqlite import SqliteBackend
-from nodegate.relay.cache.state import Location, PoolState, StateFile
+from nodegate.relay.cache.state import CacheState, Location, PoolState, StateFile
 
 log = logging.getLogger("nodegate.cache")
 
@@ -70,10 +72,12 @@ class Entry(NamedTuple):
 
 
 class Compressed(NamedTuple):
-    """A value as stored: a Zstandard frame with a checksum. The frame starts with the `key`, to detect mix-ups."""
+    """A value as stored: a Zstandard frame with a checksum. The frame starts with the `key`, to detect mix-ups.
+    `nodes` are the labels of the nodes that returned it."""
 
     key: str
     frame: bytes
+    nodes: tuple[str, ...] = ()
 
     @property
     def size(self) -> int:
@@ -104,8 +108,9 @@ def compress(key: str, value: bytes) -> bytes:
 class Store:
     """The cache in `directory`, or wherever the daemon's state file there points."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, anchors: Anchors) -> None:
         self._directory = directory
+        self._anchors = anchors
         self._file = StateFile(directory)
         self._opened: tuple[Location, Backend] | None = None
         # Separate threads, so that reads never queue behind writes.
@@ -125,8 +130,10 @@ class Store:
             return None
         if self._opened is None or self._opened[0] != state.location:
             self._opened = state.location, open_backend(self._directory, state.location)
-        prefix = blake2b(f"{name} {pool.identity}".encode(), digest_size=8).hexdigest()
-        return PoolCache(self, self._opened[1], name, pool, pool.finalized, prefix)
+        # Entries that were admitted under other rules, or by release 0.4.0, have other keys.
+        namespace = f"{name} {pool.identity} {state.trust_single_node} {state.combine_log_ranges}"
+        prefix = blake2b(namespace.encode(), digest_size=8).hexdigest()
+        return PoolCache(self, self._opened[1], name, pool, state, pool.finalized.height, prefix)
 
     async def close(self) -> None:
         if self._recording is not None:
@@ -182,17 +189,25 @@ class PoolCache:
     _backend: Backend
     name: str
     state: PoolState
+    settings: CacheState
     finalized: int
     _prefix: str
 
     async def get(self, keys: Sequence[str]) -> Mapping[str, Compressed | None]:
-        """The entries that exist, by key. Those beyond `MAX_READ_BYTES` are None, and have to be read again."""
+        """The entries that may be served, by key. Those beyond `MAX_READ_BYTES` are None, and have to be read again."""
         full = [self._prefix + key for key in keys]
         rows = await self._store._read(lambda: self._backend.get(full, MAX_READ_BYTES)) if keys else None
+        trusted = {
+            key: row for key, row in zip(keys, rows or (), strict=False) if row and self._is_trusted(row)
+        }
+        anchors = {row.anchor for row in trusted.values()}
+        on_chain = await self._store._anchors.on_chain(self.name, self.state, anchors)
         found = {
-            key: None if row.value is None else Compressed(self._prefix + key, row.value)
-            for key, row in zip(keys, rows or (), strict=False)
-            if row is not None and row.stored_at < self.state.suspects.get(row.node, float("inf"))
+            key: None
+            if row.value is None
+            else Compressed(self._prefix + key, row.value, tuple(row.node.split()))
+            for key, row in trusted.items()
+            if row.anchor in on_chain
         }
         self._store._used.update(self._prefix + key for key in found)
         self._store._record_soon(self._backend)
@@ -203,30 +218,49 @@ class PoolCache:
         keys = await self._store._read(lambda: self._backend.keys_between(prefix + low, prefix + high, limit))
         return [key.removeprefix(prefix) for key in keys or ()]
 
-    def accepts(self, node: str, height: int) -> bool:
-        """Whether `node`'s data about the block at `height` may be stored. That has to be so both when the request began
-        and now, on the same chain."""
+    def accepts(self, node: str, method: str, span: Span) -> bool:
+        """Whether `node` is trusted with `method` for these blocks. That has to be so both when the request began and
+        now, for the same node and chain."""
         now = self._store.pool(self.name)
         if now is None or now._prefix != self._prefix:
             return False
-        return self.state.has_block(node, height) and now.state.has_block(node, height)
+        if not self.state.has_data(node, method, span) or not now.state.has_data(node, method, span):
+            return False
+        return self.state.sources[node].label == now.state.sources[node].label
 
-    async def put(self, node: str, entries: Sequence[Entry]) -> None:
-        """Store entries that `accepts` has allowed."""
+    async def put(self, nodes: Sequence[str], height: int, entries: Sequence[Entry]) -> None:
+        """Store entries about the blocks up to `height`, which these `nodes` have returned and `accepts` has allowed."""
         now = time.time()
+        labels = " ".join(self.state.sources[node].label for node in nodes)
+        anchor = self._store._anchors.for_entry(self.name, self.state, height)
 
         def row(entry: Entry) -> tuple[str, Origin, bytes]:
-            request = entry.request.lower() if len(entry.request) <= MAX_REQUEST_CHARS else ""
             origin = Origin(
-                pool=self.name, identity=self.state.identity, method=entry.method, request=request, node=node, stored_at=now
-            )  # fmt: skip
+                pool=self.name,
+                identity=self.state.identity,
+                anchor=anchor,
+                method=entry.method,
+                request=entry.request.lower() if len(entry.request) <= MAX_REQUEST_CHARS else "",
+                node=labels,
+                stored_at=now,
+            )
             return self._prefix + entry.key, origin, compress(self._prefix + entry.key, entry.value)
 
         if fitting := [entry for entry in entries if len(entry.value) <= MAX_VALUE_BYTES]:
             size = sum(len(entry.value) for entry in fitting)
             await self._store._write(lambda: self._backend.put([row(entry) for entry in fitting]), size)
 
+    async def remove(self, entry: Compressed) -> None:
+        await self._store._write(lambda: self._backend.remove([entry.key]), len(entry.key))
+
     def count(self, *, hits: int = 0, misses: int = 0) -> None:
         self._store._hits[self.name] += hits
         self._store._misses[self.name] += misses
         self._store._record_soon(self._backend)
+
+    def _is_trusted(self, row: Stored) -> bool:
+        """The nodes of other gateways are not known here. Those gateways delete their entries."""
+        labels = set(row.node.split())
+        if labels <= self.state.inactive or labels & self.settings.purging:
+            return False
+        return len(labels) > 1 or self.settings.trust_single_node or not self.state.is_redundant

@@ -112,7 +112,7 @@ class ValkeyBackend:
             rows = self._get(args=(PREFIX, max_bytes, *keys))
         origins = (_origin(record) if record else None for record, _ in rows)
         return [
-            Stored(origin.node, origin.stored_at, row[1] if isinstance(row[1], bytes) else None)
+            Stored(origin.node, origin.anchor, row[1] if isinstance(row[1], bytes) else None)
             if origin
             else None
             for origin, row in zip(origins, rows, strict=True)
@@ -145,6 +145,10 @@ class ValkeyBackend:
                 pipeline.hincrby(self._counts, f"hits {pool}", each.hits)
                 pipeline.hincrby(self._counts, f"misses {pool}", each.misses)
             pipeline.execute()
+
+    def remove(self, keys: Sequence[str]) -> None:
+        with _translated_errors():
+            self._remove(args=(PREFIX, *keys))
 
     def delete(self, selection: Selection) -> int:
         deleted = cursor = 0

@@ -56,16 +56,22 @@ async def purge_cache(
         str | None,
         Query(min_length=1, max_length=200, description="only responses to calls with this string"),
     ] = None,
+    node: Annotated[
+        str | None,
+        Query(
+            min_length=1, max_length=200, description="only responses that this node supplied or confirmed"
+        ),
+    ] = None,
 ) -> CachePurged:
-    """Deletes entries from both caches: those of a `method`, those whose call contains the string `address`, or,
-    without a filter, all."""
+    """Deletes entries from both caches: those of a `method`, those whose call contains the string `address`, those
+    of a `node`, or, without a filter, all. The head cache ignores `node`: its entries are soon fetched again."""
     count = await context.answers.purge(method, address)
     if context.persistent_cache is not None:
-        count += await context.persistent_cache.purge(method, address)
-    scope = " ".join(part for part in (method, address) if part) or "everything"
+        count += await context.persistent_cache.purge(method, address, node)
+    scope = " ".join(part for part in (method, address, node and f"from {node}") if part) or "everything"
     text = f"{count} cached responses were purged: {scope}"
     log_intent(text)
-    context.audit(Kind.CACHE_PURGED, "gateway", text, purged=count, method=method, address=address)
+    context.audit(Kind.CACHE_PURGED, "gateway", text, purged=count, method=method, address=address, node=node)
     return CachePurged(purged=count)
 
 

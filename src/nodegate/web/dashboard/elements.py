@@ -27,6 +27,7 @@ SIGNAL_PAGES = {
     "registered": "/registrations",
     "haproxy-restarted": "/events",
     "relay-restarted": "/events",
+    "cache-mismatch": "/events",
     "connections": "/clients?by=open",
 }
 """Pages that show more about an alert's signal than its subject's page does."""

@@ -55,6 +55,7 @@ def entry(key: str, value: bytes = b"value", **fields: object) -> tuple[str, Ori
         "request": "[]",
         "node": "one",
         "stored_at": 1.0,
+        "anchor": "7:0xab",
     }
     return key, Origin(**(origin | fields)), value
 
@@ -72,15 +73,17 @@ def test_entries_and_counts_are_shared_and_outlive_their_writer(opened: Opener) 
     first.close()
     second = opened()
     assert second.get(["b", "x", "a"], 100) == [
-        Stored("one", 1.0, b"new"),
+        Stored("one", "7:0xab", b"new"),
         None,
-        Stored("one", 1.0, b"\0\xff"),
+        Stored("one", "7:0xab", b"\0\xff"),
     ]
-    assert second.get(["b", "c"], 1) == [Stored("one", 1.0, b"new"), Stored("two", 1.0, None)]
+    assert second.get(["b", "c"], 1) == [Stored("one", "7:0xab", b"new"), Stored("two", "7:0xab", None)]
     assert (second.keys_between("b", "c", 9), second.keys_between("a", "z", 2)) == (["b"], ["a", "b"])
     usage = second.usage()
     assert {name: size.entries for name, size in usage.sizes.items()} == {("main", "m"): 2, ("main", "n"): 1}
     assert usage.counts == {"main": (4, 2)}
+    second.remove(["a", "x"])
+    assert keys(second) == ["b", "c"]
 
 
 @pytest.mark.parametrize(
@@ -89,7 +92,9 @@ def test_entries_and_counts_are_shared_and_outlive_their_writer(opened: Opener) 
         (Selection(), "abcde"),
         (Selection(pool="other"), "b"),
         (Selection(pool="main", identity="a"), "ade"),
-        (Selection(node="two", since=5.0), "e"),
+        (Selection(nodes=frozenset({"two"})), "de"),
+        (Selection(nodes=frozenset({"two@bb", "absent"})), "e"),
+        (Selection(anchor=""), "d"),
         (Selection(method="n"), "c"),
         (Selection(text="0xAB"), "de"),  # the request of e was too long to record
     ],
@@ -98,7 +103,7 @@ def test_a_selection_deletes_exactly_its_entries(opened: Opener, selection: Sele
     backend = opened()
     backend.put([
         entry("a"), entry("b", pool="other"), entry("c", identity="b", method="n"),
-        entry("d", node="two", request='["0xab"]'), entry("e", node="two", stored_at=9.0, request=""),
+        entry("d", node="two", anchor="", request='["0xab"]'), entry("e", node="one@aa two@bb", request=""),
     ])  # fmt: skip
     assert backend.delete(selection) == len(deleted)
     assert keys(backend) == sorted(set("abcde") - set(deleted))

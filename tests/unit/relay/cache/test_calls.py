@@ -14,11 +14,9 @@ from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import (
     Call,
     Finding,
-    document_key,
     height_of,
     is_empty,
     is_final_document,
-    key_of,
     parse_calls,
     result_of,
 )
@@ -186,10 +184,3 @@ def test_segments_and_gaps_add_up_to_the_nodes_logs(
     assert combined == from_node(wanted)
     known = {height for span in earlier for height in range(span.first, span.last + 1)}
     assert fetched == {*range(wanted.first, wanted.last + 1)} - known
-
-
-def test_beacon_states_that_release_0_4_0_stored_are_not_found_but_its_blocks_are() -> None:
-    state = ("validator", "/eth/v1/beacon/states/10/validators/1", "*/*")
-    block = ("blocks", "/eth/v2/beacon/blocks/10", "*/*")
-    assert document_key(*state) != key_of(*state)
-    assert document_key(*block) == key_of(*block)

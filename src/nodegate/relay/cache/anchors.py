@@ -1,0 +1,121 @@
+"""Ties entries to a chain by a block hash.
+
+An entry's anchor is a finalized block of its writer, at or above the entry's own block. A fork shares the chain's id and
+early blocks, but not that block. So an entry is served only if the reader's nodes have its anchor."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Collection
+
+import msgspec
+
+from nodegate.common.model import BlockRef
+from nodegate.nodes.kinds.beacon_history import HEADERS
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.fields import optional_hash
+from nodegate.relay.cache.evidence import Query, unpack_document
+from nodegate.relay.cache.logs import Span
+from nodegate.relay.cache.nodes import Nodes
+from nodegate.relay.cache.state import PoolState
+
+MAX_KNOWN = 10_000
+"""Heights whose hash is remembered."""
+
+MAX_LOOKUPS = 16
+"""At a time. Entries with further unknown anchors are misses."""
+
+LOOKUP_WAIT = 2.0
+"""Seconds for which a request waits for a lookup, which continues afterwards."""
+
+_Height = tuple[str, str, int]
+"""A pool, its chain's identity, and a height."""
+
+
+class Anchors:
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._hashes: OrderedDict[_Height, str] = OrderedDict()
+        self._lookups: dict[_Height, asyncio.Task[None]] = {}
+        self._current: dict[
+            str, tuple[str, BlockRef]
+        ] = {}  # by pool: the identity, and the anchor of new entries
+        self._turn = 0
+
+    async def close(self) -> None:
+        for task in self._lookups.values():
+            task.cancel()
+        await asyncio.gather(*self._lookups.values(), return_exceptions=True)
+
+    def for_entry(self, pool: str, state: PoolState, height: int) -> str:
+        """The anchor of a new entry about the blocks up to `height`. One anchor is kept for as long as it is high enough,
+        because each one costs a reader a call."""
+        assert state.finalized is not None
+        identity, block = self._current.get(pool, ("", state.finalized))
+        if identity != state.identity or block.height < height:
+            block = state.finalized
+        self._current[pool] = state.identity, block
+        self._remember((pool, state.identity, block.height), block.hash)
+        return f"{block.height}:{block.hash}"
+
+    async def on_chain(self, pool: str, state: PoolState, anchors: Collection[str]) -> set[str]:
+        """Those of the `anchors` that are finalized blocks of the pool."""
+        assert state.finalized is not None
+        self._remember((pool, state.identity, state.finalized.height), state.finalized.hash)
+        heights: dict[str, _Height] = {}
+        for anchor in anchors:
+            number = anchor.partition(":")[0]
+            if number.isdecimal() and int(number) <= state.finalized.height:
+                heights[anchor] = pool, state.identity, int(number)
+        unknown = {each for each in heights.values() if each not in self._hashes}
+        for each in unknown:
+            if each not in self._lookups and len(self._lookups) < MAX_LOOKUPS:
+                self._lookups[each] = asyncio.create_task(self._look_up(each, state))
+        if lookups := [self._lookups[each] for each in unknown if each in self._lookups]:
+            await asyncio.wait(lookups, timeout=LOOKUP_WAIT)
+        return {
+            anchor for anchor, each in heights.items() if self._hashes.get(each) == anchor.partition(":")[2]
+        }
+
+    async def _look_up(self, key: _Height, state: PoolState) -> None:
+        """Ask one node for the hash at a height. Nodes take turns, so that a failing one does not get the next try."""
+        pool, _, height = key
+        try:
+            nodes = [node for node in state.sources if state.has_data(node, "", Span(height, height))]
+            nodes = [node for node in nodes if not state.sources[node].is_provider] or nodes
+            if not nodes:
+                return
+            self._turn += 1
+            query, path = _hash_query(state.kind, height)
+            result = await self._nodes.fetch(pool, state, nodes[self._turn % len(nodes)], query)
+            if result is not None and (found := _hash_in(result, query, path)):
+                self._remember(key, found)
+        finally:
+            del self._lookups[key]
+
+    def _remember(self, key: _Height, block_hash: str) -> None:
+        self._hashes[key] = block_hash
+        self._hashes.move_to_end(key)
+        if len(self._hashes) > MAX_KNOWN:
+            self._hashes.popitem(last=False)
+
+
+def _hash_query(kind: str, height: int) -> tuple[Query, tuple[str, ...]]:
+    """The request for the block at `height`, and the path of the hash in its result."""
+    if kind == "beacon":
+        return Query(method="headers", target=f"{HEADERS}{height}", accept="application/json"), (
+            "data",
+            "root",
+        )
+    if kind == "rebased":
+        return Query(method="iota_getCheckpoint", params=[str(height)]), ("digest",)
+    return Query(method="eth_getBlockByNumber", params=[hex(height), False]), ("hash",)
+
+
+def _hash_in(result: bytes, query: Query, path: tuple[str, ...]) -> str | None:
+    try:
+        document = msgspec.json.decode(unpack_document(result)[1] if query.target else result)
+    except (ValueError, RecursionError):
+        return None
+    return optional_hash(dig(document, *path))

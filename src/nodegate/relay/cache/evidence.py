@@ -1,0 +1,172 @@
+"""What counts as evidence for a result, and when two nodes' results are the same. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+import msgspec
+from msgspec import Raw
+
+from nodegate.relay.cache import logs
+from nodegate.relay.cache.calls import Item, number_of
+from nodegate.relay.cache.logs import Span
+from nodegate.relay.jsonrpc import Buffer
+
+LIMIT_STEPS = (10, 64)
+"""Nodes that truncate logs without an error do so at a round number: a multiple of one of these."""
+
+EXTRA_LOGS = 5
+"""A range is widened on each side by as many blocks as hold this many logs on average."""
+
+BLOCK_METHODS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash", "iota_getCheckpoint"})
+"""Their result is a header with its body, which `transaction_count` checks."""
+
+_EMPTY_TRIE = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
+
+_DOCUMENT_HEADERS = ("content-type", "eth-")
+"""Name prefixes of the response headers that are stored with a REST body."""
+
+_RECORD_IDS = frozenset({"hash", "transactionHash", "digest"})
+"""An object with one of these is a block, checkpoint, transaction, receipt or log. Node software adds its own fields to them."""
+
+_ESSENTIAL = frozenset(
+    {
+        "transactions",
+        "withdrawals",
+        "logs",
+        "status",
+        "address",
+        "topics",
+        "data",
+        "input",
+        "from",
+        "to",
+        "value",
+    }
+    | {"blockHash", "blockNumber", "contractAddress", "gasUsed", "result", "error", *_RECORD_IDS}
+)
+"""The fields of such an object that no node software leaves out."""
+
+_NOT_COMPARED = frozenset({"size", "totalDifficulty", "validatorSignature"})
+"""The fields of such an object in which correct nodes differ."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Query:
+    """A request that can be repeated at any node: a JSON-RPC call, or a REST request for `target`."""
+
+    method: str
+    params: Any = None
+    target: str = ""
+    accept: str = ""
+
+    def for_span(self, span: Span) -> Query:
+        """The same call for logs, in another range."""
+        criteria = {**self.params[0], "fromBlock": hex(span.first), "toBlock": hex(span.last)}
+        return replace(self, params=[criteria])
+
+
+def pack_document(headers: Mapping[str, str], body: Buffer) -> bytes:
+    """A REST response as one value: a line with its headers, and its body."""
+    kept = {
+        name.lower(): text for name, text in headers.items() if name.lower().startswith(_DOCUMENT_HEADERS)
+    }
+    return msgspec.json.encode(kept) + b"\n" + body
+
+
+def unpack_document(value: Buffer) -> tuple[dict[str, str], memoryview]:
+    line = bytes(value[:16_384]).partition(b"\n")[0]
+    return msgspec.json.decode(line), memoryview(value)[len(line) + 1 :]
+
+
+def is_same(query: Query, first: Buffer, second: Buffer) -> bool:
+    """Whether two results of `query` have the same meaning. Of a beacon node's JSON, only `data` counts."""
+    if query.target:
+        first = unpack_document(first)[1]
+        second = unpack_document(second)[1]
+    if first == second:
+        return True
+    try:
+        values = [msgspec.json.decode(each) for each in (first, second)]
+        if query.target:
+            values = [each["data"] for each in values]
+        return _is_equivalent(*values)
+    except (ValueError, RecursionError, KeyError, TypeError):
+        return False
+
+
+def _is_equivalent(first: Any, second: Any) -> bool:
+    if first == second:
+        return True
+    if isinstance(first, str) and isinstance(second, str):
+        return first.startswith("0x") and first.lower() == second.lower()
+    if isinstance(first, list) and isinstance(second, list):
+        return len(first) == len(second) and all(map(_is_equivalent, first, second))
+    if not isinstance(first, dict) or not isinstance(second, dict):
+        return False
+    names = first.keys() | second.keys()
+    if names & _RECORD_IDS:
+        common = {name for name in names if first.get(name) is not None and second.get(name) is not None}
+        names = (common - _NOT_COMPARED) | (names & _ESSENTIAL)
+    return all(_is_equivalent(first.get(name), second.get(name)) for name in names)
+
+
+# Logs
+
+
+def may_be_truncated(count: int) -> bool:
+    """Whether this number of logs could be a limit that several nodes share."""
+    return count > 0 and any(count % step == 0 for step in LIMIT_STEPS)
+
+
+def widened(span: Span, count: int, retained: Span) -> Span:
+    """A range within `retained` that probably has more logs than `span`, which has `count`."""
+    margin = -(-(span.last - span.first + 1) * EXTRA_LOGS // count)
+    return Span(max(retained.first, span.first - margin), min(retained.last, span.last + margin))
+
+
+def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes) -> bool:
+    """Whether another node's logs for a `wider` range prove the `result` for `span`. They must be the same in that span
+    and have more outside it, which shows that the node's limit is higher."""
+    located = logs.with_heights(wider)
+    if located is None:
+        return False
+    inside = [log for height, log in located if span.first <= height <= span.last]
+    return len(inside) < len(located) and is_same(query, result, msgspec.json.encode(inside))
+
+
+# Blocks
+
+
+class _Block(msgspec.Struct, rename="camel"):
+    transactions: list[Item | str]
+    hash: str = ""
+    digest: str = ""
+    transactions_root: str = _EMPTY_TRIE
+    gas_used: str = "0x0"
+
+
+def transaction_count(result: Buffer | Raw) -> int | None:
+    """The number of transactions in a block or checkpoint whose body fits its header; None for anything else. A node
+    that has pruned a block's body may return the header with an empty list."""
+    try:
+        block = msgspec.json.decode(result, type=_Block)
+    except (ValueError, RecursionError):
+        return None
+    if not block.hash and not block.digest:
+        return None
+    if not block.transactions:
+        # Some chains have no transaction trie, and put zeros in its place.
+        has_no_trie = not block.transactions_root.removeprefix("0x").strip("0")
+        is_empty = has_no_trie or block.transactions_root == _EMPTY_TRIE
+        return 0 if is_empty and not number_of(block.gas_used) else None
+    for index, transaction in enumerate(block.transactions):
+        if isinstance(transaction, str):
+            continue
+        if transaction.block_hash not in {None, block.hash}:
+            return None
+        if number_of(transaction.transaction_index) not in {None, index}:
+            return None
+    return len(block.transactions)

@@ -1,0 +1,93 @@
+"""Derives a pool's state for the cache from a reconciliation: what is final, and which nodes are trusted. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import blake2b
+
+from nodegate.common.model import BlockParameter, Check, Consensus, Intent, Node, Reading
+from nodegate.common.model.lanes import backend_name
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.policy.values import Policy
+from nodegate.haproxy.config.backend.server_names import server_name
+from nodegate.relay.cache.state import PoolState, Source
+
+
+def label_of(node: Node) -> str:
+    """Identifies a node in cache entries. One that replaces it under the same id has another URL, and so another label."""
+    digest = blake2b(f"{node.pool} {node.url}".encode(), digest_size=4).hexdigest()
+    return f"{node.id}@{digest}"
+
+
+def cacheable_methods(policy: Policy) -> dict[str, str]:
+    """`PoolState.methods`."""
+    return {name: path for name, method in policy.methods.items() if (path := policy.persisted(method))}
+
+
+def has_wrong_data(node: Node, facts: ReconcileFacts) -> bool:
+    """Whether the node is proven to be on another chain, or to return wrong data. Its view of finality is not data."""
+    health = facts.judgement.verdicts.get(node.id)
+    if health is not None and "chain" in health.rules:
+        return True
+    mismatches = _consensus(node.pool, facts).mismatches.get(node.id, ())
+    return any(each.decided and each.check is not Check.FINALITY for each in mismatches)
+
+
+def pool_state(
+    pool: str, policy: Policy, nodes: Sequence[Node], facts: ReconcileFacts, former_identity: str | None
+) -> PoolState | None:
+    """None until the pool's chain has been identified for the first time."""
+    consensus = _consensus(pool, facts)
+    identity = consensus.identity or former_identity
+    if not identity:
+        return None
+    finalized = consensus.finalized if consensus.identity else None
+    view = facts.judgement.pools.get(pool)
+    # The probes see a rewound chain before the comparison of the nodes does.
+    if finalized and view and view.height is not None and view.height < finalized.height:
+        finalized = None
+    sources = {node.id: source for node in nodes if (source := _source(node, consensus, facts))}
+    # While no node is left, the entries are better than errors.
+    inactive = [
+        node for node in nodes if node.id not in sources and (sources or node.intent is not Intent.SERVE)
+    ]
+    return PoolState(
+        kind=policy.kind,
+        identity=identity,
+        finalized=finalized,
+        methods=cacheable_methods(policy),
+        state_methods=frozenset(name for name, method in policy.methods.items() if method.state),
+        sources=sources,
+        inactive=frozenset(map(label_of, inactive)),
+    )
+
+
+def _consensus(pool: str, facts: ReconcileFacts) -> Consensus:
+    view = facts.judgement.pools.get(pool)
+    return view.consensus if view else Consensus()
+
+
+def _source(node: Node, consensus: Consensus, facts: ReconcileFacts) -> Source | None:
+    # Checks cannot keep a third party's node from lying about a single call, which all clients would then be served.
+    if node.is_third_party or node.intent is not Intent.SERVE or node.id not in consensus.verified:
+        return None
+    health = facts.judgement.verdicts[node.id]
+    observation = facts.observations.get(node.id)
+    reading = observation.outcome if observation else None
+    if consensus.finalized is None or health.height is None or not isinstance(reading, Reading):
+        return None
+    if not health.status.is_healthy or has_wrong_data(node, facts):
+        return None
+    first_state = None
+    if not consensus.block_parameter or consensus.block_parameter.get(node.id) is BlockParameter.HONOURED:
+        first_state = reading.pruned or 0
+    server = facts.running.servers.get((backend_name(node.pool), node.id))
+    return Source(
+        label=label_of(node),
+        server=server_name(server) if server else node.id,
+        last_block=min(health.height, consensus.finalized.height),
+        first_block=reading.first_block or 0,
+        first_logs=consensus.first_logs.get(node.id) if consensus.first_logs else 0,
+        first_state=first_state,
+        is_provider=node.is_provider,
+    )
