@@ -46,12 +46,13 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
     in_flight: list[tuple[float, int, int]] = []
     for index, operation in enumerate(operations):
         while in_flight and in_flight[0][0] < operation.invoked:
-            _, earlier, version = heapq.heappop(in_flight)
-            seen = _Seen(version, operations[earlier])
-            if version > by_client[operations[earlier].client].version:
-                by_client[operations[earlier].client] = seen
-            if version > by_anyone.version:
-                by_anyone = seen
+            _, position, version = heapq.heappop(in_flight)
+            earlier = operations[position]
+            if version > by_client[earlier.client].version:
+                by_client[earlier.client] = _Seen(version, earlier)
+            shown = _version(earlier, 0, truth)
+            if shown > by_anyone.version and not earlier.is_state:
+                by_anyone = _Seen(shown, earlier)
         own = by_client[operation.client]
         if violation := _check_operation(operation, own, by_anyone, truth, limits):
             yield violation

@@ -57,6 +57,8 @@ class Operation:
     """Instead of `block`, if the response reveals only the height of the head."""
     names_block: bool = True
     """False if only the simulation reveals the block, so that a gateway cannot know which one the client has seen."""
+    is_state: bool = False
+    """The response is a value of the state. It binds its client, but names nothing that others could look up."""
     missing: str | None = None
     """The response was null or 404, and this is the id of the block that contains what was looked up."""
     missing_write: str | None = None

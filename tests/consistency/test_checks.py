@@ -101,6 +101,12 @@ def test_null_is_wrong_for_what_the_client_or_another_has_seen(truth: Truth) -> 
     assert broken(truth, head(4, "2"), call(5, "bob", missing="3")) == []
 
 
+def test_state_binds_only_the_client_that_read_it(truth: Truth) -> None:
+    balance = head(4, "3", is_state=True)
+    assert broken(truth, balance, call(5, missing="3")) == [Guarantee.MONOTONIC]
+    assert broken(truth, balance, call(5, "bob", missing="3")) == []
+
+
 def test_null_is_right_for_a_seen_block_that_was_orphaned(truth: Truth) -> None:
     assert broken(truth, head(4, "3"), call(11, missing="3")) == []
 

@@ -141,7 +141,7 @@ class Backend(Client):
     """Sends batches, and makes quorum reads."""
 
     async def _step(self) -> None:
-        calls = [self._head_read() for _ in range(self._random.randint(2, 8))]
+        calls = [self._head_read() for _ in range(self._random.randint(2, 24))]
         if self._sightings and self._random.random() < 0.5:
             calls += [self._lookup(self._random.choice(self._sightings)) for _ in range(3)]
         await self._batch(calls)

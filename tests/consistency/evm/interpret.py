@@ -150,6 +150,7 @@ class Interpreter:
         self._expect(result, block.receipts[index] if is_receipt else block.transaction(index), block)
 
     def _state(self, exchange: Exchange, operation: Operation) -> None:
+        operation.is_state = True
         value = f"0x{int(exchange.result, 16):064x}"
         block = self._known(self.chain.block_of_state(value))
         self._reveal(operation, block, exchange.params[-1])
