@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Iterable
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
@@ -132,25 +132,27 @@ async def _decide(
     at_latest = is_evm and reads_latest(body)
     if is_evm:
         decision = _no_older_than(decision, floor_of(sender.request), at_latest=at_latest)
-    votes = await _vote(sender, decision, body, needed)
+    seed = random.randrange(1000)
+    picks = [f"{seed} {index}" for index in range(2 * needed - 1 + SPARE_NODES)]
+    votes = await _vote(sender, decision, body, needed, picks)
     decision = decision.without_cost()
     pinned = None
     if votes.winner is None and len(votes.groups) > 1:
-        heads = await _heads(sender, decision, votes.picks.values()) if at_latest else []
-        if len({head.height for head in heads}) <= 1:
+        heads = await _heads(sender, decision, votes.picks.values()) if at_latest else {}
+        if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(SECOND_ROUND_DELAY)
-        common = newest_common(heads, needed)
+        common = newest_common(heads.values(), needed)
         if common is not None and (at_common := at_block(body, common.height)) != body:
             pinned = common
             body = at_common
-            decision = requiring(decision, common.height)
-        votes = await _vote(sender, decision, body, needed)
+            picks = [pick for pick, head in heads.items() if head.height >= common.height]
+        votes = await _vote(sender, decision, body, needed, picks)
     if votes.winner is None or not is_evm:
         return votes, None
     shown = pinned or await block_in_response(sender, votes.winner)
     if shown is None and at_latest:
-        heads = await _heads(sender, decision, (votes.picks[node] for node in votes.majority))
-        shown = min(heads, key=lambda head: head.height, default=None)
+        heads = await _heads(sender, decision, [votes.picks[node] for node in votes.majority])
+        shown = min(heads.values(), key=lambda head: head.height, default=None)
     return votes, shown
 
 
@@ -163,8 +165,8 @@ def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decisi
     return requiring(decision, min(named % REQUIRED_BLOCK, floor))
 
 
-async def _heads(sender: Sender, decision: Decision, picks: Iterable[str]) -> list[BlockRef]:
-    """The heads of those of these nodes that return one in time. Raises OverBudget."""
+async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> dict[str, BlockRef]:
+    """The heads of those of these nodes that return one in time, by their picks. Raises OverBudget."""
 
     async def head_of(pick: str) -> BlockRef | None:
         with suppress(TimeoutError):
@@ -172,21 +174,25 @@ async def _heads(sender: Sender, decision: Decision, picks: Iterable[str]) -> li
                 return await fetch_block(sender, decision, LATEST, node={PICK: pick})
         return None
 
-    return [head for head in await asyncio.gather(*map(head_of, picks)) if head is not None]
+    heads = await asyncio.gather(*map(head_of, picks))
+    return {pick: head for pick, head in zip(picks, heads, strict=True) if head is not None}
 
 
-async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int) -> _Round:
-    """Call `needed` nodes, and more while they fail, are slow or disagree. At most `2 * needed - 1` vote, so that two
-    results cannot both have a quorum. Raises OverBudget."""
-    votes, max_voters, seed = _Round(needed), 2 * needed - 1, random.randrange(1000)
+async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int, picks: Sequence[str]) -> _Round:
+    """Call `needed` of the nodes in `picks`, and more while they fail, are slow or disagree. At most `2 * needed - 1`
+    vote, so that two results cannot both have a quorum. Raises OverBudget."""
+    votes = _Round(needed)
+    max_voters = 2 * needed - 1
     calls: dict[asyncio.Task[HttpResponse | None], str] = {}  # with their picks
-    started, max_calls, is_slow = 0, max_voters + SPARE_NODES, False
+    started = 0
+    max_calls = len(picks)
+    is_slow = False
     try:
         while votes.lacking > 0:
             wanted = min(max(votes.lacking, len(calls) + is_slow), max_voters - votes.voters)
             while len(calls) < wanted and started < max_calls:
                 charged = decision.without_cost() if started else decision
-                pick = f"{seed} {started}"
+                pick = picks[started]
                 calls[asyncio.create_task(_call(sender, charged, body, pick))] = pick
                 started += 1
             if not calls:
