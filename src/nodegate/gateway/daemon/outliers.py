@@ -141,7 +141,7 @@ class Outliers:
     async def _failure(self, node: Node, methods: Collection[str]) -> str:
         """How the node fails a canary call with which another node succeeds; empty if it does not."""
         witnesses = self._witnesses(node)
-        for method, request in canaries(node.kind, methods, self._tip(node)).items() if witnesses else ():
+        for method, request in canaries(node.kind, methods, *self._heads(node)).items() if witnesses else ():
             failures = 0
             for _ in range(ATTEMPTS if node.provider is None else MIN_FAILURES):
                 outcome, response = await self._call(node, method, request)
@@ -168,12 +168,13 @@ class Outliers:
             return classify_status(response.status), response
         return classify(method, response.status, response.body), response
 
-    def _tip(self, node: Node) -> int:
-        """The network's head according to the node's last probe; 0 if it is unknown."""
+    def _heads(self, node: Node) -> tuple[int, int]:
+        """The node's head and the network's, according to the node's last probe; 0 if they are unknown."""
         observation = self.snapshot().observations.get(node.id)
         if observation is None or not isinstance(observation.outcome, Reading):
-            return 0
-        return observation.outcome.claimed_tip or observation.outcome.height or 0
+            return 0, 0
+        height = observation.outcome.height or 0
+        return height, observation.outcome.claimed_tip or height
 
     def _witnesses(self, suspect: Node) -> Sequence[Node]:
         """Other healthy nodes of the pool, those without a provider first."""
