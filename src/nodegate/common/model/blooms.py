@@ -1,10 +1,11 @@
-"""The logs bloom of an EVM block header, and what such blooms prove on a chain. A bloom is an integer of 2,048 bits."""
+"""The logs bloom of an EVM block header, as an integer of 2,048 bits.
+
+Chains differ: a bloom may always be zero or saturated, omit system logs, or have bits that no log has set."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -17,19 +18,6 @@ BITS_PER_ENTRY: Final = 3
 _BLOOM: Final = re.compile(r"0x[0-9a-fA-F]{512}")
 _ENTRY: Final = re.compile(r"0x([0-9a-fA-F]{40}|[0-9a-fA-F]{64})")
 _SATURATED: Final = 2**BLOOM_BITS - 1
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Blooms:
-    """What the blooms of a chain prove, as learned from spot checks. None: not known yet. False is permanent.
-
-    `covers_logs`: every log is in its block's bloom, so a bloom that does not match a filter proves that no log does.
-    `implies_logs`: a block whose bloom is not zero has a log. `is_exact`: a bloom is that of its block's logs, so a
-    response with fewer bits lacks logs."""
-
-    covers_logs: bool | None = None
-    implies_logs: bool | None = None
-    is_exact: bool | None = None
 
 
 def parse_bloom(text: object) -> int | None:
@@ -45,14 +33,14 @@ def parse_entry(text: object) -> bytes | None:
     return bytes.fromhex(text[2:]) if isinstance(text, str) and _ENTRY.fullmatch(text) else None
 
 
-def entries_of(logs: Iterable[object]) -> set[bytes]:
+def entries_of(logs: Iterable[object]) -> frozenset[bytes]:
     """The addresses and topics of logs in the format of `eth_getLogs`. Malformed parts are left out."""
     found: set[bytes | None] = set()
     for log in logs:
         if isinstance(log, dict):
             topics = log["topics"] if isinstance(log.get("topics"), list) else []
             found.update(map(parse_entry, (log.get("address"), *topics)))
-    return {entry for entry in found if entry is not None}
+    return frozenset(entry for entry in found if entry is not None)
 
 
 def lacks_logs(bloom: int | None, logs: Iterable[object]) -> bool:
@@ -62,31 +50,13 @@ def lacks_logs(bloom: int | None, logs: Iterable[object]) -> bool:
 
 def bloom_of(entries: Iterable[bytes]) -> int:
     """The bloom of these addresses and topics."""
+    return _bloom_of(frozenset(entries))
+
+
+@lru_cache(maxsize=16)  # the nodes of a pool return the same logs
+def _bloom_of(entries: frozenset[bytes]) -> int:
     bloom = 0
-    for digest in keccak256(list(set(entries))):
-        bloom |= _bits(digest)
+    for digest in keccak256(list(entries)):
+        for start in range(0, 2 * BITS_PER_ENTRY, 2):
+            bloom |= 1 << (int.from_bytes(digest[start : start + 2]) % BLOOM_BITS)
     return bloom
-
-
-def may_match(bloom: int, addresses: Collection[bytes], topics: Iterable[Collection[bytes]]) -> bool:
-    """Whether a block with this bloom may have a log for a filter, which has alternatives for the address and for each
-    topic. An empty collection matches anything."""
-    if not bloom:
-        return False
-    return all(
-        any(bloom & bits == bits for bits in _bits_of_each(frozenset(alternatives)))
-        for alternatives in (addresses, *topics)
-        if alternatives
-    )
-
-
-@lru_cache(maxsize=1024)
-def _bits_of_each(entries: frozenset[bytes]) -> tuple[int, ...]:
-    return tuple(map(_bits, keccak256(list(entries))))
-
-
-def _bits(digest: bytes) -> int:
-    bits = 0
-    for start in range(0, 2 * BITS_PER_ENTRY, 2):
-        bits |= 1 << (int.from_bytes(digest[start : start + 2]) % BLOOM_BITS)
-    return bits

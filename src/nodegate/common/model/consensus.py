@@ -6,10 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
-from nodegate.common.model.blooms import Blooms
-
 NO_BLOCK = "empty"
 """In place of a hash: a beacon node's chain has skipped this slot."""
+
+
+ARCHIVE_FEATURE = "archive"
+"""The feature of a node that has the state of every block."""
 
 
 class Check(StrEnum):
@@ -65,8 +67,10 @@ class Consensus:
     `verified` are the ids of the nodes whose data may be cached: they are on the majority's chain, and no check of
     theirs is failing. `mismatches` are the confirmed failures, by node id.
 
-    EVM only: `blooms` is what the chain's logs blooms prove. `first_logs` has the block from which each node has logs,
-    0 if no gap was found. A node is absent there and in `block_parameter` until it has been probed."""
+    `doubts` describe differences that prove nothing, by node id. They only raise an alert.
+
+    EVM only: `first_logs` has the block from which each node has logs, 0 if no gap was found. A node is absent there
+    and in `block_parameter` until it has been probed."""
 
     head: BlockRef | None = None
     safe: BlockRef | None = None
@@ -74,18 +78,22 @@ class Consensus:
     identity: str | None = None
     verified: frozenset[str] = frozenset()
     mismatches: Mapping[str, tuple[Mismatch, ...]] = field(default_factory=dict)
-    blooms: Blooms = field(default_factory=Blooms)
+    doubts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     first_logs: Mapping[str, int] = field(default_factory=dict)
     block_parameter: Mapping[str, BlockParameter] = field(default_factory=dict)
+
+    def ignores_block(self, node_id: str) -> bool:
+        """True if the node returns the latest state for some earlier blocks, and so is no archive node."""
+        return self.block_parameter.get(node_id) in {BlockParameter.RECENT_ONLY, BlockParameter.IGNORED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockSample:
-    """What a spot check needs from an EVM block: the bits set in its logs bloom (None: it has no usable bloom), one of
+    """What a spot check needs from an EVM block: its logs bloom (None: it has no usable one), one of
     its transactions, and an account whose balance it changes."""
 
     block: BlockRef
-    bloom_bits: int | None = None
+    bloom: int | None = None
     transaction: str | None = None
     account: str
 
@@ -102,28 +110,74 @@ class BlockReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpotCheck:
-    """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`."""
+    """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`. A repeated
+    check adds `indexed`, an earlier block whose data all nodes have returned: a late index cannot explain its loss."""
 
     activity: BlockSample
     state: BlockSample
+    indexed: BlockSample | None = None
 
     def block_for(self, check: Check) -> BlockRef:
         return (self.state if check is Check.STATE else self.activity).block
 
 
 class Plausibility(IntEnum):
-    """How well a response fits the block's own header. A more plausible response wins against any majority."""
+    """How well a response fits the block's own data. A more plausible response wins against any majority."""
 
-    MISSING = 0  # the header proves that there is data, and the response has none
-    INCOMPLETE = 1  # the header proves that there is more data, or the response is empty or malformed
+    MISSING = 0  # the header shows that there is data, and the response has none
+    INCOMPLETE = 1  # the header or a receipt shows that there is more data, or the response is malformed
     CONSISTENT = 2
+    EXACT = 3  # the logs explain every bit of the block's bloom
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LatestState:
+    """A node's `head`, and the digest of a balance there."""
+
+    head: int
+    digest: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
     """A node's response in a spot check. Equal data has an equal `digest`, which is None if the response was too large
-    to read. `summary` describes it for operators."""
+    to read. `summary` describes it for operators.
+
+    Logs and receipts: `items` has a digest of each, and `indexed` the same for `SpotCheck.indexed`. `in_bloom` says
+    whether the block's bloom covers the logs; None without a usable bloom. State: `latest` is the same balance at the
+    node's head, None if that moved meanwhile."""
 
     digest: str | None
     summary: str
     plausibility: Plausibility = Plausibility.CONSISTENT
+    items: frozenset[str] | None = None
+    indexed: frozenset[str] | None = None
+    in_bloom: bool | None = None
+    latest: LatestState | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogWitness:
+    """A block for which a node has returned a log of `address`."""
+
+    block: BlockRef
+    address: str
+
+
+class LogAbsence(StrEnum):
+    """Why a probe for old logs has found none."""
+
+    MISSING = "missing"  # the block has logs, which the node does not return
+    UNPROVEN = "unproven"  # the block may have none, or the node returns an error instead of a wrong result
+    FAILED = "failed"  # no response, or a temporary error
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Balances:
+    """One `account` on one node: its balance at the `first` block, at a `recent` one, and the `latest` before and after
+    these reads. None: the node has returned an error."""
+
+    account: str
+    first: int | None
+    recent: int | None
+    latest: frozenset[int]

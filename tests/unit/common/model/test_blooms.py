@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model.blooms import bloom_of, lacks_logs, may_match, parse_bloom, parse_entry
+from nodegate.common.model.blooms import bloom_of, lacks_logs, parse_bloom, parse_entry
 from nodegate.common.model.keccak import keccak256
 
 DIGESTS = {
@@ -33,18 +33,11 @@ def test_the_transfer_topic_sets_the_bits_that_token_receipts_have() -> None:
 
 
 @settings(max_examples=20, deadline=None)
-@given(st.binary(min_size=20, max_size=20), st.lists(st.binary(min_size=32, max_size=32), max_size=4))
-def test_a_bloom_matches_every_filter_that_its_log_matches(address: bytes, topics: list[bytes]) -> None:
-    bloom = bloom_of([address, *topics])
-    assert may_match(bloom, [b"other", address], [[topic] for topic in topics])
-    assert may_match(bloom, [], [[], *([topic, b"other"] for topic in topics[1:])])
-
-
-def test_a_bloom_excludes_other_filters_and_a_zero_bloom_all() -> None:
-    bloom = bloom_of([b"address", b"topic"])
-    assert not may_match(bloom, [b"other"], [[b"topic"]])
-    assert not may_match(bloom, [b"address"], [[b"other"]])
-    assert not may_match(0, [], [])
+@given(st.lists(st.binary(max_size=32), max_size=4), st.lists(st.binary(max_size=32), max_size=4))
+def test_the_bloom_of_several_logs_is_the_union_of_their_blooms(
+    some: list[bytes], others: list[bytes]
+) -> None:
+    assert bloom_of([*some, *others]) == bloom_of(some) | bloom_of(others)
 
 
 @pytest.mark.parametrize("text", [None, 0, "0x", "0x" + "f" * 512, "0x" + "g" * 512])

@@ -12,6 +12,9 @@ from nodegate.core.health.consensus.votes import Result
 RECHECK_DELAY = Seconds(3.0)
 """Seconds until a failed check is repeated, and the least that it must last: blocks take time to reach all nodes."""
 
+INDEX_GRACE = Seconds(15.0)
+"""Seconds that a node may take to index a new block's logs and receipts."""
+
 FORK_DEPTH = 3
 """A node is out by the time its fork has this many blocks. Shallower forks are ordinary reorgs."""
 
@@ -39,13 +42,15 @@ Key = tuple[str, Check]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dispute:
     """A check that a node has failed at `height` without interruption from `since` to `failed_at`. For a fork,
-    `expected` is the other nodes' hash."""
+    `expected` is the other nodes' hash. `head` was the node's head at the first failure. See `Result.may_be_late`."""
 
     mismatch: Mismatch
     height: int
     since: Instant
     failed_at: Instant
     expected: str | None = None
+    head: int = 0
+    may_be_late: bool = False
     confirmed: bool = False
 
     @property
@@ -63,10 +68,12 @@ class Progress:
 
     def confirms(self, node_id: str, dispute: Dispute) -> bool:
         """True if the dispute has lasted too long to be harmless."""
-        is_fork = dispute.mismatch.check is Check.FORK
-        return dispute.failed_at - dispute.since >= (
-            self._fork_grace(node_id, dispute) if is_fork else RECHECK_DELAY
-        )
+        duration = dispute.failed_at - dispute.since
+        if dispute.mismatch.check is Check.FORK:
+            return duration >= self._fork_grace(node_id, dispute)
+        if dispute.mismatch.check is Check.FINALITY and self.heads[node_id] <= dispute.head:
+            return False  # on an idle chain, finality reaches the head
+        return duration >= (INDEX_GRACE if dispute.may_be_late else RECHECK_DELAY)
 
     def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
         head = median_low(self.heads.values())
@@ -123,7 +130,9 @@ class Disputes:
         disputes = {}
         for key in {**self.open, **by_key}:
             name, old = key[0], self.open.get(key)
-            if (dispute := _continued(old, by_key.get(key, ()), now)) is not None:
+            if (
+                dispute := _continued(old, by_key.get(key, ()), progress.heads.get(name, 0), now)
+            ) is not None:
                 disputes[key] = replace(
                     dispute, confirmed=dispute.confirmed or progress.confirms(name, dispute)
                 )
@@ -148,7 +157,7 @@ class Disputes:
         return MAX_EJECTION if responded else float("inf")
 
 
-def _continued(old: Dispute | None, results: Collection[Result], now: Instant) -> Dispute | None:
+def _continued(old: Dispute | None, results: Collection[Result], head: int, now: Instant) -> Dispute | None:
     """The dispute after one round's results for a node and check; None if none of them failed."""
     failures = {each.height: each.mismatch for each in results if each.mismatch is not None}
     if not failures:
@@ -157,16 +166,22 @@ def _continued(old: Dispute | None, results: Collection[Result], now: Instant) -
     candidates, expected = decided or failures, {each.height: each.expected for each in results}
     height = old.height if old is not None and old.height in candidates else min(candidates)
     fresh = Dispute(
-        mismatch=candidates[height], height=height, since=now, failed_at=now, expected=expected[height]
+        mismatch=candidates[height],
+        height=height,
+        since=now,
+        failed_at=now,
+        expected=expected[height],
+        head=head,
+        may_be_late=any(each.may_be_late for each in results),
     )
     if old is None:
         return fresh
     if old.ejects:  # keeps its reason, which an alert has quoted
         return replace(old, failed_at=now)
-    if old.confirmed:
+    if old.confirmed and not (fresh.may_be_late and fresh.mismatch.decided):
         return replace(fresh, since=old.since, confirmed=True)
     if fresh.mismatch.decided and not old.mismatch.decided:
-        # The grace is measured from the majority, which a reorg has reached only now.
+        # The grace is measured from the majority, which a reorg or an index has reached only now.
         return fresh
     if (
         old.height in expected
@@ -174,4 +189,4 @@ def _continued(old: Dispute | None, results: Collection[Result], now: Instant) -
         is_same = old.height in failures and expected[old.height] == old.expected
     else:  # some kinds show a fork at another height each time
         is_same = fresh.mismatch.check is Check.FORK
-    return replace(fresh, since=old.since) if is_same else fresh
+    return replace(fresh, since=old.since, head=old.head) if is_same else fresh

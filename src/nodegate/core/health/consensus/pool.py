@@ -19,14 +19,16 @@ from nodegate.common.model import (
     Intent,
     Mismatch,
     Node,
+    Plausibility,
     PoolView,
     Reading,
     Seconds,
     SpotCheck,
 )
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.consensus import votes
+from nodegate.core.health.consensus import spot_checks, votes
 from nodegate.core.health.consensus.disputes import RECHECK_DELAY, Disputes, Progress
+from nodegate.core.health.consensus.doubts import Doubts
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.schedule import (
     MIN_ROUND_INTERVAL,
@@ -80,9 +82,12 @@ class Round:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolState:
     """All that is remembered between rounds. `passed` are the nodes that have been on the majority's chain, and
-    `conflicts` the (height, hash) pairs from probes that the last round has looked into."""
+    `conflicts` the (height, hash) pairs from probes that the last round has looked into. `indexed` is the last block
+    with logs or a receipt on which all nodes agreed. The chain `has_stray_blooms` if no node has returned logs for a
+    block whose bloom shows some."""
 
     disputes: Disputes = field(default_factory=Disputes)
+    doubts: Doubts = field(default_factory=Doubts)
     history: History = field(default_factory=History)
     schedule: Schedule = field(default_factory=Schedule)
     head: BlockRef | None = None
@@ -90,6 +95,8 @@ class PoolState:
     has_finality: bool = False
     conflicts: frozenset[tuple[int, str]] = frozenset()
     spot: SpotCheck | None = None
+    indexed: BlockSample | None = None
+    has_stray_blooms: bool = False
     round_at: float = -inf
     spot_at: float = -inf
 
@@ -106,12 +113,16 @@ class PoolState:
         return Consensus(
             head=self.head, safe=history.safe, finalized=history.finalized, identity=history.identity,
             verified=frozenset(trusted - {name for name, _ in self.disputes.open}), mismatches=mismatches,
+            doubts=self.doubts.raised,
         )  # fmt: skip
 
     def without(self, node_ids: Collection[str]) -> PoolState:
         """The state without the results of nodes that were removed or have a new address."""
         return replace(
-            self, disputes=self.disputes.without(node_ids), passed=self.passed.difference(node_ids)
+            self,
+            disputes=self.disputes.without(node_ids),
+            doubts=self.doubts.without(node_ids),
+            passed=self.passed.difference(node_ids),
         )
 
     def next_round(
@@ -150,12 +161,13 @@ class PoolState:
         if self.spot is None or low - self.spot.activity.block.height > MAX_SAMPLE_DEPTH:
             return set()
         if self._rechecks_data:
-            return {self.spot.activity.block.height, self.spot.state.block.height}
+            return {each.block.height for each in (self.spot.activity, self.spot.state, self.indexed) if each}
         return {self.spot.activity.block.height} if any(_activity(self.spot.activity)) else set()
 
     @property
     def _rechecks_data(self) -> bool:
-        return any(check not in {Check.FORK, Check.FINALITY} for _, check in self.disputes.pending)
+        pending = (*self.disputes.pending, *self.doubts.pending)
+        return any(check not in {Check.FORK, Check.FINALITY} for _, check in pending)
 
     def _electorate(self, planned: Round) -> votes.Electorate:
         return votes.Electorate([each.node.id for each in planned.members], self.disputes.ejected)
@@ -173,13 +185,15 @@ class PoolState:
         latest = next((each for each in samples if each and agreed.get(planned.low) == each.block.hash), None)
         old = self.spot
         if old is not None and self._rechecks_data and _has_blocks(agreed, old):
-            spot = old
+            is_canonical = self.indexed is not None and _has_block(agreed, self.indexed)
+            spot = replace(old, indexed=self.indexed if is_canonical else None)
         elif latest is None:
             return None
         else:
             spot = SpotCheck(activity=latest if old is None else old.activity, state=latest)
             if _activity(latest) >= _activity(spot.activity) or not _has_blocks(agreed, spot):
                 spot = SpotCheck(activity=latest, state=latest)
+        spot = replace(spot, activity=_without_disputed_transaction(spot.activity, reports))
         members = [each for each in planned.members if each.node.id in reports]
         return spot, [each for each in members if _has_blocks(reports[each.node.id].hashes, spot)]
 
@@ -199,8 +213,10 @@ class PoolState:
         passed = self.passed | {each.node_id for each in results}
         heads = {name: max((planned.low, *report.hashes)) for name, report in reports.items()}
         results += votes.compare_finality(sound, heads, planned.unit)
-        if spot is not None:
-            results += votes.compare_data(spot, responses or {}, self.disputes.ejected)
+        compared = (
+            [] if spot is None else list(spot_checks.compare(spot, responses or {}, self.disputes.ejected))
+        )
+        results += compared
         finalized = self.history.finalized if self.history.is_current else None
         progress = Progress(
             heads=heads,
@@ -210,12 +226,31 @@ class PoolState:
         state = replace(
             self, disputes=self.disputes.after(results, reports, progress, planned.at), passed=passed,
             schedule=self.schedule.after(nodes, [each.node.id for each in planned.members], planned.at),
-            conflicts=planned.conflicts, round_at=planned.at,
+            doubts=self.doubts.after(results, planned.at), conflicts=planned.conflicts, round_at=planned.at,
             spot=spot or self.spot, spot_at=self.spot_at if spot is None else planned.at,
         )  # fmt: skip
+        if spot is not None:
+            state = state._with_spot_check(spot, responses or {}, compared)
         return state._with_blocks(
             planned, agreed, {name: sound[name] for name in sound.keys() - state.disputes.ejected}
         )
+
+    def _with_spot_check(
+        self,
+        spot: SpotCheck,
+        responses: Mapping[str, Mapping[Check, Evidence]],
+        results: Sequence[votes.Result],
+    ) -> PoolState:
+        """The state with what a spot check shows about the chain."""
+        ejected = self.disputes.ejected
+        differs = any(each.mismatch for each in results if each.node_id not in ejected)
+        if results and not differs and any(_activity(spot.activity)):
+            return replace(self, indexed=spot.activity)
+        logs = [each[Check.LOGS] for each in responses.values() if Check.LOGS in each]
+        is_settled = all(check is not Check.LOGS for _, check in self.disputes.pending)
+        if is_settled and len(logs) > 1 and all(each.plausibility is Plausibility.MISSING for each in logs):
+            return replace(self, has_stray_blooms=True)
+        return self
 
     def _with_blocks(
         self, planned: Round, agreed: Mapping[int, str], sound: Mapping[str, BlockReport]
@@ -246,8 +281,21 @@ def _minority(hashes: Mapping[str, str]) -> list[str]:
 
 def _activity(sample: BlockSample) -> tuple[bool, bool]:
     """Sort key: a block with logs shows most about a node, then one with a transaction."""
-    return bool(sample.bloom_bits), sample.transaction is not None
+    return bool(sample.bloom), sample.transaction is not None
 
 
 def _has_blocks(hashes: Mapping[int, str], spot: SpotCheck) -> bool:
-    return all(hashes.get(each.block.height) == each.block.hash for each in (spot.activity, spot.state))
+    return _has_block(hashes, spot.activity) and _has_block(hashes, spot.state)
+
+
+def _has_block(hashes: Mapping[int, str], sample: BlockSample) -> bool:
+    return hashes.get(sample.block.height) == sample.block.hash
+
+
+def _without_disputed_transaction(sample: BlockSample, reports: Mapping[str, BlockReport]) -> BlockSample:
+    """Clients differ in whether a block lists system transactions, and then in whether these have receipts."""
+    for report in reports.values():
+        own = report.samples.get(sample.block.height)
+        if own is not None and own.block == sample.block and own.transaction != sample.transaction:
+            return replace(sample, transaction=None)
+    return sample

@@ -19,7 +19,7 @@ MIN_ROUND_INTERVAL = Seconds(1.0)
 MAX_ROUND_NODES = 100
 """Larger pools are checked in turns."""
 
-CALLS_PER_ROUND = 10
+CALLS_PER_ROUND = 12
 """About as many calls as a round sends to one node. A provider is checked that many times less often than it is probed,
 so that checks take as much of its quota as probes do: 1 %."""
 

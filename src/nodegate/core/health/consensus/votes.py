@@ -10,27 +10,26 @@ from nodegate.common.model import (
     BlockRef,
     BlockReport,
     Check,
-    Evidence,
     Mismatch,
-    Plausibility,
-    SpotCheck,
 )
 from nodegate.core.health.formats import format_heights, format_number
 
 FINALITY_FACTOR = 2
 FINALITY_SLACK_BLOCKS = 32
-"""A node's finalized block may be twice or half as far below the head as the pool's, plus this slack. Finality advances
-in jumps, which the nodes of a rollup see minutes apart."""
+"""A node's finalized block may be twice or half as far below the head as the pool's, plus this slack."""
 
 
 class Result(NamedTuple):
-    """One check of one node at one height; `mismatch` is None if it passed. `expected` is the hash that others have."""
+    """One check of one node at one height; `mismatch` is None if it passed. `expected` is the hash that others have.
+    `may_be_late`: a late index can explain the mismatch. `doubt` describes a difference that proves nothing."""
 
     node_id: str
     check: Check
     height: int
     mismatch: Mismatch | None = None
     expected: str | None = None
+    may_be_late: bool = False
+    doubt: str = ""
 
 
 class Electorate(NamedTuple):
@@ -81,14 +80,14 @@ def compare_blocks(
             mismatch = None
             if own != agreed.get(height):
                 decided = height in agreed
-                if (contrast := _contrast(name, hashes, shown, agreed.get(height))) is None:
+                if (contrast := contrast_of(name, hashes, shown, agreed.get(height))) is None:
                     continue
                 cause = "on a minority fork" if decided else "on a fork, and no majority decides"
                 mismatch = Mismatch(check=Check.FORK, text=f"{cause}: {block} is {contrast}", decided=decided)
             yield Result(name, Check.FORK, height, mismatch, agreed.get(height) or _rival(name, hashes))
 
 
-def _contrast(
+def contrast_of(
     name: str, values: Mapping[str, str], shown: Mapping[str, str], winner: str | None
 ) -> str | None:
     """`A, but B on 2 of 3 nodes`: a node's value against the `winner`, or against its strongest rival. None without one."""
@@ -120,10 +119,13 @@ def majority_block(blocks: Iterable[BlockRef | None]) -> BlockRef | None:
 def compare_finality(
     reports: Mapping[str, BlockReport], heads: Mapping[str, int], unit: str
 ) -> Iterator[Result]:
-    """A result for each node with a finalized block. It fails if that block is much further below the node's head than
-    on the other nodes, or much closer."""
+    """A result for each node with a finalized block, which may be much further below its head than on other nodes, or
+    much closer. Finality advances in jumps that nodes see minutes apart, so that is only a doubt. A node fails if it
+    calls its head final while the others do not."""
     heights = {
-        name: report.finalized.height for name, report in reports.items() if report.finalized is not None
+        name: report.finalized.height
+        for name, report in reports.items()
+        if report.finalized is not None and heads[name] in report.hashes
     }
     depths = {name: max(0, heads[name] - height) for name, height in heights.items()}
     ordered = sorted(depths, key=lambda name: depths[name])
@@ -132,52 +134,14 @@ def compare_finality(
         decided = len(ordered) > 2
         other = ordered[len(ordered) // 2] if decided else ordered[-1 if name == ordered[0] else 0]
         pool, (near, far) = heights[other], sorted((depths[name], depths[other]))
-        mismatch = None
-        if far > FINALITY_FACTOR * near + FINALITY_SLACK_BLOCKS:
-            cause = "wrong finality" if decided else "finality differs, and no majority decides"
-            distance = f"{format_heights(abs(own - pool), unit)} {'behind' if own < pool else 'ahead of'}"
-            text = f"{cause}: its finalized {unit} {format_number(own)} is {distance} the {'pool' if decided else 'other node'}'s"
-            mismatch = Mismatch(check=Check.FINALITY, text=text, decided=decided)
-        yield Result(name, Check.FINALITY, 0, mismatch)
-
-
-def compare_data(
-    spot: SpotCheck, responses: Mapping[str, Mapping[Check, Evidence]], ejected: Collection[str]
-) -> Iterator[Result]:
-    """A result for each response of a spot check. The most plausible responses win, and among them the majority."""
-    for check in Check:
-        evidence = {name: each[check] for name, each in responses.items() if check in each}
-        if not evidence:
+        if far <= FINALITY_FACTOR * near + FINALITY_SLACK_BLOCKS:
+            yield Result(name, Check.FINALITY, 0)
             continue
-        if large := [
-            each for each in evidence.values() if each.digest is None
-        ]:  # only missing data can be distinguished
-            evidence = {name: large[0] if each.digest else each for name, each in evidence.items()}
-        height, best = spot.block_for(check).height, max(each.plausibility for each in evidence.values())
-        values = {name: str(each.digest) for name, each in evidence.items()}
-        shown = {name: each.summary for name, each in evidence.items()}
-        finalists = [name for name, each in evidence.items() if each.plausibility is best]
-        winner = values[finalists[0]] if len(finalists) == 1 else Electorate(finalists, ejected).elect(values)
-        subject = _subject(check, spot)
-        for name, own in evidence.items():
-            text, decided = "", winner is not None or name not in finalists
-            if best is Plausibility.MISSING:
-                text, decided = (
-                    f"missing {check}: {subject} {own.summary}, which contradicts the block",
-                    False,
-                )
-            elif values[name] != winner and (contrast := _contrast(name, values, shown, winner)):
-                cause = "missing" if own.plausibility < best else "wrong" if decided else "disputed"
-                text = f"{cause} {check}: {subject} {contrast}"
-            yield Result(
-                name, check, height, Mismatch(check=check, text=text, decided=decided) if text else None
-            )
-
-
-def _subject(check: Check, spot: SpotCheck) -> str:
-    block = f"block {format_number(spot.block_for(check).height)}"
-    if check is Check.RECEIPT:
-        return f"transaction {short_hash(spot.activity.transaction or '')} in {block} has"
-    if check is Check.STATE:
-        return f"the balance of {short_hash(spot.state.account)} at {block} is"
-    return f"{block} has"
+        distance = f"{format_heights(abs(own - pool), unit)} {'behind' if own < pool else 'ahead of'}"
+        text = f"its finalized {unit} {format_number(own)} is {distance} the {'pool' if decided else 'other node'}'s"
+        if depths[name]:
+            yield Result(name, Check.FINALITY, 0, doubt=f"finality differs: {text}")
+            continue
+        cause = "wrong finality" if decided else "finality differs, and no majority decides"
+        mismatch = Mismatch(check=Check.FINALITY, text=f"{cause}: {text}", decided=decided)
+        yield Result(name, Check.FINALITY, 0, mismatch)

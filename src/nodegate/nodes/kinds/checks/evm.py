@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
@@ -16,33 +17,31 @@ from nodegate.common.model import (
     BlockSample,
     Check,
     Evidence,
+    LatestState,
     Node,
     Plausibility,
     Reading,
     SpotCheck,
 )
+from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs, parse_bloom
 from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
-BLOOM_BITS: Final = 2048
-BITS_PER_ENTRY: Final = 3
-"""A logs bloom sets up to three bits for each address and topic."""
-
-_BLOOM: Final = re.compile(r"0x[0-9a-fA-F]{512}")
 _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{40}")
 _QUANTITY: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
 _ZERO_ADDRESS: Final = "0x" + "0" * 40
+_HEAD: Final = Call(method="eth_blockNumber")
 
 
 def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     """Request the blocks at `heights`, and the tagged ones."""
     names = (*map(hex, heights), "latest", "safe", "finalized")
-    replies = yield from _send(
+    replies = yield from send(
         node, [Call(method="eth_getBlockByNumber", params=(name, False)) for name in names]
     )
-    *numbered, latest, safe, finalized = (_sample(reply.result) for reply in replies)
+    *numbered, latest, safe, finalized = (sample_of(reply.result) for reply in replies)
     samples = {
         height: each
         for height, each in zip(heights, numbered, strict=True)
@@ -56,16 +55,12 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     )  # fmt: skip
 
 
-def _sample(block: Any) -> BlockSample | None:
+def sample_of(block: Any) -> BlockSample | None:
     height, block_hash = optional_quantity(dig(block, "number")), optional_hash(dig(block, "hash"))
     if height is None or block_hash is None:
         return None
-    bloom, miner, transactions = (
-        str(block.get("logsBloom")),
-        str(block.get("miner")),
-        block.get("transactions"),
-    )
-    bits = int(bloom, 16).bit_count() if _BLOOM.fullmatch(bloom) else None
+    miner = str(block.get("miner"))
+    transactions = block.get("transactions")
     # The middle one, since system transactions, on which clients differ, come first or last.
     middle = (
         transactions[(len(transactions) - 1) // 2]
@@ -74,7 +69,7 @@ def _sample(block: Any) -> BlockSample | None:
     )
     return BlockSample(
         block=BlockRef(height=height, hash=block_hash),
-        bloom_bits=None if bits == BLOOM_BITS else bits,  # chains without blooms set all bits
+        bloom=parse_bloom(block.get("logsBloom")),
         transaction=optional_hash(middle),
         account=miner.lower() if _ADDRESS.fullmatch(miner) else _ZERO_ADDRESS,
     )
@@ -82,35 +77,69 @@ def _sample(block: Any) -> BlockSample | None:
 
 def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Check, Evidence]]:
     """Request the data of a spot check, except what the node is known not to have."""
-    sample, found = spot.activity, {}
-    number = hex(sample.block.height)
-    calls = {
-        Check.STATE: Call(method="eth_getBalance", params=(spot.state.account, hex(spot.state.block.height)))
-    }
-    has_receipts = max(reading.first_receipt or 0, reading.first_block or 0) < max(1, sample.block.height)
-    if has_receipts and sample.transaction is not None:
-        calls[Check.RECEIPT] = Call(method="eth_getTransactionReceipt", params=(sample.transaction,))
-    calls = {check: call for check, call in calls.items() if _is_offered(node, call)}
-    replies = yield from _send(node, list(calls.values()))
-    for check, reply in zip(calls, replies, strict=True):
-        if reply.error is None:
-            found[check] = _balance(reply.result) if check is Check.STATE else _receipt(reply.result)
-    # A range, not the block's hash: only a range uses the node's log index. It is sent alone, as it may be truncated.
-    logs = Call(method="eth_getLogs", params=({"fromBlock": number, "toBlock": number},))
-    if has_receipts and _is_offered(node, logs):
-        (response,) = yield (single(logs),)
-        if (reply := parse_single(logs, response)).error is None:
-            found[Check.LOGS] = _logs(reply.result, sample, truncated=response.partial)
+    state_calls = _state_calls(node, spot.state)
+    receipt_calls = _receipt_calls(node, reading, spot.activity)
+    replies = yield from send(node, [*state_calls, *receipt_calls])
+    found = yield from _activity(node, reading, spot.activity, replies[len(state_calls) :])
+    if spot.indexed is not None:
+        receipts = yield from send(node, _receipt_calls(node, reading, spot.indexed))
+        indexed = yield from _activity(node, reading, spot.indexed, receipts)
+        for check in found.keys() & indexed.keys():
+            found[check] = replace(found[check], indexed=indexed[check].items)
+    if state_calls and (state := _state(*replies[: len(state_calls)])) is not None:
+        found[Check.STATE] = state
     return found
 
 
-def _is_offered(node: Node, call: Call) -> bool:
+def balance_call(account: str, block: str) -> Call:
+    return Call(method="eth_getBalance", params=(account, block))
+
+
+def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
+    """The balance at the block and at the head, between two calls that show where the head is."""
+    at_block = balance_call(sample.account, hex(sample.block.height))
+    calls = (_HEAD, at_block, balance_call(sample.account, "latest"), _HEAD)
+    return calls if all(is_offered(node, call) for call in calls) else ()
+
+
+def _receipt_calls(node: Node, reading: Reading, sample: BlockSample) -> tuple[Call, ...]:
+    call = Call(method="eth_getTransactionReceipt", params=(sample.transaction,))
+    is_indexed = _has_receipts(reading, sample) and (reading.first_indexed or 0) < max(1, sample.block.height)
+    return (call,) if is_indexed and sample.transaction is not None and is_offered(node, call) else ()
+
+
+def _has_receipts(reading: Reading, sample: BlockSample) -> bool:
+    return max(reading.first_receipt or 0, reading.first_block or 0) < max(1, sample.block.height)
+
+
+def _activity(
+    node: Node, reading: Reading, sample: BlockSample, receipts: Sequence[Reply]
+) -> Conversation[dict[Check, Evidence]]:
+    """Request a block's logs. `receipts` has the reply for the sample's transaction, if that was requested."""
+    found = {}
+    receipt = None
+    if receipts and receipts[0].error is None:
+        receipt = receipts[0].result
+        found[Check.RECEIPT] = _receipt(receipt)
+    # A range, not the block's hash: only a range uses the node's log index. It is sent alone, as it may be truncated.
+    number = hex(sample.block.height)
+    logs = Call(method="eth_getLogs", params=({"fromBlock": number, "toBlock": number},))
+    if _has_receipts(reading, sample) and is_offered(node, logs):
+        (response,) = yield (single(logs),)
+        if (reply := parse_single(logs, response)).error is None:
+            found[Check.LOGS] = _logs(reply.result, sample, receipt, truncated=response.partial)
+    return found
+
+
+def is_offered(node: Node, call: Call) -> bool:
     patterns = () if node.provider is None else node.provider.methods
     return not patterns or any(fnmatchcase(call.method, pattern) for pattern in patterns)
 
 
-def _send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
+def send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
     """Send the calls as a batch if the node takes it, otherwise singly: in turn, if a provider counts them."""
+    if not calls:
+        return ()
     max_batch = None if node.provider is None else node.provider.max_batch
     if len(calls) > 1 and is_on(node, "batch", default=True) and len(calls) <= (max_batch or len(calls)):
         (response,) = yield (batch(calls),)
@@ -123,44 +152,63 @@ def _send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
     return tuple(map(parse_single, calls, responses))
 
 
-def _balance(result: Any) -> Evidence:
+def _state(head: Reply, at_block: Reply, at_head: Reply, head_after: Reply) -> Evidence | None:
+    if at_block.error is not None:
+        return None
+    height = optional_quantity(head.result)
+    latest = None
+    if height is not None and at_head.error is None and head.result == head_after.result:
+        latest = LatestState(head=height, digest=_balance_digest(at_head.result))
+    if (balance := parse_balance(at_block.result)) is None:
+        return Evidence(digest="", summary="not a number", plausibility=Plausibility.INCOMPLETE)
+    return Evidence(digest=hex(balance), summary=f"{balance:,} wei", latest=latest)
+
+
+def parse_balance(result: Any) -> int | None:
     if isinstance(result, str) and _QUANTITY.fullmatch(result):
         result = int(result, 16)
-    if type(result) is not int or result.bit_length() > 256:
-        return Evidence(digest="", summary="not a number", plausibility=Plausibility.INCOMPLETE)
-    return Evidence(digest=hex(result), summary=f"{result:,} wei")
+    return result if type(result) is int and result.bit_length() <= 256 else None
+
+
+def _balance_digest(result: Any) -> str:
+    balance = parse_balance(result)
+    return "" if balance is None else hex(balance)
 
 
 def _receipt(result: Any) -> Evidence:
     """Compares the fields that the block's receipts root covers; clients differ in the others."""
     if not isinstance(result, dict):
-        return Evidence(digest="", summary="no receipt", plausibility=Plausibility.MISSING)
+        return Evidence(digest="", summary="no receipt", plausibility=Plausibility.MISSING, items=frozenset())
     status, gas = (optional_quantity(result.get(name)) for name in ("status", "cumulativeGasUsed"))
     logs = _entries(result.get("logs"))
     digest = _digest([status, gas, logs])
-    return Evidence(
-        digest=digest, summary=f"a receipt with status {status} and {_count(logs)} (digest {digest})"
-    )
+    summary = f"a receipt with status {status} and {_count(logs)} (digest {digest})"
+    return Evidence(digest=digest, summary=summary, items=frozenset({digest}))
 
 
-def _logs(result: Any, sample: BlockSample, *, truncated: bool) -> Evidence:
+def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) -> Evidence:
     if truncated:
         return Evidence(digest=None, summary="more logs than `probe.max_bytes` holds")
-    logs, bits = _entries(result), sample.bloom_bits or 0
-    if not logs:
-        # Only an empty bloom proves that there are none; without a bloom, any logs are more plausible.
-        unproven = Plausibility.MISSING if bits else Plausibility.INCOMPLETE
-        return Evidence(
-            digest="",
-            summary="no logs",
-            plausibility=Plausibility.CONSISTENT if sample.bloom_bits == 0 else unproven,
-        )
-    is_short = bits > BITS_PER_ENTRY * len({entry for *entries, _ in logs for entry in entries})
-    digest = _digest(logs)
+    logs = result if isinstance(result, list) else []
+    entries = _entries(logs)
+    bloom = sample.bloom
+    own_bloom = 0 if bloom is None else bloom_of(entries_of(logs))
+    plausibility = Plausibility.CONSISTENT
+    if bloom and sample.transaction is not None and not logs:  # some chains set bits in empty blocks
+        plausibility = Plausibility.MISSING
+    elif lacks_logs(bloom, logs) or not set(entries).issuperset(_entries(dig(receipt, "logs"))):
+        plausibility = Plausibility.INCOMPLETE
+    elif bloom and bloom & own_bloom == bloom:
+        plausibility = Plausibility.EXACT
+    digest = _digest(entries)
     return Evidence(
         digest=digest,
-        summary=f"{_count(logs)} (digest {digest})",
-        plausibility=Plausibility.INCOMPLETE if is_short else Plausibility.CONSISTENT,
+        summary=f"{_count(entries)} (digest {digest})" if entries else "no logs",
+        plausibility=plausibility,
+        items=frozenset(
+            _digest([entry, repeat]) for entry, count in Counter(entries).items() for repeat in range(count)
+        ),
+        in_bloom=None if bloom is None else bloom & own_bloom == own_bloom,
     )
 
 

@@ -226,7 +226,7 @@ def test_a_single_node_is_checked_against_its_own_bloom_and_never_ejected() -> N
     assert (mismatch.check, mismatch.decided, pool.ever_ejected) == (Check.LOGS, False, set())
 
 
-@pytest.mark.parametrize("kind", ["fork", "wrong-state", "false-finality"])
+@pytest.mark.parametrize("kind", ["fork", "wrong-state"])
 def test_two_nodes_that_disagree_are_both_disputed_and_neither_is_ejected(kind: str) -> None:
     pool = Pool(2)
     pool.run(5)
@@ -335,8 +335,11 @@ def test_finalized_is_the_majoritys_and_never_goes_back() -> None:
 def test_a_chain_without_the_tag_is_final_at_a_depth() -> None:
     pool = Pool()
     for node in pool.lab.values():
-        node._call = lambda call, now, usual=node._call: usual(  # type: ignore[method-assign, misc]
-            {**call, "params": ["unknown"]} if call["params"][0] in ("safe", "finalized") else call, now
+        node._call = (
+            lambda call, now, usual=node._call: usual(  # type: ignore[method-assign, misc]
+                {**call, "params": ["unknown"]} if call["params"][:1] in (["safe"], ["finalized"]) else call,
+                now,
+            )
         )
     pool.run(10)
     head, finalized = pool.consensus.head, pool.consensus.finalized

@@ -1,0 +1,131 @@
+"""Compares the logs, receipts and balances of one spot check. A node fails only if its response is provably wrong."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+
+from nodegate.common.model import Check, Evidence, Mismatch, Plausibility, SpotCheck
+from nodegate.core.health.consensus.votes import Electorate, Result, contrast_of, short_hash
+from nodegate.core.health.formats import format_number
+
+
+def compare(
+    spot: SpotCheck, responses: Mapping[str, Mapping[Check, Evidence]], ejected: Collection[str]
+) -> Iterator[Result]:
+    """The results of a spot check. The most plausible responses win, and among them the majority."""
+    for check in Check:
+        evidence = {name: each[check] for name, each in responses.items() if check in each}
+        if not evidence:
+            continue
+        large = [each for each in evidence.values() if each.digest is None]
+        if large:  # only missing data can be distinguished
+            evidence = {name: large[0] if each.items else each for name, each in evidence.items()}
+        best = max(each.plausibility for each in evidence.values())
+        values = {name: str(each.digest) for name, each in evidence.items()}
+        finalists = [name for name, each in evidence.items() if each.plausibility is best]
+        winner = values[finalists[0]] if len(finalists) == 1 else Electorate(finalists, ejected).elect(values)
+        comparison = _Comparison(
+            check=check,
+            spot=spot,
+            evidence=evidence,
+            values=values,
+            shown={name: each.summary for name, each in evidence.items()},
+            best=best,
+            winner=winner,
+        )
+        for name in evidence:
+            if (result := comparison.result(name)) is not None:
+                yield result
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Comparison:
+    """One check of all nodes: their `evidence`, with its digests (`values`) and summaries (`shown`). `winner` is the
+    majority's digest among the responses with the `best` plausibility."""
+
+    check: Check
+    spot: SpotCheck
+    evidence: Mapping[str, Evidence]
+    values: Mapping[str, str]
+    shown: Mapping[str, str]
+    best: Plausibility
+    winner: str | None
+
+    def result(self, name: str) -> Result | None:
+        """None if the node neither passes nor fails."""
+        own = self.evidence[name]
+        height = self.spot.block_for(self.check).height
+        passed = Result(name, self.check, height)
+        if self.best is Plausibility.MISSING:
+            text = f"missing {self.check}: {self._subject} {own.summary}, which contradicts the block"
+            mismatch = Mismatch(check=self.check, text=text, decided=False)
+            return passed._replace(mismatch=mismatch, may_be_late=own.indexed != frozenset())
+        if self.values[name] == self.winner or not (rivals := self._rivals(name)):
+            return passed
+        difference = f"{self._subject} {contrast_of(name, self.values, self.shown, self.winner)}"
+        is_implausible = own.plausibility < self.best
+        is_decided = self.winner is not None or is_implausible
+        if self.check is Check.STATE and not is_implausible:
+            if not any(_states_conflict(own, rival, height) for rival in rivals):
+                return None
+        elif not is_implausible and not any(_is_refuted(own, rival, is_decided) for rival in rivals):
+            return passed._replace(doubt=f"different {self.check}: {difference}")
+        cause = "wrong" if is_decided else "disputed"
+        if is_implausible:
+            cause = "missing"
+        mismatch = Mismatch(check=self.check, text=f"{cause} {self.check}: {difference}", decided=is_decided)
+        return passed._replace(
+            mismatch=mismatch, may_be_late=all(_may_be_late(own, rival) for rival in rivals)
+        )
+
+    def _rivals(self, name: str) -> list[Evidence]:
+        """The winning responses or, without a winner, the most plausible ones that differ from this node's."""
+        return [
+            each
+            for other, each in self.evidence.items()
+            if self.values[other] != self.values[name]
+            and each.plausibility is self.best
+            and self.winner in {None, self.values[other]}
+        ]
+
+    @property
+    def _subject(self) -> str:
+        block = f"block {format_number(self.spot.block_for(self.check).height)}"
+        if self.check is Check.RECEIPT:
+            return f"transaction {short_hash(self.spot.activity.transaction or '')} in {block} has"
+        if self.check is Check.STATE:
+            return f"the balance of {short_hash(self.spot.state.account)} at {block} is"
+        return f"{block} has"
+
+
+def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
+    """Whether an equally plausible response shows that `own` may be wrong. Clients differ in whether they return system
+    logs, so having more logs never does. Having fewer does against a majority, unless the bloom omits the others."""
+    if own.items is None or rival.items is None:
+        return False  # one of them was too large to read
+    if own.items > rival.items:
+        return False
+    if own.items < rival.items:
+        return is_majority and not (own.in_bloom and rival.in_bloom is False)
+    return True
+
+
+def _may_be_late(own: Evidence, rival: Evidence) -> bool:
+    """Whether a late index explains the difference: the node has less data, but all of the earlier block."""
+    if own.items is None or (rival.items is not None and len(own.items) >= len(rival.items)):
+        return False
+    return own.indexed is None or rival.indexed is None or len(own.indexed) >= len(rival.indexed)
+
+
+def _states_conflict(own: Evidence, rival: Evidence, height: int) -> bool:
+    """Whether two different balances are provably those of one block. A node may have ignored the block parameter."""
+    if own.latest is None or rival.latest is None:
+        return False
+    if _is_at_block(own, height) and _is_at_block(rival, height):
+        return True
+    return own.latest.head == rival.latest.head and own.latest.digest != rival.latest.digest
+
+
+def _is_at_block(state: Evidence, height: int) -> bool:
+    return state.latest is not None and (state.latest.head == height or state.latest.digest != state.digest)
