@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import strategies as st
 
 from guard.cases import cases
-from nodegate.common.model import Heights, Retention
+from nodegate.common.model import ALL_BLOCKS, Heights, Retention
 
 _SEEDS = [case.body for case in cases() if len(case.body) < 2000]
 _TOKENS = [
@@ -148,7 +148,14 @@ structured = st.builds(
 bodies = st.one_of(st.binary(max_size=60), mutated(), structured)
 
 _pasts = st.sampled_from(
-    [Retention(), Retention(1000), Retention(1000, 999), Retention(1000, 1000), Retention(5001, 1)]
+    [
+        Retention(),
+        Retention(1000),
+        Retention(1000, 999),
+        Retention(1000, 1000),
+        Retention(5001, 1),
+        Retention(ALL_BLOCKS),
+    ]
 )
 heights = st.builds(
     lambda head, state, blocks, receipts, final: Heights(

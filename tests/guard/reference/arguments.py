@@ -11,7 +11,7 @@ from fractions import Fraction
 from guard.reference.patterns import fits
 from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, Value
-from nodegate.common.model import Heights
+from nodegate.common.model import ALL_BLOCKS, Heights
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.patterns import parse_pattern
 from nodegate.core.policy.reasons import describe_any_of, describe_arg, describe_range, format_arg_path
@@ -97,6 +97,8 @@ def lane_of_past(method: Method, root: Value, heights: Heights) -> str | None:
             if past.old > past.first:
                 return lane
             continue
+        if past.old == ALL_BLOCKS and block in (b"safe", b"finalized"):
+            return lane
         number = 0 if lane == ARCHIVE_LANE and block == b"earliest" else quantity(block)
         # Every node has the first block of all, and calls the first one that it has the earliest.
         if number is None or (number == 0 and lane != ARCHIVE_LANE):
@@ -105,7 +107,18 @@ def lane_of_past(method: Method, root: Value, heights: Heights) -> str | None:
             raise Refusal(rule, str(past.first))
         if number < past.old:
             return lane
-    return None
+    return _lane_from_genesis(receipts, heights) if method.range is not None else None
+
+
+def _lane_from_genesis(start: Value, heights: Heights) -> str | None:
+    """`lane_of_past` for a log range that starts at the genesis block."""
+    if not isinstance(start, bytes) or (len(start) == HASH_LENGTH and start.startswith(b"0x")):
+        return None
+    if start != b"earliest" and quantity(start) != 0:
+        return None
+    if heights.receipts.first > max(1, heights.blocks.first):
+        raise Refusal("old-receipts", str(heights.receipts.first))
+    return RECEIPTS_LANE if heights.receipts.old > heights.receipts.first else None
 
 
 def lane_of_path(name: str, method: Method, segments: tuple[bytes, ...], heights: Heights) -> str | None:

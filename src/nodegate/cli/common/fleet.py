@@ -184,9 +184,11 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         facts["application"] = probe.app
         facts["newest block"] = probe.head_time
         facts["epoch"] = number(probe.epoch)
-        facts["pruned up to"] = "nothing" if probe.pruned == 0 else number(probe.pruned)
+        facts["pruned up to"] = "nothing" if node.pruned == 0 else number(node.pruned)
         facts["blocks since"] = number(node.first_block or None)
         facts["receipts since"] = number(node.first_receipt or None)
-        facts["features"] = ", ".join(probe.features or ())
+        facts["logs since"] = "no gap found" if node.first_log == 0 else number(node.first_log)
+        facts["block parameter"] = node.block_parameter
+        facts["features"] = ", ".join(node.features or ())
         facts["exposed commands"] = ", ".join(probe.exposed)
     return facts

@@ -156,6 +156,9 @@ class Retention(NamedTuple):
     first: int = 0
 
 
+ALL_BLOCKS = 2**53
+"""As `Retention.old`: only some nodes serve reads at a fixed block, however new it is."""
+
 _FULL_HISTORY = Retention()
 
 

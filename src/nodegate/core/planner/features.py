@@ -10,7 +10,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from nodegate.common.model import Heights, Intent, Node, Observation, Reading, Retention, Routing, by_pool
+from nodegate.common.model import (
+    ALL_BLOCKS,
+    ARCHIVE_FEATURE,
+    BlockParameter,
+    Consensus,
+    Heights,
+    Intent,
+    Node,
+    Observation,
+    Reading,
+    Retention,
+    Routing,
+    by_pool,
+)
 from nodegate.common.model.lanes import (
     ARCHIVE_LANE,
     BLOCKS_LANE,
@@ -35,6 +48,8 @@ PRUNING_TOLERANCE_HEIGHTS = 20
 MAX_LEAD_BLOCKS = 8
 """Blocks that a node may be ahead of the quorum height, having pruned accordingly."""
 
+_PARAMETER_RANKS = {BlockParameter.HONOURED: 0, BlockParameter.RECENT_ONLY: 1, BlockParameter.IGNORED: 2}
+
 
 def nodes_with_history(
     feature: str, nodes: Iterable[Node], lane: str, facts: ReconcileFacts
@@ -44,14 +59,36 @@ def nodes_with_history(
     A node whose last probe failed stays in the lane, and is not replaced by a node with less history.
     """
     present = {name for backend, name in facts.running.servers if backend == lane}
-    observations = {node.id: facts.observations.get(node.id) for node in nodes if _is_meant_to_serve(node)}
-    pruned = {name: _pruned_height(feature, each) for name, each in observations.items()}
+    serving = [node for node in nodes if _is_meant_to_serve(node)]
+    able = _honouring(serving, facts) if feature == OLD_STATE else serving
+    observations = {node.id: facts.observations.get(node.id) for node in able}
+    pruned = {node.id: _pruned_height(feature, node, facts) for node in able}
     known = {name: upto for name, upto in pruned.items() if upto is not None}
     lost = {name for name in pruned.keys() - known.keys() if name in present}
     best = _least({name: _unindexed_height(feature, observations[name]) for name in _least(known)})
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
-    return frozenset(lost | best if present or len(best) < len(known) else ())
+    return frozenset(lost | best if present or len(best) < len(known) or len(able) < len(serving) else ())
+
+
+def _honouring(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
+    """The nodes that are best at honouring the block parameter. The others would return the latest state."""
+    ranks = {node.id: _PARAMETER_RANKS[_block_parameter(node, facts)] for node in nodes}
+    best = min(ranks.values(), default=0)
+    return [node for node in nodes if ranks[node.id] == best]
+
+
+def _block_parameter(node: Node, facts: ReconcileFacts) -> BlockParameter:
+    return _consensus(node, facts).block_parameter.get(node.id, BlockParameter.HONOURED)
+
+
+def _first_log(node: Node, facts: ReconcileFacts) -> int:
+    return _consensus(node, facts).first_logs.get(node.id, 0)
+
+
+def _consensus(node: Node, facts: ReconcileFacts) -> Consensus:
+    view = facts.judgement.pools.get(node.pool)
+    return Consensus() if view is None else view.consensus
 
 
 def _least(pruned: Mapping[str, int]) -> set[str]:
@@ -69,20 +106,7 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
         node for node in facts.inventory.nodes if node.pool in known and _is_meant_to_serve(node)
     )
     for pool, pool_nodes in members.items():
-        past = {}
-        for lane, feature in HISTORY_FEATURES.items():
-            observations = [facts.observations.get(node.id) for node in pool_nodes]
-            pruned = [_pruned_height(feature, each) for each in observations]
-            unindexed = [_unindexed_height(feature, each) for each in observations]
-            in_all = max((upto + 1 for upto in (*pruned, *unindexed) if upto), default=0)
-            if feature == OLD_STATE:  # how much state a node has is only known roughly
-                in_all = max(0, heads[pool] - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
-            # The history of a node that does not respond is unknown.
-            least = min((upto or 0 for upto in pruned), default=0)
-            first = min(in_all, least and least + 1)
-            backend = backend_name(pool, lane)
-            differ = any((backend, node.id) in outcome.servers for node in pool_nodes)
-            past[lane] = Retention(old=in_all if differ else first, first=first)
+        past = {lane: _retention(pool_nodes, lane, heads[pool], facts, outcome) for lane in HISTORY_FEATURES}
         heights[pool] = Heights(
             head=heads[pool],
             state=past[ARCHIVE_LANE],
@@ -94,6 +118,33 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
         if (agreed := facts.judgement.pools[pool].consensus.finalized) is not None:
             heights[pool] = replace(own, final=agreed.height)
     return heights
+
+
+def _retention(
+    nodes: Sequence[Node], lane: str, head: int, facts: ReconcileFacts, outcome: Routing
+) -> Retention:
+    """How much of the history that `lane` serves the serving `nodes` of one pool have."""
+    feature = HISTORY_FEATURES[lane]
+    pool = nodes[0].pool
+    able = _honouring(nodes, facts) if feature == OLD_STATE else nodes
+    # The history of a node that does not respond is unknown.
+    pruned = {node.id: _pruned_height(feature, node, facts) or 0 for node in able}
+    unindexed = [_unindexed_height(feature, facts.observations.get(node.id)) for node in able]
+    in_all = max((upto + 1 for upto in (*pruned.values(), *unindexed) if upto), default=0)
+    if feature == OLD_STATE:  # how much state a node has is only known roughly
+        in_all = max(0, head - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
+    least = min(pruned.values())
+    first = min(in_all, least and least + 1)
+    if feature == OLD_RECEIPTS and least:  # within the tolerance, no node may omit logs silently
+        best = _least(pruned)
+        first = max(first, *(_first_log(node, facts) for node in able if node.id in best))
+    if not any((backend_name(pool, lane), node.id) in outcome.servers for node in nodes):
+        return Retention(old=first, first=first)
+    if any(
+        _block_parameter(node, facts) is BlockParameter.IGNORED for node in nodes if node.id not in pruned
+    ):
+        return Retention(old=ALL_BLOCKS, first=first)
+    return Retention(old=in_all, first=first)
 
 
 def _finalized_height(head: int, observations: Iterable[Observation | None]) -> int | None:
@@ -109,14 +160,15 @@ def _is_meant_to_serve(node: Node) -> bool:
     return node.intent is Intent.SERVE and node.weight > 0 and not node.transactions_only
 
 
-def _pruned_height(feature: str, observation: Observation | None) -> int | None:
+def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int | None:
     """The height up to which a node certainly lacks this history: 0 if it may have all, None if it does not respond."""
+    observation = facts.observations.get(node.id)
     if observation is None or not isinstance(observation.outcome, Reading):
         return None
     if feature == OLD_STATE:
         return observation.outcome.pruned or 0
     blocks, receipts = observation.outcome.first_block or 0, observation.outcome.first_receipt or 0
-    return max(0, (blocks if feature == OLD_BLOCKS else max(blocks, receipts)) - 1)
+    return max(0, (blocks if feature == OLD_BLOCKS else max(blocks, receipts, _first_log(node, facts))) - 1)
 
 
 def _unindexed_height(feature: str, observation: Observation | None) -> int:
@@ -184,6 +236,8 @@ def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) ->
 def _has_feature(node: Node, config: LaneConfig, lane: str, facts: ReconcileFacts) -> bool:
     if config.feature in node.declared_features:
         return True
+    if config.feature == ARCHIVE_FEATURE and _consensus(node, facts).ignores_block(node.id):
+        return False
     observation = facts.observations.get(node.id)
     if observation is None or not isinstance(observation.outcome, Reading):
         return (lane, node.id) in facts.running.servers

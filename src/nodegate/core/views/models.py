@@ -11,7 +11,7 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from nodegate.common.model import ChangeKind, Intent, ServerState, Source, Status
+from nodegate.common.model import BlockParameter, ChangeKind, Intent, ServerState, Source, Status
 from nodegate.common.model.validators import RegistrationState
 from nodegate.common.settings import ProviderSettings, Scalar
 from nodegate.core.views.formats import money
@@ -95,6 +95,12 @@ class NodeRow(View):
     first_block: int | None = Field(None, description="the node's earliest block after genesis")
     first_receipt: int | None = Field(
         None, description="the node's earliest block with receipts and logs, if reported"
+    )
+    first_log: int | None = Field(
+        None, description="the block from which the node returns logs, as probed; 0: no gap was found"
+    )
+    block_parameter: BlockParameter | None = Field(
+        None, description="whether the node's state reads honour the block parameter, as probed"
     )
     features: tuple[str, ...] | None = Field(None, description="optional features that the node offers")
     websocket: str | None = Field(

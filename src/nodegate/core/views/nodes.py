@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any
 
 from pydantic import Field
 
 from nodegate.common.model import (
+    ARCHIVE_FEATURE,
     Change,
     ChangeKind,
     Failure,
@@ -17,6 +18,7 @@ from nodegate.common.model import (
     Node,
     NodeHealth,
     Observation,
+    PoolView,
     Reading,
     Server,
     ServerTraffic,
@@ -195,6 +197,9 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
     standby = is_on_standby(snapshot, node.id)
     is_gone = health.latency is None and not health.status.is_healthy  # its last lag is outdated
     reading = _reading(snapshot.observations.get(node.id))
+    consensus = snapshot.judgement.pools.get(node.pool, PoolView(pool=node.pool)).consensus
+    if consensus.ignores_block(node.id):
+        reading = _without_archive(reading)
     return {
         **_IN_ORDER,
         **{name: getattr(node, name) for name in _DECLARED},
@@ -209,6 +214,8 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "pruned": reading.pruned,
         "first_block": reading.first_block,
         "first_receipt": reading.first_receipt,
+        "first_log": consensus.first_logs.get(node.id),
+        "block_parameter": consensus.block_parameter.get(node.id),
         "websocket": reading.websocket,
         "features": _features(reading),
         "address": health.address,
@@ -267,6 +274,12 @@ def _reading(observation: Observation | None) -> Reading:
     """The node's last reading; empty if the probe failed."""
     outcome = None if observation is None else observation.outcome
     return outcome if isinstance(outcome, Reading) else _EMPTY_READING
+
+
+def _without_archive(reading: Reading) -> Reading:
+    """The reading of a node whose old state is really its latest."""
+    features = reading.features and tuple(each for each in reading.features if each != ARCHIVE_FEATURE)
+    return replace(reading, features=features, pruned=reading.pruned or None)
 
 
 def _features(reading: Reading) -> tuple[str, ...] | None:

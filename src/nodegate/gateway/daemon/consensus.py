@@ -5,26 +5,40 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Literal, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import BlockRef, Check, Evidence, Intent, Mismatch, Node, PoolView, by_pool
+from nodegate.common.model import (
+    BlockParameter,
+    BlockRef,
+    Check,
+    Evidence,
+    Intent,
+    LogAbsence,
+    Mismatch,
+    Node,
+    PoolView,
+    by_pool,
+)
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health.consensus.block_parameter import ParameterProbe, recent_block
+from nodegate.core.health.consensus.capabilities import Capabilities, NodeCapabilities, max_steps
 from nodegate.core.health.consensus.disputes import Dispute, Disputes
 from nodegate.core.health.consensus.history import History
+from nodegate.core.health.consensus.log_retention import LogLimit, LogSearch
 from nodegate.core.health.consensus.pool import PoolState, Round, candidates_of
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.gateway.daemon.chains import MAX_FORMER_POOLS
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import BLOCK_CHECKS, evm
+from nodegate.nodes.kinds.checks import BLOCK_CHECKS, evm, evm_capabilities
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import converse
 from nodegate.nodes.probe.target import Subject
@@ -46,12 +60,22 @@ class _Ejection(BaseModel):
     mismatch: Mismatch
 
 
+class _Limitation(BaseModel):
+    """A node that lacks old logs or ignores the block parameter, which must not get such reads after a restart."""
+
+    node: str
+    url_digest: str
+    logs: LogLimit | None
+    block_parameter: BlockParameter | None
+
+
 class _PoolRecord(BaseModel):
     chain: str | None
     identity: str | None
     origin: tuple[BlockRef, ...]
     finalized: BlockRef | None
     ejections: tuple[_Ejection, ...]
+    limitations: tuple[_Limitation, ...] = ()
 
 
 class _Document(BaseModel):
@@ -65,6 +89,7 @@ class _Pool:
 
     state: PoolState
     view: PoolView
+    capabilities: Capabilities = field(default_factory=Capabilities)
     unit: str = ""
     nodes: Sequence[Node] = ()
     candidates: Sequence[Candidate] = ()
@@ -120,6 +145,7 @@ class ConsensusChecker:
         """Drop the results of nodes that were removed or have a new address."""
         for pool in self._pools.values():
             pool.state = pool.state.without(node_ids)
+            pool.capabilities = pool.capabilities.without(node_ids)
 
     def apply(self, facts: ReconcileFacts) -> ReconcileFacts:
         """Add each pool's consensus to `facts`, whose health must be that from probes alone."""
@@ -131,7 +157,7 @@ class ConsensusChecker:
                 continue
             view, pool = views[name], self._pools.get(name)
             if pool is None or (pool.view.chain is not None and pool.view.chain != view.chain):
-                pool = _Pool(state=self._restore(name, view.chain, nodes), view=view)
+                pool = self._restore(view, nodes)
             pool.view, pool.unit, pool.nodes = view, facts.criteria[name].unit, nodes
             pool.candidates = candidates_of(nodes, facts)
             serving = {node.id for node in nodes if node.intent is Intent.SERVE}
@@ -142,7 +168,12 @@ class ConsensusChecker:
             # The first node to be probed must not define the pool's history alone.
             pool.is_probed = pool.is_probed or view.height is not None
             pools[name] = pool
-            views[name] = replace(view, consensus=pool.state.consensus(pool.candidates))
+            consensus = replace(
+                pool.state.consensus(pool.candidates),
+                first_logs=pool.capabilities.first_logs(view.height),
+                block_parameter=pool.capabilities.block_parameter,
+            )
+            views[name] = replace(view, consensus=consensus)
         self._pools = pools
         self._addresses = {
             each.node.id: facts.judgement.verdicts[each.node.id].address for pool in pools.values() for each in pool.candidates
@@ -150,17 +181,21 @@ class ConsensusChecker:
         return replace(facts, judgement=replace(facts.judgement, pools=views))
 
     async def run(self) -> None:
-        """Run each pool's rounds until cancelled. A slow pool does not delay the others."""
+        """Run each pool's rounds and probes until cancelled. A slow pool does not delay the others."""
         rounds: dict[str, asyncio.Task[None]] = {}
+        probes: dict[str, asyncio.Task[None]] = {}
         async with (
             Exchanger(max_bytes=self._settings.probe.max_bytes) as exchanger,
             asyncio.TaskGroup() as group,
         ):
             while True:
                 rounds = {name: task for name, task in rounds.items() if not task.done()}
+                probes = {name: task for name, task in probes.items() if not task.done()}
                 for name, pool in self._pools.items():
                     if name not in rounds and (planned := self._next_round(name, pool)) is not None:
                         rounds[name] = group.create_task(self._run_round(pool, planned, exchanger))
+                    for member in pool.capabilities.due(pool.candidates, probes.keys(), self._clock.now()):
+                        probes[member.node.id] = group.create_task(self._probe(pool, member, exchanger))
                 await self._save()
                 await asyncio.sleep(TICK_INTERVAL)
 
@@ -191,10 +226,46 @@ class ConsensusChecker:
         changed = [each.node.id for each in planned.members if (each.node.id, each.node.url) not in current]
         pool.state = before.after(planned, pool.nodes, reports, spot, responses).without(changed)
         old, new = before.history, pool.state.history
+        if old.identity not in {None, new.identity}:
+            pool.capabilities = Capabilities()
         # After a start, the persistent cache is bypassed until the nodes have confirmed the stored history.
         history_changed = (new.identity, new.is_current) != (old.identity, old.is_current)
         if history_changed or pool.state.disputes.open or before.disputes.open:
             self._wake()
+
+    async def _probe(self, pool: _Pool, member: Candidate, exchanger: Exchanger) -> None:
+        """Probe how far back an EVM node has logs, and whether it honours the block parameter."""
+        node = member.node
+        ask = partial(self._ask, exchanger, node.id)
+        identity = pool.state.history.identity
+        before = pool.capabilities.nodes.get(node.id, NodeCapabilities())
+        recent = recent_block(member.height, self._settings.pool(node.pool).recent_state)
+        parameter = before.parameter.after(
+            await ask(partial(evm_capabilities.balances, account=before.parameter.account, recent=recent))
+        )
+        logs = pool.capabilities.resume_search(
+            member, pool.candidates, pool.state.disputes.ejected, self._clock.now()
+        )
+        steps = 0
+        while steps < max_steps(node) and (target := logs.target) is not None:
+            steps += 1
+            found = await ask(
+                partial(
+                    evm_capabilities.logs,
+                    target=target,
+                    head=member.height,
+                    trust_blooms=not pool.state.has_stray_blooms,
+                )
+            )
+            if found is None or found is LogAbsence.FAILED:
+                break
+            logs = logs.after(found)
+        if identity in {None, pool.state.history.identity} and any(
+            (each.id, each.url) == (node.id, node.url) for each in pool.nodes
+        ):
+            pool.capabilities = pool.capabilities.after(node, logs, parameter, steps, self._clock.now())
+            if (logs.limit, parameter.result) != (before.logs.limit, before.parameter.result):
+                self._wake()
 
     async def _ask_all(
         self,
@@ -230,11 +301,11 @@ class ConsensusChecker:
 
     # Persistence
 
-    def _restore(self, name: str, chain: str | None, nodes: Sequence[Node]) -> PoolState:
+    def _restore(self, view: PoolView, nodes: Sequence[Node]) -> _Pool:
         """The pool's state from an earlier run. Ejected nodes stay out until they pass their checks."""
-        record, now = self._saved.get(name), self._clock.now()
-        if record is None or record.chain != chain:
-            return PoolState()
+        record, now = self._saved.get(view.pool), self._clock.now()
+        if record is None or record.chain != view.chain:
+            return _Pool(state=PoolState(), view=view)
         present = {(node.id, _url_digest(node)) for node in nodes}
         disputes = {
             (each.node, each.mismatch.check): Dispute(mismatch=each.mismatch, height=0, since=now, failed_at=now, confirmed=True)
@@ -242,7 +313,15 @@ class ConsensusChecker:
             if (each.node, each.url_digest) in present
         }  # fmt: skip
         history = History(identity=record.identity, origin=record.origin, finalized=record.finalized)
-        return PoolState(history=history, disputes=Disputes(open=disputes))
+        capabilities = {
+            each.node: NodeCapabilities(
+                logs=LogSearch(limit=each.logs), parameter=ParameterProbe(result=each.block_parameter)
+            )
+            for each in record.limitations
+            if (each.node, each.url_digest) in present
+        }
+        state = PoolState(history=history, disputes=Disputes(open=disputes))
+        return _Pool(state=state, view=view, capabilities=Capabilities(nodes=capabilities))
 
     async def _save(self) -> None:
         """Write the file if it is out of date. A failure is reported in `faults`, and the next call retries."""
@@ -272,8 +351,19 @@ def _record(pool: _Pool) -> _PoolRecord:
     )
     return _PoolRecord(
         chain=pool.view.chain, identity=history.identity, origin=history.origin, finalized=history.finalized,
-        ejections=ejections,
+        ejections=ejections, limitations=tuple(_limitations(pool)),
     )  # fmt: skip
+
+
+def _limitations(pool: _Pool) -> Iterator[_Limitation]:
+    for node in pool.nodes:
+        if (found := pool.capabilities.nodes.get(node.id)) is not None and found.is_limited:
+            yield _Limitation(
+                node=node.id,
+                url_digest=_url_digest(node),
+                logs=found.logs.limit,
+                block_parameter=found.parameter.result,
+            )
 
 
 def _url_digest(node: Node) -> str:

@@ -12,6 +12,8 @@ const Method = policies.Method;
 const Path = policies.Path;
 
 pub const Past = extern struct { old: i64 = 0, first: i64 = 0 };
+/// As `Past.old`: some node ignores the block parameter, so the lane takes even the newest fixed blocks.
+const all_blocks = 1 << 53;
 /// The history that a pool's nodes have. `head` and `final` (the newest finalised block) are -1 if unknown, and
 /// `cacheable` (the newest block for the persistent cache) while that is not in use.
 pub const Heights = extern struct { head: i64 = -1, state: Past = .{}, blocks: Past = .{}, receipts: Past = .{}, final: i64 = -1, cacheable: i64 = -1 };
@@ -55,7 +57,7 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
     const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(root, unless) else null else null;
     const receipts = by_hash orelse try blockAt(self, method.receipts, root);
     const end = if (method.range) |*range| try self.lookup(root, range.end) else null;
-    const lane = try historyLane(self, state, blocks, receipts);
+    const lane = try historyLane(self, state, blocks, receipts) orelse try laneFromGenesis(self, method, receipts);
     var needed: Blocks = .{ .lane = if (lane != null) method.old_lane orelse lane else null };
     if (self.heights.head < 0) return needed;
     if (if (by_hash == null and end != null) compare.quantity(end.?) else null) |last| {
@@ -93,9 +95,10 @@ fn historyLane(self: *Validator, state: ?*const Value, blocks: ?*const Value, re
         [_][]const u8{ self.policy.archive_lane, self.policy.blocks_lane, self.policy.receipts_lane },
     ) |found, past, rule, lane| if (found) |value| {
         if (compare.isHash(value)) {
-            if (past.old > past.first and !isNew(self, value.text)) return lane;
+            if (past.old == all_blocks or (past.old > past.first and !isNew(self, value.text))) return lane;
             continue;
         }
+        if (past.old == all_blocks and (value.is("safe") or value.is("finalized"))) return lane;
         const is_state = past == &heights.state;
         const number = if (is_state and value.is("earliest")) 0 else compare.quantity(value) orelse continue;
         if (number == 0 and !is_state) continue;
@@ -103,6 +106,16 @@ fn historyLane(self: *Validator, state: ?*const Value, blocks: ?*const Value, re
         if (number < past.old) return lane;
     };
     return null;
+}
+
+/// The lane of a log range that starts at the genesis block. A node that has more blocks than logs would omit the rest.
+fn laneFromGenesis(self: *Validator, method: *const Method, start: ?*const Value) Error!?[]const u8 {
+    const value = start orelse return null;
+    if (method.range == null or compare.isHash(value)) return null;
+    if (!value.is("earliest") and compare.quantity(value) != 0) return null;
+    const past = self.heights.receipts;
+    if (past.first > @max(1, self.heights.blocks.first)) return self.refuseWithLimit("old-receipts", past.first);
+    return if (past.old > past.first) self.policy.receipts_lane else null;
 }
 
 /// True for the hash of a recent block or of one of its transactions, which all nodes have or soon will.

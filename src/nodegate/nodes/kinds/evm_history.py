@@ -93,7 +93,7 @@ def probe_history(
 def _learned(options: Mapping[str, Scalar], height: int, replies: Mapping[Call, Reply]) -> dict[str, Scalar]:
     found: dict[str, Scalar] = {_PROBED: True}
     for name, call in _TRACES.items():
-        if call in replies and _is_conclusive(replies[call]):
+        if call in replies and is_conclusive(replies[call]):
             found[name] = not is_unsupported(replies[call])
     if (first := _number_of(replies.get(_EARLIEST))) is not None:
         found[FIRST_BLOCK] = first
@@ -103,7 +103,7 @@ def _learned(options: Mapping[str, Scalar], height: int, replies: Mapping[Call, 
     if _LATEST_STATE in replies and ARCHIVE not in capabilities and _has_state(replies[_LATEST_STATE]):
         old = {block: replies[call] for block, call in _old_states(height).items() if call in replies}
         pruned_depths = [
-            height - block for block, reply in old.items() if not _has_state(reply) and _is_conclusive(reply)
+            height - block for block, reply in old.items() if not _has_state(reply) and is_conclusive(reply)
         ]
         if pruned_depths:
             found |= {ARCHIVE: False, _PRUNED_DEPTH: min(pruned_depths)}
@@ -193,7 +193,7 @@ def _old_states(height: int) -> dict[int, Call]:
     return {block: Call(method=_LATEST_STATE.method, params=(_ZERO_ADDRESS, hex(block))) for block in blocks}
 
 
-def _is_conclusive(reply: Reply) -> bool:
+def is_conclusive(reply: Reply) -> bool:
     """Return True if the reply is the node's actual result, not a transport error or a rate limit."""
     return reply.error is None or (
         reply.error.startswith("error ") and _TRANSIENT_ERROR.search(reply.error) is None
@@ -202,7 +202,7 @@ def _is_conclusive(reply: Reply) -> bool:
 
 def is_unsupported(reply: Reply) -> bool:
     """Return True if the node responded that it does not serve the method."""
-    return _is_conclusive(reply) and _UNSUPPORTED_ERROR.search(reply.error or "") is not None
+    return is_conclusive(reply) and _UNSUPPORTED_ERROR.search(reply.error or "") is not None
 
 
 def _has_state(reply: Reply) -> bool:

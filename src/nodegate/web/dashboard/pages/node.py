@@ -152,6 +152,8 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Pruned up to": "nothing" if detail.pruned == 0 else number(detail.pruned),
         "Earliest block": number(detail.first_block or None),
         "Earliest receipt": number(detail.first_receipt or None),
+        "Earliest logs": number(detail.first_log or None),
+        "Block parameter": detail.block_parameter or "-",
         "Features": ", ".join(detail.features or ()) or "-",
         "Weight": f"{detail.weight} of 256",
         "Tier": str(detail.tier),

@@ -1,0 +1,97 @@
+"""Probes of what an EVM node may get wrong without an error: the logs of old blocks, and the state at a fixed block."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from nodegate.common.model import Balances, BlockRef, LogAbsence, LogWitness, Node
+from nodegate.common.model.blooms import parse_entry
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.checks.evm import balance_call, is_offered, parse_balance, sample_of, send
+from nodegate.nodes.kinds.evm_history import is_conclusive
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.nodes.kinds.jsonrpc import Call, Reply
+
+WINDOW_BLOCKS: Final = 100
+"""Where a block has no logs, as most have on a quiet chain, so many blocks are searched."""
+
+
+def balances(node: Node, *, account: str | None, recent: int) -> Conversation[Balances | None]:
+    """Read the balance of `account`, or of the latest block's fee recipient. None after a temporary failure."""
+    if account is None:
+        (block,) = yield from _send(node, _block_call("latest"))
+        if (sample := sample_of(block.result)) is None:
+            return None
+        account = sample.account
+    replies = yield from _send(
+        node, *(balance_call(account, block) for block in ("latest", "0x1", hex(recent), "latest"))
+    )
+    if not all(map(is_conclusive, replies)):
+        return None
+    before, first, at_recent, after = (parse_balance(reply.result) for reply in replies)
+    latest = frozenset(each for each in (before, after) if each is not None)
+    return Balances(account=account, first=first, recent=at_recent, latest=latest)
+
+
+def logs(
+    node: Node, *, target: LogWitness | int, head: int, trust_blooms: bool
+) -> Conversation[LogWitness | LogAbsence]:
+    """Look for logs in a block that is known to have some, or in and just after the block at a height. With
+    `trust_blooms`, a block with transactions and a bloom other than zero is taken to have logs."""
+    witness = target if isinstance(target, LogWitness) else None
+    height = target.block.height if isinstance(target, LogWitness) else target
+    address = None if witness is None else witness.address
+    block, reply = yield from _send(node, _block_call(hex(height)), _logs_call(height, height, address))
+    if (found := _witness(reply.result, height)) is not None:
+        return found
+    if not is_conclusive(block) or not is_conclusive(reply):
+        return LogAbsence.FAILED
+    sample = sample_of(block.result)
+    if reply.error is not None or reply.result:
+        return LogAbsence.UNPROVEN
+    # Clients differ in the system logs of blocks without transactions.
+    if sample is not None and sample.block.height == height and sample.transaction is not None:
+        if (witness is not None and witness.block == sample.block) or (trust_blooms and sample.bloom):
+            return LogAbsence.MISSING
+        (receipt,) = yield from _send(
+            node, Call(method="eth_getTransactionReceipt", params=(sample.transaction,))
+        )
+        if dig(receipt.result, "logs"):
+            return LogAbsence.MISSING
+    if witness is not None or height >= head:
+        return LogAbsence.UNPROVEN
+    window = _logs_call(height, min(head, height + WINDOW_BLOCKS - 1), None)
+    (reply,) = yield from _send(node, window)
+    return _witness(reply.result, height) or LogAbsence.UNPROVEN
+
+
+def _block_call(name: str) -> Call:
+    return Call(method="eth_getBlockByNumber", params=(name, False))
+
+
+def _logs_call(first: int, last: int, address: str | None) -> Call:
+    query = {"fromBlock": hex(first), "toBlock": hex(last)}
+    if address is not None:
+        query["address"] = address
+    return Call(method="eth_getLogs", params=(query,))
+
+
+def _send(node: Node, *calls: Call) -> Conversation[tuple[Reply, ...]]:
+    """Like `send`. If a provider does not offer one of the methods, all calls fail as they would there."""
+    if not all(is_offered(node, call) for call in calls):
+        return tuple(Reply(method=call.method, error="error -32601 not offered") for call in calls)
+    return (yield from send(node, calls))
+
+
+def _witness(result: Any, first: int) -> LogWitness | None:
+    """The block of the first log in a response for the blocks from `first` on."""
+    log = result[0] if isinstance(result, list) and result else None
+    height = optional_quantity(dig(log, "blockNumber"))
+    block_hash = optional_hash(dig(log, "blockHash"))
+    address = dig(log, "address")
+    if height is None or block_hash is None or parse_entry(address) is None:
+        return None
+    if not first <= height < first + WINDOW_BLOCKS:
+        return None
+    return LogWitness(block=BlockRef(height=height, hash=block_hash), address=address)
