@@ -10,6 +10,9 @@ NO_BLOCK = "empty"
 """In place of a hash: a beacon node's chain has skipped this slot."""
 
 
+LOG_WINDOW_BLOCKS = 100
+"""Where a block has no logs, as most have on a quiet chain, a probe for old logs searches this many blocks."""
+
 ARCHIVE_FEATURE = "archive"
 """The feature of a node that has the state of every block."""
 

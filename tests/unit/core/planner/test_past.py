@@ -8,6 +8,9 @@ from dataclasses import replace
 import pytest
 
 from nodegate.common.model import (
+    ALL_BLOCKS,
+    BlockParameter,
+    Consensus,
     Failure,
     FailureKind,
     FleetHealth,
@@ -24,7 +27,7 @@ from nodegate.common.model import (
     Server,
     ServerState,
 )
-from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
+from nodegate.common.model.lanes import HISTORY_FEATURES, OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
 from nodegate.core.planner.features import heights_of_pools, nodes_with_history
 from support.planning import facts_of
 
@@ -147,3 +150,47 @@ def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
     assert with_past(OLD_RECEIPTS, nodes, seen, "pool_main:receipts", running) == {"b"}
     told = told_of(nodes[:1], seen, running)["main"]
     assert told == Heights(head=HEAD, receipts=Retention(5000, 5000), final=HEAD - 60)
+
+
+def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], Heights]:
+    """The lane's nodes and the guard's heights, after probes with these results."""
+    pool = Pool(**pruned)
+    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, consensus=consensus)})
+    facts = facts_of(pool.nodes.values(), judgement=judgement, observations=pool.observations)
+    backend = f"pool_main:{lane}"
+    members = nodes_with_history(HISTORY_FEATURES[lane], pool.nodes.values(), backend, facts)
+    server = Server(backend=backend, name="", address="", port=1, weight=1, state=ServerState.READY)
+    outcome = Routing(config_hash="s", servers={(backend, name): server for name in members})
+    lanes = {"main": {lane: LaneConfig(concurrency=None, queue_timeout=None)}}
+    return set(members), heights_of_pools(facts, lanes, outcome)["main"]
+
+
+@pytest.mark.parametrize(
+    ("first_logs", "members", "retention"),
+    [
+        ({"a": 0, "b": 0}, set(), Retention()),
+        ({"a": 5000, "b": 5000, "c": 0}, {"c"}, Retention(5000)),
+        ({"a": 5000, "b": 5010, "c": 7000}, {"a", "b"}, Retention(7000, 5010)),
+        ({"a": 5000, "b": 5010}, set(), Retention(5010, 5010)),
+    ],
+)
+def test_old_logs_come_only_from_nodes_that_have_them_or_are_refused(
+    first_logs: dict[str, int], members: set[str], retention: Retention
+) -> None:
+    found = routed("receipts", Consensus(first_logs=first_logs), **dict.fromkeys(first_logs, 0))
+    assert found == (members, Heights(head=HEAD, receipts=retention))
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "members", "retention"),
+    [
+        (BlockParameter.IGNORED, BlockParameter.HONOURED, {"b"}, Retention(ALL_BLOCKS, 9801)),
+        (BlockParameter.RECENT_ONLY, BlockParameter.HONOURED, {"b"}, Retention(9880, 9801)),
+        (BlockParameter.IGNORED, BlockParameter.IGNORED, {"a"}, Retention(9880)),
+    ],
+)
+def test_a_node_that_ignores_the_block_parameter_is_no_archive_node_while_another_honours_it(
+    a: BlockParameter, b: BlockParameter, members: set[str], retention: Retention
+) -> None:
+    found = routed("archive", Consensus(block_parameter={"a": a, "b": b}), a=0, b=9800)
+    assert found == (members, Heights(head=HEAD, state=retention))

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 
-from nodegate.common.model import BlockParameter, Instant, LogWitness, Node, Seconds
+from nodegate.common.model import LOG_WINDOW_BLOCKS, BlockParameter, Instant, LogWitness, Node, Seconds
 from nodegate.core.health.consensus.block_parameter import ParameterProbe
 from nodegate.core.health.consensus.log_retention import LogLimit, LogSearch
 from nodegate.core.health.consensus.schedule import (
@@ -99,7 +99,7 @@ class Capabilities:
         if search.target is not None:
             return search
         if search.missing is not None:
-            return search.watching(search.witness, floor, member.height)
+            return search.watching(search.missing, search.witness, floor, member.height)
         # A node without a gap must have the oldest logs that any node has. Third parties could invent those.
         trusted = [
             each.node for each in candidates if not each.node.is_third_party and each.node.id not in ejected
@@ -108,8 +108,11 @@ class Capabilities:
         oldest = _oldest([each.witness for each in searches if each.witness is not None], floor)
         has_searched = search.witness is not None or now - own.searched_at < SEARCH_INTERVAL
         has_complete_peer = floor == 1 and any(each.witness and each.limit == LogLimit() for each in searches)
-        if oldest is not None and (has_searched or has_complete_peer):
-            return search.watching(oldest, floor, member.height)
+        if oldest is not None and has_searched:
+            return search.watching(None, oldest, floor, member.height)
+        if oldest is not None and has_complete_peer:
+            earlier = max(floor, oldest.block.height - LOG_WINDOW_BLOCKS)
+            return search.watching(earlier, oldest, floor, member.height)
         if has_searched and search.witness is None and member.height < 2 * search.head:
             return search
         return search.restarted(floor, member.height)

@@ -63,9 +63,9 @@ class LogSearch:
         """A search of the whole chain. The old limit applies meanwhile."""
         return LogSearch(limit=self.limit, low=floor, high=head, floor=floor, head=head)._concluded()
 
-    def watching(self, witness: LogWitness | None, floor: int, head: int) -> LogSearch:
-        """Check that a finished search is still right. `witness` is a block whose logs the node should have."""
-        checks = tuple(each for each in (self.missing, witness) if each is not None)
+    def watching(self, empty: int | None, witness: LogWitness | None, floor: int, head: int) -> LogSearch:
+        """Check the result of a search: the node should have the logs of `witness`, but none from `empty` up to there."""
+        checks = tuple(each for each in (empty, witness) if each is not None)
         return replace(self, checks=checks, low=0, high=0, floor=floor, head=head)
 
     def after(self, found: LogWitness | LogAbsence) -> LogSearch:
@@ -75,13 +75,17 @@ class LogSearch:
         if isinstance(target, LogWitness):
             search = self._after_witness(target, found)
         elif self.checks:
-            is_back = isinstance(found, LogWitness) and found.block.height == target
-            search = (
-                self.restarted(self.floor, self.head) if is_back else replace(self, checks=self.checks[1:])
-            )
+            search = self._after_empty(found)
         else:
             search = self._after_step(target, found)
         return search._concluded()
+
+    def _after_empty(self, found: LogWitness | LogAbsence) -> LogSearch:
+        rest = self.checks[1:]
+        known = [each.block.height for each in rest if isinstance(each, LogWitness)]
+        if isinstance(found, LogWitness) and all(found.block.height < height for height in known):
+            return self.restarted(self.floor, self.head)
+        return replace(self, checks=rest)
 
     def _after_witness(self, witness: LogWitness, found: LogWitness | LogAbsence) -> LogSearch:
         if isinstance(found, LogWitness):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
-from nodegate.common.model import Balances, BlockRef, LogAbsence, LogWitness, Node
+from nodegate.common.model import LOG_WINDOW_BLOCKS, Balances, BlockRef, LogAbsence, LogWitness, Node
 from nodegate.common.model.blooms import parse_entry
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
@@ -12,9 +12,6 @@ from nodegate.nodes.kinds.checks.evm import balance_call, is_offered, parse_bala
 from nodegate.nodes.kinds.evm_history import is_conclusive
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply
-
-WINDOW_BLOCKS: Final = 100
-"""Where a block has no logs, as most have on a quiet chain, so many blocks are searched."""
 
 
 def balances(node: Node, *, account: str | None, recent: int) -> Conversation[Balances | None]:
@@ -61,7 +58,7 @@ def logs(
             return LogAbsence.MISSING
     if witness is not None or height >= head:
         return LogAbsence.UNPROVEN
-    window = _logs_call(height, min(head, height + WINDOW_BLOCKS - 1), None)
+    window = _logs_call(height, min(head, height + LOG_WINDOW_BLOCKS - 1), None)
     (reply,) = yield from _send(node, window)
     return _witness(reply.result, height) or LogAbsence.UNPROVEN
 
@@ -92,6 +89,6 @@ def _witness(result: Any, first: int) -> LogWitness | None:
     address = dig(log, "address")
     if height is None or block_hash is None or parse_entry(address) is None:
         return None
-    if not first <= height < first + WINDOW_BLOCKS:
+    if not first <= height < first + LOG_WINDOW_BLOCKS:
         return None
     return LogWitness(block=BlockRef(height=height, hash=block_hash), address=address)

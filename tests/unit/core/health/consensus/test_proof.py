@@ -1,0 +1,189 @@
+"""Differences between correct nodes eject none of them. Whole rounds, in simulated time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from nodegate.common.model import Instant, Seconds
+from nodegate.common.model.blooms import bloom_of, entries_of
+from nodegate.core.health.consensus.doubts import FINALITY_GRACE
+from nodegate.tools.lab.evm import logs_of
+from support.consensus import Pool
+
+SYSTEM_ADDRESS = "0x" + "10" * 20
+
+BLOOMS: dict[str, Callable[[int], int]] = {
+    "exact": lambda height: bloom_of(entries_of(logs_of(height, ""))),
+    "zero": lambda height: 0,
+    "saturated": lambda height: 2**2048 - 1,
+}
+
+
+def pool_with(bloom: str, size: int = 3, block_time: float = 2.0) -> Pool:
+    def with_bloom(block: Any) -> Any:
+        return block and {**block, "logsBloom": f"0x{BLOOMS[bloom](int(block['number'], 16)):0512x}"}
+
+    pool = Pool(size, block_time, tick=1.0)
+    pool.override("eth_getBlockByNumber", with_bloom, *pool.lab)
+    return pool
+
+
+def with_system_log(logs: list[Any]) -> list[Any]:
+    return [*logs, {**logs[0], "address": SYSTEM_ADDRESS}] if logs else []
+
+
+@pytest.mark.parametrize("bloom", BLOOMS)
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_node_with_more_logs_than_its_peers_raises_a_doubt_and_stays_verified(
+    bloom: str, size: int
+) -> None:
+    pool = pool_with(bloom, size)
+    pool.override("eth_getLogs", with_system_log, "n0")
+    pool.run(30)
+    assert (pool.ever_ejected, pool.consensus.verified) == (set(), pool.lab.keys())
+    assert pool.consensus.doubts["n0"][0].startswith("different logs: block 19,000,")
+
+
+def test_a_node_that_hides_logs_outside_the_bloom_is_not_ejected() -> None:
+    pool = pool_with("exact")
+    pool.override("eth_getLogs", with_system_log, "n0", "n1")
+    pool.run(30)
+    assert (pool.ever_ejected, pool.consensus.doubts.keys()) == (set(), {"n2"})
+
+
+@pytest.mark.parametrize("bloom", BLOOMS)
+def test_a_node_that_drops_one_log_is_out_within_ten_seconds(bloom: str) -> None:
+    pool = pool_with(bloom)
+    pool.run(10)
+    pool.override("eth_getLogs", lambda logs: logs[:-1], "n0")
+    pool.run(10)
+    assert pool.ever_ejected == {"n0"}
+
+
+@pytest.mark.parametrize("bloom", BLOOMS)
+@pytest.mark.parametrize("delays", [(8, 0, 0), (8, 8, 0), (30, 25, 20)])
+def test_late_indexes_eject_no_node(bloom: str, delays: tuple[int, ...]) -> None:
+    pool = pool_with(bloom)
+
+    def indexed(delay: int) -> Callable[[Any], Any]:
+        def change(logs: Any) -> Any:
+            newest = pool.chain.height(Instant(pool.now - delay))
+            return [log for log in logs if int(log["blockNumber"], 16) <= newest]
+
+        return change
+
+    for name, delay in zip(pool.lab, delays, strict=True):
+        pool.override("eth_getLogs", indexed(delay), name)
+    pool.run(70)
+    assert not pool.ever_ejected
+
+
+def test_a_node_whose_index_has_stopped_is_ejected() -> None:
+    pool = pool_with("exact")
+    pool.run(10)
+    last = pool.chain.height(pool.now)
+    pool.override(
+        "eth_getLogs", lambda logs: [log for log in logs if int(log["blockNumber"], 16) <= last], "n0"
+    )
+    pool.run(25)
+    assert pool.ever_ejected == {"n0"}
+
+
+def with_changing_balances(pool: Pool, *, ignoring: tuple[str, ...], wrong: tuple[str, ...] = ()) -> None:
+    """Every balance is the number of the block that a node reads."""
+
+    def balance(name: str, params: list[Any]) -> str:
+        is_latest = name in ignoring or params[1] == "latest"
+        height = pool.lab[name].height(pool.now) if is_latest else int(params[1], 16)
+        return hex(2 * height if name in wrong else height)
+
+    pool.replace_method("eth_getBalance", balance)
+
+
+@pytest.mark.parametrize("ignoring", [("n0",), ("n2",), ("n0", "n1"), ("n0", "n1", "n2")])
+@pytest.mark.parametrize("block_time", [1.0, 12.0])
+def test_ignoring_the_block_parameter_is_not_wrong_state(
+    ignoring: tuple[str, ...], block_time: float
+) -> None:
+    pool = Pool(block_time=block_time, tick=1.0)
+    pool.lab["n2"].delay = Seconds(1.5 * block_time)
+    with_changing_balances(pool, ignoring=ignoring)
+    pool.run(50, until=lambda: pool.state.disputes.open)
+    assert not pool.state.disputes.open
+
+
+@pytest.mark.parametrize("ignoring", [(), ("n0", "n1", "n2")])
+def test_wrong_state_is_found_whether_or_not_the_chain_honours_the_block_parameter(
+    ignoring: tuple[str, ...],
+) -> None:
+    pool = Pool(tick=1.0)
+    with_changing_balances(pool, ignoring=ignoring, wrong=("n0",))
+    pool.run(10)
+    assert pool.ever_ejected == {"n0"}
+
+
+def with_finalized(pool: Pool, heights: dict[str, int]) -> None:
+    def block(name: str, params: list[Any]) -> Any:
+        tag = hex(heights[name]) if params[0] in {"safe", "finalized"} else params[0]
+        return pool.usual_result(name, "eth_getBlockByNumber", [tag, False])
+
+    pool.replace_method("eth_getBlockByNumber", block)
+
+
+def test_a_jump_of_finality_that_nodes_see_minutes_apart_changes_nothing() -> None:
+    pool = Pool(tick=4.0)
+    head = pool.chain.height(pool.now)
+    heights = dict.fromkeys(pool.lab, head - 2250)
+    with_finalized(pool, heights)
+    for name in pool.lab:
+        pool.run(120)
+        assert (pool.consensus.verified, pool.consensus.doubts) == (pool.lab.keys(), {})
+        heights[name] = head - 450
+    assert not pool.ever_ejected
+
+
+def test_finality_that_stays_behind_raises_a_doubt_until_it_catches_up() -> None:
+    pool = Pool(block_time=30.0, tick=30.0)
+    head = pool.chain.height(pool.now)
+    heights = {"n0": head - 2250, "n1": head - 450, "n2": head - 450}
+    with_finalized(pool, heights)
+    pool.run(FINALITY_GRACE + 60)
+    assert (pool.ever_ejected, pool.consensus.doubts.keys()) == (set(), {"n0"})
+    heights["n0"] = head - 450
+    pool.run(30)
+    assert not pool.consensus.doubts
+
+
+def test_on_an_idle_chain_a_node_may_be_the_first_to_finalize_the_head() -> None:
+    pool = Pool(block_time=1000.0, tick=1.0)
+    head = pool.chain.height(pool.now)
+    with_finalized(pool, {"n0": head, "n1": head - 90, "n2": head - 90})
+    pool.run(30)
+    assert not pool.ever_ejected
+
+
+def test_of_two_nodes_the_one_that_calls_every_head_final_is_disputed() -> None:
+    pool = Pool(2, tick=1.0)
+    pool.fault("false-finality", "n0")
+    pool.run(20)
+    assert (pool.consensus.mismatches.keys(), pool.ever_ejected) == ({"n0"}, set())
+
+
+def test_a_system_transaction_that_only_some_nodes_list_needs_no_receipt() -> None:
+    pool = Pool(tick=1.0)
+    pool.override("eth_getBlockByNumber", lambda block: block and {**block, "transactions": []}, "n1", "n2")
+    pool.override("eth_getTransactionReceipt", lambda receipt: None, "n1", "n2")
+    pool.run(30)
+    assert not pool.ever_ejected
+
+
+def test_blooms_of_blocks_for_which_no_node_has_logs_are_no_longer_trusted() -> None:
+    pool = pool_with("exact")
+    pool.run(10)
+    assert not pool.state.has_stray_blooms
+    pool.override("eth_getLogs", lambda logs: [], *pool.lab)
+    pool.run(30)
+    assert (pool.state.has_stray_blooms, pool.ever_ejected) == (True, set())
