@@ -86,7 +86,7 @@ class Told(NamedTuple):
     @property
     def head(self) -> int:
         """The head that the response to this miss must be valid for."""
-        return int(self.line.split(b"|")[6], 16)
+        return int(self.line.split(b"|")[7], 16)
 
 
 class Answers:

@@ -262,12 +262,13 @@ async def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -
         assert await asked() == [behind, behind, old]
         height = 6
         assert await asked() == [new, new, old]
+        assert source(await rig.ask(batch(latest, number), ME)) == "hit"
         await see(rig, 4)
         height = 4
+        await rig.ask(number, ME)  # shows the rewind, and so is not cached
         assert await asked() == [new, new, new]
         await see(rig, 4, chain="2")
         assert await asked() == [new, new, new]
-        assert source(await rig.ask(batch(latest, number), ME)) == "hit"
         # What names another block is not kept, and nobody waits for it.
         for body in (block("0x4"), block("finalized"), batch(block("0x4"), number)):
             assert [source(await rig.ask(body, ME)) for _ in range(2)] == [None, None]
@@ -387,12 +388,13 @@ async def test_a_batch_is_answered_when_there_is_an_answer_for_each_of_its_calls
         alone = await rig.ask(rpc("eth_chainId", id=5), ME)
         assert (source(alone), alone.json["result"]) == ("hit", "eth_chainId")
         assert source(await rig.ask(batch(chain, tip), ME)) == "miss"
-        assert source(await rig.ask(batch(tip, chain, price), ME)) == "hit"
+        # The client has just got a tip that may be from a newer block than the cached price.
+        assert [source(await rig.ask(batch(tip, chain, price), ME)) for _ in range(2)] == ["miss", "hit"]
         assert (
             source(await rig.ask(batch(chain, rpc("eth_getTransactionCount", "0x" + "a" * 40)), ME)) is None
         )
         assert source(await rig.ask(batch(chain, price), ME, cache_control="no-cache")) is None
-        assert len(node.requests) == 4
+        assert len(node.requests) == 5
 
 
 REST = "[methods.treasury]\ncache = 60\n"
@@ -606,7 +608,8 @@ async def test_a_repeated_state_read_is_cached_for_its_head_and_a_client_sees_it
         await see(rig, 5)
         assert [source(await rig.ask(PRICE)) for _ in range(3)] == [None, "miss", "hit"]
         for tag in (b"pending", b"safe", b"0x5"):
-            assert [source(await rig.ask(PRICE.replace(b"latest", tag))) for _ in range(3)] == [None] * 3
+            other_block = PRICE.replace(b"latest", tag)
+            assert [source(await rig.ask(other_block, "192.0.2.8")) for _ in range(3)] == [None] * 3
         await rig.ask(rpc("eth_sendRawTransaction", "0xf86c"), "192.0.2.9")
         price = "0x2"
         assert (await rig.ask(PRICE)).json["result"] == "0x1"

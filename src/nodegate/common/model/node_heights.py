@@ -5,7 +5,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from nodegate.common.model.routing import Server
-from nodegate.common.model.times import Seconds
+from nodegate.common.model.times import Instant, Seconds
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProbedHead:
+    """A node's head, and when the probe that found it `started`. `hash` is empty if unknown."""
+
+    height: int
+    hash: str
+    started: Instant
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,6 +24,7 @@ class NodeHeight:
     server: Server
     height: int
     preferred: bool
+    head: ProbedHead | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

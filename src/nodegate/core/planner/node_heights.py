@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model import Routing, ServerState
+from nodegate.common.model import Instant, Observation, Reading, Routing, ServerState
 from nodegate.common.model.lanes import BLOCKS_LANE, Lanes, backend_name
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.core.facts import ReconcileFacts
 
 
@@ -20,10 +20,25 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
         if node.pool in nodes and health and server and server.state is ServerState.READY and server.weight:
             preferred = health.status.is_healthy and not health.reserve and not server.backup
             nodes[node.pool].append(
-                NodeHeight(server=replace(server, sessions=0), height=health.height or 0, preferred=preferred)
+                NodeHeight(
+                    server=replace(server, sessions=0),
+                    height=health.height or 0,
+                    preferred=preferred,
+                    head=_probed_head(facts.observations.get(node.id)),
+                )
             )
     return {
         pool: PoolHeights(height=view.height, block_time=view.step, nodes=tuple(each))
         for pool, each in nodes.items()
         if (view := facts.judgement.pools.get(pool)) is not None and view.height is not None
     }
+
+
+def _probed_head(observation: Observation | None) -> ProbedHead | None:
+    if observation is None or not isinstance(observation.outcome, Reading):
+        return None
+    reading = observation.outcome
+    if reading.height is None:
+        return None
+    started = Instant(observation.at - observation.duration)
+    return ProbedHead(height=reading.height, hash=next(iter(reading.hashes), ""), started=started)

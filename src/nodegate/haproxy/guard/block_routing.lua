@@ -12,13 +12,49 @@
 
 local has_block -- (txn, server): false if the request requires a block that the server is not known to have
 
+-- The following are shared with monotonic.lua.
+local LOOK_DELAYS_MS = { 0, 0, 20, 50, 100, 200, 300, 400, 400, 500 } -- between looks for a block: 2 s in all
+local LOOK_DEADLINE_MS = 2500
+
+local function now_ms()
+  local time = core.now()
+  return time.sec * 1000 + time.usec // 1000
+end
+
+local function is_up(txn, server)
+  local exists, up = pcall(txn.f.srv_is_up, txn.f, txn.f:be_name() .. "/" .. server)
+  return exists and (up == 1 or up == true)
+end
+
+-- Post `body` to a node through the frontend `reads`. Returns its response, or nil if it has not responded.
+local function call_node(socket, pool, node, body, timeout_ms)
+  local response = core.httpclient():post({
+    url = "http://reads/", dst = "unix@" .. socket, timeout = timeout_ms, body = body,
+    headers = {
+      ["content-type"] = { "application/json" }, ["x-nodegate-pool"] = { pool },
+      ["x-nodegate-client"] = { "127.0.0.1" }, ["x-nodegate-server"] = { node.server },
+    },
+  })
+  local responder = response and response.status == 200 and response.headers and response.headers["x-nodegate-answered"]
+  if responder and match(responder[0] or "", " (.*)") == node.server then return response end
+  guard.report_unreachable(pool, node.server)
+end
+
+-- Ask a node for a block, by default its head, and tell the guard. Returns the block's height, if the node has one.
+local function ask_for_block(socket, pool, node, height)
+  local CALL, TIMEOUT_MS = '{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["%s",false]}', 1000
+  local started = guard.stamp(pool)
+  local response = call_node(socket, pool, node, string.format(CALL, height and string.format("0x%x", height) or "latest"), TIMEOUT_MS)
+  if not response then return end
+  local input = concat({ pool, node.id, node.server, started, height and "present" or "head", "number" }, "|")
+  return tonumber(guard.learn_block(input, response.body or "") or "")
+end
+
+local probe -- (socket, pool, node, block): ask a node for the block, unless it has just been asked. True if it has it
+
 do
-  local RETRY_DELAYS_MS = { 0, 0, 20, 50, 100, 200, 300, 400, 400, 500 } -- between looks for the block: 2 s in all
-  local PROBE_TIMEOUT_MS = 1000
   local PROBE_INTERVAL_MS = 100 -- per thread, node and block, however many requests wait
-  local DEADLINE_MS = 2500
   local NO_BLOCK = '{"code":-32603,"message":"block %d is not available yet, try again soon"}'
-  local PROBE = '{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["0x%x",false]}'
 
   if native then
     guard.setenv("NODEGATE_BLOCK_SERVER", "var(txn.pool),concat(|,txn.home),concat(|,txn.line),nodegate_block_server")
@@ -36,16 +72,6 @@ do
     if not guard.set_node_heights(words[#words - 1], words[#words]) then applet:send("invalid node heights\n") end
   end)
 
-  local function now_ms()
-    local time = core.now()
-    return time.sec * 1000 + time.usec // 1000
-  end
-
-  local function is_up(txn, server)
-    local exists, up = pcall(txn.f.srv_is_up, txn.f, txn.f:be_name() .. "/" .. server)
-    return exists and (up == 1 or up == true)
-  end
-
   -- The usable nodes of the request's lane, which are backups only if there is no other; and whether the block is plausible.
   local function lane_nodes(txn, pool, block)
     local lines, is_plausible = guard.nodes_by_block(pool, block)
@@ -60,7 +86,8 @@ do
 
   -- A server that is known to have the block: the client's last one if possible.
   local function known_server(txn, nodes)
-    local last, servers = txn:get_var("txn.home") and tostring(txn.f:sc1_get_gpt0()), {}
+    local last = txn:get_var("txn.home") and tostring(guard.home_of(txn:get_var("txn.pool"), txn:get_var("txn.line")))
+    local servers = {}
     for _, node in ipairs(nodes) do
       if node.has_block and node.id == last then return node.server end
       if node.has_block then servers[#servers + 1] = node.server end
@@ -68,30 +95,19 @@ do
     return #servers > 0 and servers[math.random(#servers)] or nil
   end
 
-  local probed = {} -- by pool: the block that was last asked for, and when at each server
+  local probed = {} -- by pool and server: the block that was last asked for, and when
 
-  -- Ask a node for the block, unless it has just been asked. True if it has it.
-  local function probe(socket, pool, node, block)
-    if not probed[pool] or probed[pool].block ~= block then probed[pool] = { block = block, at = {} } end
-    if now_ms() - (probed[pool].at[node.server] or 0) < PROBE_INTERVAL_MS then return false end
-    probed[pool].at[node.server] = now_ms()
-    local response = core.httpclient():post({
-      url = "http://reads/", dst = "unix@" .. socket, timeout = PROBE_TIMEOUT_MS, body = string.format(PROBE, block),
-      headers = {
-        ["content-type"] = { "application/json" }, ["x-nodegate-pool"] = { pool },
-        ["x-nodegate-client"] = { "127.0.0.1" }, ["x-nodegate-server"] = { node.server },
-      },
-    })
-    local responder = response and response.headers and response.headers["x-nodegate-answered"]
-    if not responder or match(responder[0] or "", " (.*)") ~= node.server then return false end
-    if not string.find(response.body or "", string.format('"number"%%s*:%%s*"0x0*%x"', block)) then return false end
-    guard.report_block(pool, node.id, node.server, block)
-    return true
+  function probe(socket, pool, node, block)
+    local key = pool .. " " .. node.server
+    local last = probed[key]
+    if last and last.block == block and now_ms() - last.at < PROBE_INTERVAL_MS then return false end
+    probed[key] = { block = block, at = now_ms() }
+    return ask_for_block(socket, pool, node, block) == block
   end
 
   local function await_block(txn, socket, pool, block)
-    local deadline, turn = now_ms() + DEADLINE_MS, math.random(1000)
-    for attempt, delay in ipairs(RETRY_DELAYS_MS) do
+    local deadline, turn = now_ms() + LOOK_DEADLINE_MS, math.random(1000)
+    for attempt, delay in ipairs(LOOK_DELAYS_MS) do
       if delay > 0 then core.msleep(delay) end
       local nodes, is_plausible = lane_nodes(txn, pool, block)
       local server = known_server(txn, nodes)

@@ -7,6 +7,7 @@ const blocks = @import("blocks.zig");
 const cache = @import("cache/lookup.zig");
 const clock = @import("clock.zig");
 const decisions = @import("decision.zig");
+const floors = @import("floors.zig");
 const guard = @import("guard.zig");
 const haproxy = @import("haproxy.zig");
 const node_heights = @import("node_heights.zig");
@@ -19,7 +20,7 @@ const undecided = "?";
 threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
 
 /// `newest` is as in the decision. `affinity` identifies a sticky client, which last used `last_server`.
-const Request = struct { pool: []const u8, newest: u64, client: []const u8, affinity: []const u8, last_server: u64 };
+const Request = struct { pool: []const u8, newest: u64, client: []const u8, affinity: []const u8, last_server: u64, is_batch: bool = false };
 
 /// The server of a node that has the needed block, or `undecided`; empty if all nodes have it or none is known to.
 fn serverWith(request: Request, at: i64) []const u8 {
@@ -34,8 +35,9 @@ fn serverWith(request: Request, at: i64) []const u8 {
     if (height <= pool.level) return "";
     var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
     var count: usize = 0;
+    const own = if (request.last_server != 0) request.last_server else homeOf(pool, request.pool, request.client, at);
     for (pool.nodes()) |*node| {
-        const is_own = is_sticky and node.id == request.last_server;
+        const is_own = is_sticky and node.id == own;
         const has_reported = node.recent(at) >= height;
         // A probe alone diverts only calls that name the block: the client's own node may just not have been probed yet.
         if (!has_reported and !(node.probed >= height and (is_own or (is_named and node.preferred)))) continue;
@@ -47,14 +49,22 @@ fn serverWith(request: Request, at: i64) []const u8 {
     return if (count == 0) "" else copy(found[hash % count].name());
 }
 
+/// The id of the server that load balancing last chose for a client, trusted ones included; 0 if unknown.
+fn homeOf(pool: *node_heights.Pool, name: []const u8, address: []const u8, at: i64) u64 {
+    return (node_heights.client(pool, floors.keyOf(name, address), at) orelse return 0).home;
+}
+
 /// The newest block that the client may have seen.
 fn seenHeight(request: Request, is_sticky: bool, at: i64) u64 {
     const store = cache.lock();
     defer cache.unlock();
     // A writer stays with its own node, which knows its transactions before they are in a block.
-    if (request.newest == 0 and store.isWriter(request.pool, request.client, at)) return 0;
+    const is_writer = store.isWriter(request.pool, request.client, at);
+    if (request.newest == 0 and is_writer) return 0;
     const pool = store.pools.getPtr(request.pool) orelse return 0;
-    return if (is_sticky) pool.announced else pool.head;
+    // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
+    const needs_head = request.is_batch and request.newest != 0 and !is_writer;
+    return if (is_sticky and !needs_head) pool.announced else pool.head;
 }
 
 fn copy(text: []const u8) []const u8 {
@@ -73,6 +83,7 @@ fn serverFor(input: []const u8, last_server: i64) []const u8 {
         .client = decisions.extract(decision, .client),
         .affinity = affinity,
         .last_server = @intCast(@max(0, last_server)),
+        .is_batch = (decisions.numberPart(decision, .count) orelse 1) > 1,
     }, clock.monotonic());
 }
 
@@ -129,6 +140,15 @@ fn luaRequiredBlock(lua: *Lua) callconv(.c) c_int {
     return if (newest < blocks.required) 0 else api.pushInteger(lua, @intCast(newest % blocks.required));
 }
 
+/// home_of(POOL, DECISION): see `homeOf`.
+fn luaHomeOf(lua: *Lua) callconv(.c) c_int {
+    const name = api.toString(lua, 1);
+    const address = decisions.extract(api.toString(lua, 2), .client);
+    const home = if (node_heights.lock(name)) |pool| homeOf(pool, name, address, clock.monotonic()) else 0;
+    node_heights.unlock();
+    return api.pushInteger(lua, @intCast(home));
+}
+
 fn toHeight(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
@@ -141,16 +161,12 @@ fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     if (node_heights.lock(name)) |pool| {
         is_plausible = pool.isPlausible(block, at);
         for (pool.nodes()) |*node| {
+            if (pool.is_complete and !node.listed) continue;
             lines.print("{d} {d} {d} {s}\n", .{ node.id, @intFromBool(node.preferred), @intFromBool(node.height(at) >= block), node.name() }) catch break;
         }
     }
     node_heights.unlock(); // before Lua allocates, which may raise an error
     return api.pushString(lua, lines.buffered()) + api.pushBoolean(lua, is_plausible);
-}
-
-/// report_block(POOL, ID, SERVER, BLOCK): see `node_heights.report`.
-fn luaReportBlock(lua: *Lua) callconv(.c) c_int {
-    return api.pushBoolean(lua, node_heights.report(api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3), toHeight(lua, 4), clock.monotonic()));
 }
 
 /// set_node_heights(POOL, REPORT): see `node_heights.update`; false if the report is invalid.
@@ -162,7 +178,7 @@ fn luaSetNodeHeights(lua: *Lua) callconv(.c) c_int {
 pub const functions = .{
     .{ "block_server", luaBlockServer },     .{ "own_node", luaOwnNode },
     .{ "required_block", luaRequiredBlock }, .{ "nodes_by_block", luaNodesByBlock },
-    .{ "report_block", luaReportBlock },     .{ "set_node_heights", luaSetNodeHeights },
+    .{ "home_of", luaHomeOf },               .{ "set_node_heights", luaSetNodeHeights },
 };
 
 // ---- C API, for tests
@@ -173,7 +189,7 @@ export fn routing_update(pool: guard.String, text: guard.String, at: i64) bool {
 }
 
 export fn routing_report(pool: guard.String, id: guard.String, server: guard.String, height: u64, at: i64) bool {
-    return node_heights.report(pool.slice(), id.slice(), server.slice(), height, at);
+    return node_heights.report(pool.slice(), id.slice(), server.slice(), .{ .block = .{ .height = height }, .evidence = .present }, null, at);
 }
 
 /// `out` must hold 255 bytes.

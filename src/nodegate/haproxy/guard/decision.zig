@@ -100,6 +100,16 @@ pub fn isMixed(decision: []const u8) bool {
     return decision[33] == 'p';
 }
 
+/// True if the head cache may serve all calls of an allowed request, which means that none names another block than the latest.
+pub fn isCacheable(decision: []const u8) bool {
+    return decision[33] == 'h' or decision[33] == 'c' or decision[33] == 'b';
+}
+
+/// True for an allowed request that the persistent cache may serve.
+pub fn isFinalized(decision: []const u8) bool {
+    return decision.len > key_offset and decision[key_offset - 1] == '0';
+}
+
 /// The newest block that the request needs if some nodes may lack it, otherwise 0.
 pub fn newestOf(decision: []const u8) u64 {
     if (decision.len <= key_offset or decision[0] != 'o') return 0;

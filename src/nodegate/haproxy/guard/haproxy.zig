@@ -9,6 +9,7 @@ const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
 const latency = @import("latency/binding.zig");
 const lookups = @import("failover/lookup_binding.zig");
+const monotonic = @import("monotonic.zig");
 const api = @import("lua.zig");
 const api_keys = @import("keys/binding.zig");
 const guard = @import("guard.zig");
@@ -66,7 +67,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
-    inline for (functions ++ api_keys.functions ++ failover.functions ++ lookups.functions ++ pools.functions ++ block_routing.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
+    inline for (functions ++ api_keys.functions ++ failover.functions ++ lookups.functions ++ pools.functions ++ block_routing.functions ++ monotonic.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
     latency.addFunctions(lua);
     return 1;
 }
@@ -192,6 +193,7 @@ fn register() void {
     failover.register() catch return;
     lookups.register() catch return;
     block_routing.register() catch return;
+    monotonic.register() catch return;
     latency.register() catch return;
     native = true;
 }

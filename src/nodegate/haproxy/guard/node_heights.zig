@@ -2,6 +2,10 @@
 //! threads share this state. Times are in ms. Heights are untrusted, so all arithmetic saturates.
 
 const std = @import("std");
+const floors = @import("floors.zig");
+const block_history = @import("block_history.zig");
+const Block = block_history.Block;
+const Stamp = block_history.Stamp;
 
 /// Nodes tracked per pool. The daemon lists fewer, which leaves space for those known only from responses.
 pub const max_nodes = 96;
@@ -13,6 +17,10 @@ const report_ttl_ms = 10_000;
 const min_lead_blocks = 16;
 const lead_grace_ms = 30_000;
 const default_block_ms = 100;
+/// How long nodes may be on different branches after the last sign of a reorg.
+const fork_ms = 15_000;
+/// How long a node that has not responded to the gateway's own call is not asked again.
+pub const unreachable_ms = 2000;
 
 /// A node by its server id and server name in HAProxy. Only a `preferred` one gets requests that any node could serve.
 pub const Node = struct {
@@ -21,10 +29,17 @@ pub const Node = struct {
     name_length: usize = 0,
     preferred: bool = true,
     listed: bool = false,
+    listed_at: i64 = 0,
     probed: u64 = 0,
     reported: u64 = 0,
     reported_at: i64 = 0,
     changed_at: i64 = 0,
+    /// The newest block that a receipt or the like has named, which may be preconfirmed.
+    claimed: u64 = 0,
+    claimed_at: i64 = 0,
+    history: block_history.History = .{},
+    probe_started: i64 = 0,
+    unreachable_until: i64 = 0,
 
     pub fn name(self: *const Node) []const u8 {
         return self.name_buffer[0..self.name_length];
@@ -38,6 +53,15 @@ pub const Node = struct {
     pub fn height(self: *const Node, now: i64) u64 {
         return @max(self.probed, self.recent(now));
     }
+
+    /// Like `height`, with the blocks that the node has only claimed.
+    pub fn mayHave(self: *const Node, now: i64) u64 {
+        return @max(self.height(now), if (now -| self.claimed_at > report_ttl_ms) 0 else self.claimed);
+    }
+
+    pub fn isReachable(self: *const Node, now: i64) bool {
+        return now >= self.unreachable_until;
+    }
 };
 
 pub const Pool = struct {
@@ -50,6 +74,68 @@ pub const Pool = struct {
     common: u64 = 0,
     slots: [max_nodes]Node = undefined,
     count: usize = 0,
+    /// The daemon has listed all nodes.
+    is_complete: bool = false,
+    has_hashes: bool = false,
+    last_stamp: Stamp = 0,
+    /// Cached responses to requests that started earlier are invalid, unless they are final.
+    fence: Stamp = 0,
+    forked_until: i64 = 0,
+    /// The last block that was announced to all clients, and when an announcement last followed a reorg.
+    announced: floors.Floor = .{},
+    announced_reorg_at: Stamp = 0,
+    /// The relay repeats an announcement for as long as it has subscribers.
+    announced_until: i64 = 0,
+    /// When a request last had nodes asked for its floor.
+    asked_at: i64 = 0,
+
+    /// The present time, later than all stamps so far.
+    pub fn stamp(self: *Pool, now: i64) Stamp {
+        self.last_stamp = @max(self.last_stamp +| 1, block_history.stampAt(now));
+        return self.last_stamp;
+    }
+
+    pub fn isForked(self: *const Pool, now: i64) bool {
+        return now < self.forked_until;
+    }
+
+    /// True if a response that names this head cannot reveal any more. During a fork, a number alone is ambiguous.
+    pub fn identifies(self: *const Pool, head: ?Block, now: i64) bool {
+        return (head orelse return false).hash != 0 or !self.isForked(now);
+    }
+
+    /// Record what a response of `node` proves, whose request `started` then.
+    pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
+        const block = shown.block;
+        if (shown.evidence == .claim) {
+            if (block.height < node.mayHave(now)) return;
+            node.claimed = block.height;
+            node.claimed_at = now;
+            return;
+        }
+        const ended = self.stamp(now);
+        const is_new = block.hash != 0 and !node.history.contained(block, ended);
+        if (node.history.add(block, shown.evidence == .head, started, ended)) self.afterReorg(node, block.height, ended, now);
+        if (is_new) for (self.nodes()) |*other| {
+            if (other.history.conflictsWith(block)) self.forked_until = now +| fork_ms;
+        };
+        if (block.hash != 0) self.has_hashes = true;
+    }
+
+    /// `node` has dropped the blocks above `height`, and perhaps replaced that one.
+    pub fn afterReorg(self: *Pool, node: ?*Node, height: u64, at: Stamp, now: i64) void {
+        self.fence = at;
+        self.forked_until = now +| fork_ms;
+        const known = node orelse return;
+        known.probed = @min(known.probed, height);
+        known.reported = @min(known.reported, height);
+        known.claimed = 0;
+    }
+
+    pub fn byId(self: *Pool, id: u64) ?*Node {
+        for (self.nodes()) |*node| if (node.id == id) return node;
+        return null;
+    }
 
     pub fn nodes(self: *Pool) []Node {
         return self.slots[0..self.count];
@@ -66,7 +152,7 @@ pub const Pool = struct {
         return null;
     }
 
-    fn findOrAdd(self: *Pool, id: u64, server: []const u8) ?*Node {
+    pub fn findOrAdd(self: *Pool, id: u64, server: []const u8) ?*Node {
         if (self.find(server)) |node| return node;
         if (self.count == max_nodes or server.len == 0 or server.len > max_name_bytes) return null;
         const node = &self.slots[self.count];
@@ -76,12 +162,18 @@ pub const Pool = struct {
         return node;
     }
 
-    /// Forget the nodes that the daemon does not list. If its list is not `complete`, only once their reports expire.
+    /// Forget the nodes that the daemon does not list. If its list is not `complete`, only once their reports expire. A
+    /// node that has just left service gets no requests, but its history still bounds what its clients have seen.
     fn prune(self: *Pool, complete: bool, now: i64) void {
         var kept: usize = 0;
-        for (self.nodes()) |node| if (node.listed or (!complete and node.recent(now) > 0)) {
+        for (self.nodes()) |node| if (node.listed or (if (complete) now -| node.listed_at < report_ttl_ms else node.recent(now) > 0)) {
             self.slots[kept] = node;
             if (!node.listed) self.slots[kept].probed = 0;
+            if (!node.listed and complete) {
+                self.slots[kept].reported = 0;
+                self.slots[kept].claimed = 0;
+                self.slots[kept].preferred = false;
+            }
             kept += 1;
         };
         self.count = kept;
@@ -90,17 +182,33 @@ pub const Pool = struct {
 
 var mutex: std.c.pthread_mutex_t = .{};
 var pools: std.StringHashMapUnmanaged(*Pool) = .empty;
+var clients: floors.Clients = .{};
+threadlocal var locked = false;
 const allocator = std.heap.c_allocator;
 
 /// Lock the state and return a pool's; null if out of memory. Call `unlock` in both cases. The cache's lock may be held
 /// before this one, but must not be taken after it.
 pub fn lock(name: []const u8) ?*Pool {
     _ = std.c.pthread_mutex_lock(&mutex);
+    locked = true;
     return pools.get(name) orelse add(name) catch null;
 }
 
 pub fn unlock() void {
+    locked = false;
     _ = std.c.pthread_mutex_unlock(&mutex);
+}
+
+/// Release the lock after a panic.
+pub fn recover() void {
+    if (locked) unlock();
+}
+
+/// What the client with this key (`floors.keyOf`) has seen of the locked `pool`. Valid until the next call.
+pub fn client(pool: *Pool, key: u64, now: i64) ?*floors.Client {
+    const found = clients.get(allocator, key) orelse return null;
+    found.update(pool, now);
+    return found;
 }
 
 fn add(name: []const u8) !*Pool {
@@ -113,14 +221,17 @@ fn add(name: []const u8) !*Pool {
     return pool;
 }
 
-/// Record that a response of this server names block `height`. False if that is implausible, and so ignored.
-pub fn report(name: []const u8, id: []const u8, server: []const u8, height: u64, now: i64) bool {
+/// Record that a response of this server names a block. Its request `started` then, or else just now. False if the
+/// height is implausible, and so ignored.
+pub fn report(name: []const u8, id: []const u8, server: []const u8, shown: floors.Shown, started: ?Stamp, now: i64) bool {
     defer unlock();
     const pool = lock(name) orelse return false;
+    const height = shown.block.height;
     if (!pool.isPlausible(height, now)) return false;
     const node = pool.findOrAdd(std.fmt.parseInt(u64, id, 10) catch return true, server) orelse return true;
+    pool.learn(node, shown, started orelse pool.stamp(now), now);
     // A lower height does not renew a higher one, so a wrong one expires.
-    if (height < node.recent(now)) return true;
+    if (shown.evidence == .claim or height < node.recent(now)) return true;
     if (height > node.height(now)) node.changed_at = now;
     node.reported = height;
     node.reported_at = now;
@@ -131,7 +242,7 @@ pub fn report(name: []const u8, id: []const u8, server: []const u8, height: u64,
 pub fn of(name: []const u8, id: u64, now: i64) ?struct { height: u64, since: i64 } {
     defer unlock();
     const pool = lock(name) orelse return null;
-    for (pool.nodes()) |*node| if (node.id == id) return .{ .height = node.height(now), .since = node.changed_at };
+    for (pool.nodes()) |*node| if (node.id == id and (node.listed or node.height(now) > 0)) return .{ .height = node.height(now), .since = node.changed_at };
     return null;
 }
 
@@ -144,6 +255,7 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
     const height, const block_ms, const level, const common, const complete = try numbers(5, &header);
     if (pool.height != height) pool.height_at = now;
     pool.height, pool.block_ms, pool.level, pool.common = .{ height, block_ms, level, common };
+    pool.is_complete = complete != 0;
     for (pool.nodes()) |*node| node.listed = false;
     defer pool.prune(complete != 0, now);
     while (records.next()) |record| {
@@ -154,8 +266,54 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
         if (probed < node.probed) node.reported = 0; // the node has gone back
         node.probed = if (pool.isPlausible(probed, now)) probed else 0;
         node.preferred, node.listed = .{ preferred != 0, true };
+        node.listed_at = now;
         if (node.height(now) != before) node.changed_at = now;
     }
+}
+
+/// Apply the heads that the daemon's probes have found, in the format of `nodegate.haproxy.runtime.node_heights`. Adding
+/// `offset` to a time since the epoch gives the monotonic time.
+pub fn updateHeads(name: []const u8, text: []const u8, offset: i64, now: i64) error{Invalid}!void {
+    defer unlock();
+    const pool = lock(name) orelse return;
+    var records = std.mem.splitScalar(u8, text, '|');
+    while (records.next()) |record| {
+        var fields = std.mem.splitScalar(u8, record, ',');
+        const id, const height, const since_epoch = try numbers(3, &fields);
+        const started = std.math.cast(i64, since_epoch) orelse return error.Invalid;
+        const node = pool.byId(id) orelse continue;
+        // A probe from the future means that the system's clock has been set back.
+        if (started == node.probe_started or started +| offset > now or !pool.isPlausible(height, now)) continue;
+        node.probe_started = started;
+        const block: Block = .{ .height = height, .hash = block_history.parseHash(fields.rest()) };
+        pool.learn(node, .{ .block = block, .evidence = .head }, block_history.stampAt(started +| offset), now);
+    }
+}
+
+/// Subscribers are about to receive `block` from the server with this id. `addresses` are theirs, separated by spaces;
+/// null stands for all clients. `is_reorg`: it replaces blocks that they have received.
+pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, addresses: ?[]const u8, now: i64) void {
+    defer unlock();
+    const pool = lock(name) orelse return;
+    if (!pool.isPlausible(block.height, now)) return;
+    const floor: floors.Floor = .{ .block = block, .node = id, .at = pool.stamp(now) };
+    var each = std.mem.tokenizeScalar(u8, addresses orelse "", ' ');
+    while (each.next()) |address| (client(pool, floors.keyOf(name, address), now) orelse return).floor.advance(floor, is_reorg);
+    if (addresses != null) return;
+    pool.announced_until = now +| report_ttl_ms;
+    if (std.meta.eql(block, pool.announced.block)) return;
+    if (is_reorg) pool.announced_reorg_at = floor.at;
+    pool.announced = floor;
+}
+
+/// The server with this id has replaced the blocks from `height` on.
+pub fn reportReorg(name: []const u8, id: u64, height: u64, now: i64) void {
+    defer unlock();
+    const pool = lock(name) orelse return;
+    const at = pool.stamp(now);
+    const node = pool.byId(id);
+    if (node) |known| known.history.dropFrom(height, at);
+    pool.afterReorg(node, height, at, now);
 }
 
 fn numbers(comptime count: usize, fields: *std.mem.SplitIterator(u8, .scalar)) error{Invalid}![count]u64 {

@@ -48,6 +48,11 @@ pub fn headOf(pool: []const u8) i64 {
     return (pools.getPtr(pool) orelse return -1).readHeights().head;
 }
 
+/// The newest block that a pool's persistent cache may serve; -1 if none.
+pub fn cacheableOf(pool: []const u8) i64 {
+    return (pools.getPtr(pool) orelse return -1).readHeights().cacheable;
+}
+
 fn activePolicy(pool: *const Pool) ?*const guard.LoadedPolicy {
     return per_thread[pool.policy] orelse initial[pool.policy];
 }

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+import time
+from collections.abc import Iterator, Mapping
 
-from nodegate.common.model.node_heights import PoolHeights
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.protocol.wire import check_reply, command_word
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -12,10 +14,19 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 MAX_LISTED_NODES = 48
 """Per pool: a command with this many of the longest names fits into HAProxy's buffer."""
 
+CLOCK_MARGIN = 0.05
+"""Seconds by which a probe may have started earlier than its record says: another gateway may have shared it."""
+
+RELOAD_PROBE_TIME = 3.0
+"""Seconds after a reload within which every node is probed again."""
+
+_HASH_DIGITS = re.compile(r"0x([0-9a-fA-F]{12})")
+"""The start of a block's hash, by which the guard tells blocks apart."""
+
 
 def encode(pool: PoolHeights) -> str:
     """`HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then `|ID,HEIGHT,PREFERRED,SERVER` for each of the best nodes."""
-    nodes = sorted(pool.nodes, key=lambda node: (not node.preferred, -node.height))[:MAX_LISTED_NODES]
+    nodes = _best_nodes(pool)
     names = [server_name(node.server) for node in nodes]
     ids = server_ids(node.server.name for node in nodes)
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
@@ -29,19 +40,54 @@ def encode(pool: PoolHeights) -> str:
     return "|".join(",".join(map(str, record)) for record in records)
 
 
+def encode_heads(pool: PoolHeights) -> str:
+    """`ID,HEIGHT,STARTED,HASH` for each of the best nodes that a probe has reached, separated by `|`. STARTED is in ms
+    since the epoch."""
+    nodes = _best_nodes(pool)
+    ids = server_ids(node.server.name for node in nodes)
+    records = []
+    for node in nodes:
+        if node.head is not None:
+            started = max(0, int(1000 * (node.head.started - CLOCK_MARGIN)))
+            digits = _HASH_DIGITS.match(node.head.hash)
+            records.append(
+                f"{ids[node.server.name]},{node.head.height},{started},{digits[1] if digits else ''}"
+            )
+    return "|".join(records)
+
+
+def _best_nodes(pool: PoolHeights) -> list[NodeHeight]:
+    return sorted(pool.nodes, key=lambda node: (not node.preferred, -node.height))[:MAX_LISTED_NODES]
+
+
+def _commands(name: str, pool: PoolHeights, *, is_reloaded: bool) -> Iterator[str]:
+    yield f"nodegate nodes {command_word(name)} {encode(pool)}"
+    if heads := encode_heads(pool):
+        yield f"nodegate heads {command_word(name)} {heads}"
+    if is_reloaded:
+        # The new process does not know what clients have seen, which may be any node's head.
+        highest = max((node.height for node in pool.nodes if node.preferred), default=0)
+        yield f"nodegate floor {command_word(name)} {highest}"
+
+
 class NodeHeights:
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime
         self._process: int | None = None
         self._sent: Mapping[str, PoolHeights] = {}
+        self._reloaded_until = 0.0
 
     async def update(self, process: int | None, pools: Mapping[str, PoolHeights]) -> None:
         """Send the pools that changed to HAProxy's `process`. Raises Refused, Unavailable."""
         sent = self._sent if process == self._process else {}
+        if self._sent and process != self._process:
+            self._reloaded_until = time.monotonic() + RELOAD_PROBE_TIME
+        is_reloaded = time.monotonic() < self._reloaded_until
         commands = [
-            f"nodegate nodes {command_word(name)} {encode(pool)}"
+            command
             for name, pool in pools.items()
             if pool != sent.get(name)
+            for command in _commands(name, pool, is_reloaded=is_reloaded)
         ]
         for reply in await self._runtime.send(commands) if commands else ():
             check_reply(reply)

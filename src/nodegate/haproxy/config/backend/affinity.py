@@ -35,7 +35,7 @@ MAX_QUEUED, MAX_QUEUED_READS = 2, 50
 """Queued requests per node of a lane before further ones overflow to other nodes. Cheap reads finish quickly."""
 
 BLOCK_UNAVAILABLE = "block-unavailable"
-"""The rule reported for a range that ends at a block which no node is known to have."""
+"""The rule reported for a request that needs a block which no node is known to have."""
 
 _UNDECIDED = "?"
 """In `txn.ahead`: the request requires a block, and no node with that block has been found yet."""
@@ -88,20 +88,20 @@ def affinity_lines(
 def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """Send requests for a just-announced block to a node that has it, even if the client's own node lags. WebSocket
     clients count as notified of every block. A range of blocks waits briefly for a node that has its last one."""
-    if not _routes_by_height(gateway, pool):
+    if not routes_by_height(gateway, pool):
         return ()
     via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
     undecided = if_equals(Var.AHEAD, _UNDECIDED)
     return (
         set_var(Var.AHEAD, SERVER_WITH_BLOCK, *if_guard("newest"), "or", *via_websocket),
         words("http-request", "lua.nodegate_await_block", gateway.paths.reads_socket, "if", *undecided),
-        words("http-request", *_no_block(), "if", *undecided),
+        words("http-request", *block_unavailable(Var.NO_BLOCK), "if", *undecided),
         *(_method_lines(pool) if gateway.traffic_of(pool).metered else ()),
         words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD)),
     )
 
 
-def _routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
+def routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
     """Only JSON-RPC calls do. A REST read of a block that its node still lacks is retried after the 404."""
     return BLOCKS_LANE in gateway.guarded.lanes(pool) and gateway.traffic_of(pool).method_key is not None
 
@@ -119,14 +119,15 @@ def _method_lines(pool: str) -> tuple[Words, ...]:
 def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """Replace the response to a range with an error if a retry has taken it to a node that may lack its last block. Must
     precede the rules that cache responses."""
-    if not _routes_by_height(gateway, pool):
+    if not routes_by_height(gateway, pool):
         return ()
     lacks_block = (*if_found(Var.NO_BLOCK), *cond("status", 200), *cond("lua.nodegate_lacks_block", "eq", 1))
-    return (words("http-response", *_no_block(), "if", *lacks_block),)
+    return (words("http-response", *block_unavailable(Var.NO_BLOCK), "if", *lacks_block),)
 
 
-def _no_block() -> Words:
+def block_unavailable(error: Var) -> Words:
+    """The action that responds with the JSON-RPC errors in this variable."""
     return words(
         "return", "status", 200, "content-type", "application/json", "hdr", "Cache-Control", "no-store",
-        "hdr", "X-Nodegate-Rule", BLOCK_UNAVAILABLE, "lf-string", f"%[var({Var.NO_BLOCK}),{ESCAPE_DEL}]",
+        "hdr", "X-Nodegate-Rule", BLOCK_UNAVAILABLE, "lf-string", f"%[var({error}),{ESCAPE_DEL}]",
     )  # fmt: skip

@@ -15,7 +15,7 @@ from nodegate.common.model.lanes import (
 )
 from nodegate.common.redaction import COOKIE_PREFIX
 from nodegate.common.settings import GatewaySettings, PoolSettings, Settings
-from nodegate.haproxy.config.backend import error_responses, status_retries
+from nodegate.haproxy.config.backend import error_responses, monotonic, status_retries
 from nodegate.haproxy.config.backend.affinity import (
     affinity_lines,
     has_affinity,
@@ -75,6 +75,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *failover.lane_lines(gateway, name, lane, hedging.check, status_retries.rules(lane_config)),
         *short_range_lines(gateway, name),
         *hedging.latency,
+        *(monotonic.response_lines(gateway, name, lane) if sticky else ()),
         *cache_store_lines(gateway, name, lane, sticky=sticky),
         *_balance(gateway, name, lane, affinity=sticky),
         words("option", "allbackups"),  # by default HAProxy uses only the first node of a backup tier
@@ -114,6 +115,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *([words("http-send-name-header", SERVER)] if traffic.tells_server else []),
         *tokens.server_lines(lane),
         *new_block_lines(gateway, name),
+        *(monotonic.request_lines(gateway, name, lane) if sticky else ()),
         *(writer_lines(gateway, name, lane) if sticky else ()),
         # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
         words("http-response", "del-header", "Keep-Alive"),

@@ -112,7 +112,7 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
     unlimited = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
     headers = identity_headers(gateway) | {
         DECISION: f"%[var({Var.DECISION}),{unlimited},base64]",
-        FILL: f"%[var({Var.CACHE}),field(1,|,3)]",
+        FILL: f"%[var({Var.CACHE}),field(1,|,3)]||%[{_lookup_field(5)}]",  # all but the route
     }
     first = if_state("first")
     lines = (

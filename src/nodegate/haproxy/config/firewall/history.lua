@@ -78,11 +78,6 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
     reply:set_body(text)
   end
   txn:set_var("txn.verdict", "served")
-  -- HAProxy cannot run a Lua converter within this action, so notify coalesced requests here that nothing was cached.
-  local line = txn:get_var("txn.answer")
-  if line and string.find(line, "^first") then
-    guard.ended(line, false)
-    txn:set_var("txn.answer", "")
-  end
+  end_uncached(txn)
   txn:done(reply)
 end, 3)

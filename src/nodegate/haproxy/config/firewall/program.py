@@ -31,6 +31,7 @@ PARTS = (
     ("nodegate.haproxy.guard", "cache/binding.lua"),
     ("nodegate.haproxy.config.firewall", "batch.lua"),
     ("nodegate.haproxy.guard", "block_routing.lua"),
+    ("nodegate.haproxy.guard", "monotonic.lua"),
     ("nodegate.haproxy.config.firewall", "failover.lua"),
     ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "history.lua"),

@@ -104,6 +104,13 @@ class Var(StrEnum):
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
     NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
+    # `monotonic`.
+    FLOOR = (
+        "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/monotonic.zig`)
+    )
+    NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that
+    RESEND = "txn.resend"  # the request's body, in case the response is older than that
+
     # `hedging`.
     HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set
     HEDGE_AT = "txn.hedge_at"  # when the timer expires, in ms

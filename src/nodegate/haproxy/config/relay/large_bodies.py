@@ -23,6 +23,9 @@ from nodegate.haproxy.guard.decision import Outcome
 BACKEND = "bodies:"
 """The name prefix of the relay's backends, one per policy. Their servers are not nodes."""
 
+FLOOR = "x-nodegate-floor"
+"""To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
+
 OUTCOMES = (Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.FAN_OUT)
 """The guard's outcomes for incomplete bodies, and for requests that need several calls to nodes."""
 
@@ -39,6 +42,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     headers = {
         CLIENT_KEY: f"%[var({gateway.client_key})]",
         HEIGHTS: f"%[var({Var.POOL}),lua.nodegate_heights]",
+        FLOOR: f"%[var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_floor_for_relay]",
         RATED: f"%[var({Var.RATED})]",
         CACHED_CALLS: f"%[var({Var.SPLIT})]",
     }

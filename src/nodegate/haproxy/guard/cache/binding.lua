@@ -38,6 +38,15 @@ core.register_converters("nodegate_ended", function(text)
   return ""
 end)
 
+-- For an action that replaces a response. HAProxy cannot run a Lua converter within it, so this notifies coalesced requests
+-- that nothing was cached.
+local function end_uncached(txn)
+  local line = txn:get_var("txn.answer")
+  if not (line and string.find(line, "^first")) then return end
+  guard.ended(line, false)
+  txn:set_var("txn.answer", "")
+end
+
 local FIRST_TABLE = "st_first" -- as in counters.py
 local MAX_PAUSE_MS = 10
 local MAX_TRANSFER_MS = 1000 -- how long waiters let a leader's client take to read a large response
@@ -144,5 +153,6 @@ end)
 -- Subscribers are about to receive a block. txn.told has its number, hash prefixes, and the id and name of a server that has it.
 core.register_action("nodegate_told", { "http-req" }, function(txn)
   local height, hashes, id, server = string.match(txn:get_var("txn.told"), "^(%d+) (%x*) (%d*) ?(.*)$")
-  guard.announce(txn:get_var("txn.pool"), height or 0, id or "", server or "", hashes or "")
+  local is_reorg, addresses = txn.f:req_fhdr("x-nodegate-reorg") == "1", txn.f:req_fhdr("x-nodegate-shown-to")
+  guard.announce(txn:get_var("txn.pool"), height or 0, id or "", server or "", hashes or "", is_reorg, addresses or "")
 end)

@@ -100,6 +100,7 @@ fn convert(sample: *Sample, kind: Mode) c_int {
 fn lookupRequest(kind: Mode, input: []const u8, last_server: i64, target: []const u8, headers: []const u8, body: []const u8) []const u8 {
     var each = std.mem.splitScalar(u8, input, '|');
     const pool, const decision = .{ each.first(), each.rest() };
+    // Trusted clients, which have no account, get every response from a node: see docs/decisions/caching.md.
     if (decisions.extract(decision, .account).len == 0) return "";
     var digits: [20]u8 = undefined;
     const policy = policyOf(pool) orelse return "";
@@ -220,10 +221,16 @@ fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-/// announce(POOL, HEIGHT, ID, SERVER, HASHES): subscribers are about to receive this block, which that server has.
-/// HASHES is the 12-digit hash prefixes of the block and its transactions.
+/// announce(POOL, HEIGHT, ID, SERVER, HASHES, IS_REORG, ADDRESSES): see `Announcement` in `store.zig`.
 fn luaAnnounce(lua: *Lua) callconv(.c) c_int {
-    _ = executeShort(.{ .announce = .{ .pool = toString(lua, 1), .height = toUnsigned(lua, 2), .node = .{ .id = toString(lua, 3), .server = toString(lua, 4) }, .hashes = toString(lua, 5) } });
+    const addresses = toString(lua, 7);
+    _ = executeShort(.{ .announce = .{ .pool = toString(lua, 1), .block = .{
+        .height = toUnsigned(lua, 2),
+        .node = .{ .id = toString(lua, 3), .server = toString(lua, 4) },
+        .hashes = toString(lua, 5),
+        .is_reorg = api.toBoolean(lua, 6),
+        .addresses = if (addresses.len > 0) addresses else null,
+    } } });
     return 0;
 }
 

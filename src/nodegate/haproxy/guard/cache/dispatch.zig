@@ -21,7 +21,7 @@ pub const Operation = struct {
         set_trust: struct { pool: []const u8, chain: u64, distrusted: []const u8 },
         read: u64,
         add_writer: struct { pool: []const u8, client: []const u8 },
-        announce: struct { pool: []const u8, height: u64, node: storage.Node, hashes: []const u8 = "" },
+        announce: struct { pool: []const u8, block: storage.Announcement },
         purge: struct { method: []const u8, text: []const u8 },
         list,
         stats,
@@ -50,8 +50,8 @@ pub const Operation = struct {
                     .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
                     .add_writer => |args| try store.addWriter(args.pool, args.client, self.now),
                     .announce => |args| {
-                        store.announce(args.pool, args.height, args.node, self.now);
-                        try store.addNewHashes(args.pool, args.hashes);
+                        store.announce(args.pool, args.block, self.now);
+                        try store.addNewHashes(args.pool, args.block.hashes);
                     },
                     .purge => |args| try self.out.print("{d}", .{store.purge(args.method, args.text)}),
                     .list => {
@@ -125,7 +125,7 @@ export fn answers_see(pool: guard.String, state: *const storage.PoolState, now: 
 /// Record that subscribers receive block `height` from this node.
 export fn answers_announce(pool: guard.String, height: u64, node: guard.String, server: guard.String, now: i64) void {
     var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .height = height, .node = .{ .id = node.slice(), .server = server.slice() } } });
+    _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .block = .{ .height = height, .node = .{ .id = node.slice(), .server = server.slice() } } } });
 }
 
 export fn answers_trust(pool: guard.String, chain: u64, distrusted: guard.String, now: i64) void {

@@ -13,7 +13,10 @@
 const std = @import("std");
 const json = @import("../json.zig");
 const policies = @import("../policy.zig");
+const floors = @import("../floors.zig");
 const node_heights = @import("../node_heights.zig");
+const shown_block = @import("../shown_block.zig");
+const rawText = @import("../compare.zig").rawText;
 const blobs = @import("blob.zig");
 const gzip = @import("gzip.zig");
 const identity = @import("identity.zig");
@@ -28,8 +31,6 @@ const eql = std.mem.eql;
 
 /// The scope shared by clients that have not seen any chain state yet.
 const new_client_scope = "any";
-/// The daemon lists the heights of only this many nodes of a pool (`runtime/node_heights.py`).
-const max_compared_nodes = 48;
 const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
 pub const max_response_bytes = 8 << 20;
@@ -53,6 +54,8 @@ fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u6
         .encoding = if (gzip.isAccepted(requester.headers)) "gzip" else "identity",
         .generation = generation,
         .head = pool.head,
+        .fence = fenceOf(requester.pool),
+        .client = if (pool.state.sticky) floors.keyOf(requester.pool, requester.client) else 0,
         .at = @bitCast(now),
         .scope = if (!pool.state.sticky) "" else if (!eql(u8, requester.last_server, "0")) requester.last_server else if (pool.state.in_sync or allNodesHave(requester.pool, pool.head, now)) new_client_scope else requester.client,
         .pool = requester.pool,
@@ -61,12 +64,23 @@ fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u6
     };
 }
 
+fn fenceOf(pool: []const u8) u64 {
+    defer node_heights.unlock();
+    return (node_heights.lock(pool) orelse return 0).fence;
+}
+
+fn stampOf(pool: []const u8, now: i64) u64 {
+    defer node_heights.unlock();
+    return (node_heights.lock(pool) orelse return 0).stamp(now);
+}
+
 /// True if the pool's nodes have all reported this block, which responses often show before the next probes do.
 fn allNodesHave(name: []const u8, height: u64, now: i64) bool {
     defer node_heights.unlock();
-    const nodes = (node_heights.lock(name) orelse return false).nodes();
+    const pool = node_heights.lock(name) orelse return false;
+    const nodes = pool.nodes();
     for (nodes) |*node| if (node.preferred and node.height(now) < height) return false;
-    return nodes.len > 0 and nodes.len < max_compared_nodes and nodes[0].listed;
+    return nodes.len > 0 and pool.is_complete;
 }
 
 // ---- State shared by all threads
@@ -89,6 +103,7 @@ pub fn unlock() void {
 /// After a panic under the lock, discard the possibly inconsistent store. Nothing is served from the cache until the
 /// daemon reports the pools again.
 pub fn recover() void {
+    node_heights.recover();
     if (!locked) return;
     shared = .{ .allocator = std.heap.c_allocator };
     unlock();
@@ -102,6 +117,7 @@ const Buffers = struct {
     call_keys: [max_request_bytes + 1024]u8,
     key: [max_request_bytes + 1024]u8,
     pieces: [5 * keys.max_calls + 2]Piece,
+    served: [keys.max_calls]*const storage.Validity,
 };
 threadlocal var buffers: Buffers = undefined;
 
@@ -174,6 +190,7 @@ pub const Cache = struct {
             // Until a result has shown otherwise, expect a block with whole transactions to be large.
             const is_large = if (request.shape(self.policy.form, miss.pool)) |shape| store.large_shapes.get(shape) orelse std.mem.endsWith(u8, request.calls[0].key, ",true]") else false;
             miss.route = if (is_large) "fill" else "";
+            miss.started = stampOf(miss.pool, self.now);
         }
         try miss.write(out, text);
     }
@@ -235,8 +252,10 @@ pub const Cache = struct {
         for (request.calls, 0..) |*call, index| {
             const key = try keyOf(miss, call, miss.scope);
             // Include the head, so that a request for a newer head never waits for an older one.
-            if (request.calls.len == 1) miss.key_hash = std.hash.Wyhash.hash(miss.generation +% if (call.method.final) 0 else miss.head << 32, key);
+            if (request.calls.len == 1) miss.key_hash = std.hash.Wyhash.hash(miss.generation +% if (call.method.final) 0 else (miss.head << 32) +% miss.fence, key);
             const entry = store.get(key, miss.generation, miss.head) orelse return error.Missing;
+            if (!call.method.final and entry.validity.read.started < miss.fence) return error.Missing;
+            buffers.served[index] = &entry.validity;
             if ((if (eql(u8, action, "hit--")) entry.validity.fresh_until else entry.validity.stale_until) <= self.now) return error.Missing;
             if (self.policy.form != .jsonrpc) {
                 pieces.appendAssumeCapacity(.{ .result = entry.value });
@@ -246,6 +265,7 @@ pub const Cache = struct {
             const start = if (index > 0) "," ++ envelope else if (request.is_batch) "[" ++ envelope else envelope;
             pieces.appendSliceAssumeCapacity(&.{ .{ .text = start }, .{ .text = call.id }, .{ .text = ",\"result\":" }, .{ .result = entry.value }, .{ .text = "}" } });
         }
+        if (!self.showEntries(miss, request, buffers.served[0..request.calls.len])) return error.Missing;
         if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (request.calls.len > 0) "]" else "[]" });
         var size: usize = 0;
         for (pieces.items) |piece| size += piece.bytes().len;
@@ -255,6 +275,35 @@ pub const Cache = struct {
             return out.print("@{d}|{d}|{s}", .{ try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now), size, miss.encoding });
         }
         for (pieces.items) |piece| try append(out, &.{piece.bytes()});
+    }
+
+    /// Monotonic reads: record that the client gets these entries, unless one may be older than what it has seen.
+    fn showEntries(self: *const Cache, miss: *const Miss, request: Request, entries: []const *const storage.Validity) bool {
+        if (miss.client == 0) return true;
+        defer node_heights.unlock();
+        const pool = node_heights.lock(miss.pool) orelse return false;
+        const client = node_heights.client(pool, miss.client, self.now) orelse return false;
+        for (request.calls, entries) |call, entry| {
+            if (!call.method.final and !client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
+        }
+        for (request.calls, entries) |call, entry| {
+            client.record(pool, entry.read, entry.shown, !call.method.final and !pool.identifies(headOf(entry.shown), self.now));
+        }
+        return true;
+    }
+
+    /// Record that the client gets a node's response.
+    fn showResponse(self: *const Cache, miss: *const Miss, call: *const keys.Call, response: floors.Read, shown: ?floors.Shown) void {
+        if (miss.client == 0) return;
+        defer node_heights.unlock();
+        const pool = node_heights.lock(miss.pool) orelse return;
+        const client = node_heights.client(pool, miss.client, self.now) orelse return;
+        client.record(pool, response, shown, !call.method.final and !pool.identifies(headOf(shown), self.now));
+    }
+
+    fn headOf(shown: ?floors.Shown) ?@FieldType(floors.Shown, "block") {
+        const named = shown orelse return null;
+        return if (named.evidence == .head) named.block else null;
     }
 
     fn keyOf(miss: *const Miss, call: *const keys.Call, scope: []const u8) ![]const u8 {
@@ -272,12 +321,13 @@ pub const Cache = struct {
         defer if (inflated) |bytes| shared.allocator.free(bytes);
         const plain = inflated orelse if (encoding == .identity and body.len <= max_response_bytes) body else "";
         const response: ?responses.Response = .parse(self.policy, self.scratch, plain, request.calls);
+        const ended = stampOf(miss.pool, self.now);
         var has_result = false;
         if (response) |*found| for (request.calls) |*call| {
             const item = found.match(call, request.is_batch) orelse continue;
             const result = found.successfulResult(item) orelse continue;
             has_result = true;
-            self.storeResult(&miss, node, found, call, item, result) catch {};
+            self.storeResult(&miss, node, ended, found, call, item, result) catch {};
         };
         const store = lock();
         defer unlock();
@@ -292,28 +342,31 @@ pub const Cache = struct {
         store.coalescer.finish(miss.key_hash, miss.ticket, hand_over);
     }
 
-    fn storeResult(self: *const Cache, miss: *const Miss, node: storage.Node, response: *const responses.Response, call: *const keys.Call, item: *const json.Value, result: *const json.Value) !void {
+    fn storeResult(self: *const Cache, miss: *const Miss, node: storage.Node, ended: u64, response: *const responses.Response, call: *const keys.Call, item: *const json.Value, result: *const json.Value) !void {
         // Copied before the lock is taken, because it may be megabytes.
         const text = if (miss.is("own--") or call.method.cache == 0) null else responses.compacted(shared.allocator, result);
         const value = if (text) |bytes| try blobs.Blob.create(shared.allocator, bytes) else null;
+        const shown = if (call.method.height) |fields| shown_block.read(rawText(item), fields, shown_block.evidenceOf(call.method, true)) else null;
         const store = lock();
         defer unlock();
         defer if (value) |blob| blob.release(store.allocator);
         const pool = store.pools.getPtr(miss.pool) orelse return;
         if (!identity.matches(response.document, result, call, pool.chain)) return;
-        const height = response.height(item, call);
-        if (height) |reported| if (!store.advanceHead(miss.pool, reported, node, self.now)) return;
+        if (shown) |named| if (!store.learn(miss.pool, node, named, miss.started, self.now)) return;
+        const source: floors.Read = .{ .node = node.number(), .started = miss.started, .ended = ended };
+        self.showResponse(miss, call, source, shown);
+        const height = if (shown) |named| named.block.height else null;
         const blob = value orelse return;
         if (pool.distrusted.contains(node.number())) return;
         if (call.method.state != null and !self.hadHead(pool, miss, node)) return;
         const limits: storage.Limits = .{ .name = self.policy.name, .entries = @intCast(self.policy.answers), .bytes = @intCast(self.policy.answer_bytes) };
         var ttl_ms = call.method.cache * 1000;
-        var validity: storage.Validity = .{ .node = node.number(), .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0 };
+        var validity: storage.Validity = .{ .read = source, .shown = shown, .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0 };
         if (!call.method.final) {
             validity.head = miss.head;
-            // Do not cache a response whose height is missing or behind the head.
+            // Do not cache a response whose height is missing, behind the head, or perhaps preconfirmed.
             if (call.method.height != null) {
-                if ((height orelse return) < validity.head) return;
+                if ((height orelse return) < validity.head or height.? > pool.head) return;
                 validity.head = height.?;
             }
             if (pool.state.block_ms > 0) ttl_ms = @min(ttl_ms, pool.state.block_ms);

@@ -1,8 +1,9 @@
 //! Miss lines: the state of a request that the cache could not serve. HAProxy holds it in a variable, and passes it back
-//! with the node's response. Its rules read the first four fields (config/firewall/cache.py).
+//! with the node's response. Its rules read the first five fields (config/firewall/cache.py).
 
 const std = @import("std");
 const append = @import("keys.zig").append;
+const find = @import("../headers.zig").find;
 
 /// The fields of a line, in order. After a newline follows the request: its body, or for REST its headers.
 pub const Miss = struct {
@@ -12,11 +13,17 @@ pub const Miss = struct {
     encoding: []const u8,
     /// `fill` if the response is expected to exceed HAProxy's buffer, else empty.
     route: []const u8 = "",
+    /// When the request was forwarded: a `Stamp` of `block_history.zig`.
+    started: u64 = 0,
     /// Identifies a single call for coalescing.
     key_hash: u64 = 0,
     /// The response must be valid for this generation and head.
     generation: u64,
     head: u64,
+    /// It must also be to a request that started after this (`node_heights.Pool.fence`).
+    fence: u64,
+    /// The client's key for `floors.zig`; 0 in pools without sticky sessions, which do not keep reads monotonic.
+    client: u64,
     /// When the request arrived, in ms.
     at: u64,
     /// In sticky pools, selects the node whose responses the client may get.
@@ -32,12 +39,8 @@ pub const Miss = struct {
     }
 
     pub fn write(self: *const Miss, out: *std.Io.Writer, request: []const u8) !void {
-        const names = comptime std.meta.fieldNames(Miss);
-        inline for (names, 1..) |name, count| {
-            const value = @field(self, name);
-            try append(out, &.{ if (@TypeOf(value) == u64) &formatHex(value) else value, if (count < names.len) "|" else "\n" });
-        }
-        try append(out, &.{request});
+        try writeFields(out, self);
+        try append(out, &.{ "\n", request });
     }
 
     pub fn is(self: *const Miss, action: []const u8) bool {
@@ -45,28 +48,45 @@ pub const Miss = struct {
     }
 };
 
-fn formatHex(number: u64) [16]u8 {
-    var out: [16]u8 = undefined;
-    for (&out, 0..) |*digit, at| digit.* = "0123456789abcdef"[@as(u4, @truncate(number >> @intCast(60 - 4 * at)))];
-    return out;
+/// Write the fields of a struct, separated by `|`.
+pub fn writeFields(out: *std.Io.Writer, fields: anytype) !void {
+    inline for (comptime std.meta.fieldNames(@TypeOf(fields.*)), 0..) |name, index| {
+        const value = @field(fields, name);
+        if (index > 0) try out.writeByte('|');
+        if (@TypeOf(value) == u64) (try out.writableArray(16)).* = formatHex(value) else try append(out, &.{value});
+    }
+}
+
+const Bytes = @Vector(8, u8);
+const Digits = @Vector(16, u8);
+
+/// Every request has a dozen numbers formatted and parsed, so all digits are converted at once.
+pub fn formatHex(number: u64) [16]u8 {
+    const bytes: Bytes = @bitCast(std.mem.nativeToBig(u64, number));
+    const nibbles: Digits = std.simd.interlace(.{ bytes >> @splat(4), bytes & @as(Bytes, @splat(15)) });
+    return nibbles + @select(u8, nibbles < @as(Digits, @splat(10)), @as(Digits, @splat('0')), @as(Digits, @splat('a' - 10)));
 }
 
 /// The inverse of `formatHex`; does not validate the digits.
-fn parseHex(text: []const u8) ?u64 {
+pub fn parseHex(text: []const u8) ?u64 {
     if (text.len != 16) return null;
-    var number: u64 = 0;
-    for (text[0..16]) |digit| number = number << 4 | ((digit & 15) +% (digit >> 6) *% 9);
-    return number;
+    const digits: Digits = text[0..16].*;
+    const nibbles = (digits & @as(Digits, @splat(15))) +% (digits >> @splat(6)) *% @as(Digits, @splat(9));
+    const high, const low = std.simd.deinterlace(2, nibbles);
+    return std.mem.bigToNative(u64, @bitCast(high << @splat(4) | low));
 }
 
 /// Fill a struct from its fields, separated by `|`. The last one takes the rest.
 pub fn parseFields(comptime T: type, text: []const u8) ?T {
     const names = comptime std.meta.fieldNames(T);
-    var each = std.mem.splitScalar(u8, text, '|');
+    var start: usize = 0;
     var out: T = undefined;
     inline for (names, 1..) |name, count| {
-        const part = if (count == names.len) each.rest() else each.next() orelse return null;
-        @field(out, name) = if (@TypeOf(@field(out, name)) == u64) parseHex(part) orelse return null else part;
+        const is_number = @TypeOf(@field(out, name)) == u64;
+        if (start > text.len) return null;
+        const end = if (count == names.len) text.len else if (is_number) @min(start + 16, text.len) else find(text, start, '|') orelse return null;
+        @field(out, name) = if (is_number) parseHex(text[start..end]) orelse return null else text[start..end];
+        start = end + 1;
     }
     return out;
 }

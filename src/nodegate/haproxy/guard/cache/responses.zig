@@ -52,18 +52,6 @@ pub const Response = struct {
         return eql(u8, rawText(id), call.id);
     }
 
-    /// The block height that a response item reports.
-    pub fn height(self: *const Response, item: *const Value, call: *const Call) ?u64 {
-        const name = call.method.height orelse return null;
-        for (self.document.values[self.document.firstChild(item) - 1 .. item.next]) |*value| {
-            if (!eql(u8, value.name, name)) continue;
-            if (value.kind == .integer) return std.math.cast(u64, value.number);
-            if (value.kind != .string) return null;
-            return std.fmt.parseInt(u64, value.text, if (std.mem.startsWith(u8, value.text, "0x")) 0 else 10) catch null;
-        }
-        return null;
-    }
-
     /// The part of a successful response to cache: everything except the JSON-RPC envelope.
     pub fn successfulResult(self: *const Response, item: *const Value) ?*const Value {
         const document = self.document;

@@ -7,6 +7,8 @@ const std = @import("std");
 const Coalescer = @import("coalescing.zig").Coalescer;
 const Blob = @import("blob.zig").Blob;
 const Deliveries = @import("delivery.zig").Deliveries;
+const floors = @import("../floors.zig");
+const block_history = @import("../block_history.zig");
 const node_heights = @import("../node_heights.zig");
 
 const max_writers = 50_000;
@@ -15,8 +17,7 @@ const max_writers = 50_000;
 const writer_bypass_ms = 60_000;
 const max_shapes = 10_000;
 const max_new_hashes = 50_000;
-/// Leading digits that are enough to identify a hash.
-const hash_prefix_digits = 12;
+const hash_prefix_digits = block_history.hash_digits;
 /// The `head` of final entries, which are valid at any head.
 pub const any_head: u64 = std.math.maxInt(u64);
 
@@ -31,6 +32,8 @@ pub const Pool = struct {
     head_node: u64 = 0,
     /// The newest block reported to subscribers.
     announced: u64 = 0,
+    /// The last block above the head that a receipt or the like has named.
+    claimed: u64 = 0,
     /// The EVM chain id, 0 if unknown.
     chain: u64 = 0,
     /// The server ids of the nodes whose responses must not be cached.
@@ -52,6 +55,10 @@ pub const Node = struct {
         return std.fmt.parseInt(u64, self.id, 10) catch 0;
     }
 };
+
+/// A block that subscribers are about to receive from `node`. `hashes` is the hash prefixes of the block and then of its
+/// transactions. See `node_heights.announce` for the other fields.
+pub const Announcement = struct { height: u64, node: Node, hashes: []const u8 = "", is_reorg: bool = false, addresses: ?[]const u8 = null };
 
 /// The cache limits of one policy.
 pub const Limits = struct { name: []const u8, entries: usize, bytes: usize };
@@ -81,8 +88,8 @@ pub const Entry = struct {
         return text[0..std.mem.findScalar(u8, text, '\n').?];
     }
 };
-/// `node` is the server id of the node that the response came from.
-pub const Validity = struct { node: u64, generation: u64, head: u64, fresh_until: i64, stale_until: i64 };
+/// `read` is the request that the response came from, and `shown` the block that it names.
+pub const Validity = struct { read: floors.Read, shown: ?floors.Shown, generation: u64, head: u64, fresh_until: i64, stale_until: i64 };
 
 const Partition = struct { lru: std.DoublyLinkedList = .{}, count: usize = 0, bytes: usize = 0 };
 
@@ -142,21 +149,35 @@ pub const Store = struct {
         return pool.state.generation +% self.full_purges;
     }
 
-    /// Record that a client received this block from `node`. No older head is served afterwards. False if the height is
-    /// implausible or the node distrusted, and so ignored.
-    pub fn advanceHead(self: *Store, name: []const u8, height: u64, node: Node, now: i64) bool {
-        if (!node_heights.report(name, node.id, node.server, height, now)) return false;
+    /// Record that `node` has named a block, in response to a request that `started` then. No older head is served from
+    /// the cache afterwards. False if the height is implausible or the node distrusted, and so ignored.
+    pub fn learn(self: *Store, name: []const u8, node: Node, shown: floors.Shown, started: block_history.Stamp, now: i64) bool {
+        if (!node_heights.report(name, node.id, node.server, shown, started, now)) return false;
         const pool = self.pools.getPtr(name) orelse return false;
         if (pool.distrusted.contains(node.number())) return false;
-        if (height > pool.head) pool.head, pool.head_node = .{ height, node.number() };
+        const height = shown.block.height;
+        if (height <= pool.head) return true;
+        if (shown.evidence != .claim) {
+            pool.head, pool.head_node = .{ height, node.number() };
+        } else if (height != pool.claimed) {
+            // The block may be preconfirmed, so the head stays. But if it exists, the entries are outdated.
+            pool.claimed = height;
+            defer node_heights.unlock();
+            if (node_heights.lock(name)) |nodes| nodes.fence = nodes.stamp(now);
+        }
         return true;
     }
 
-    /// Like `advanceHead`, for a block sent to subscribers. They get it whether or not its node is trusted.
-    pub fn announce(self: *Store, name: []const u8, height: u64, node: Node, now: i64) void {
-        if (!node_heights.report(name, node.id, node.server, height, now)) return;
+    /// Like `learn`, for a block sent to subscribers. They get it whether or not its node is trusted.
+    pub fn announce(self: *Store, name: []const u8, announcement: Announcement, now: i64) void {
+        const node = announcement.node;
+        const height = announcement.height;
+        const block: block_history.Block = .{ .height = height, .hash = block_history.parseHash(announcement.hashes) };
+        if (announcement.is_reorg) node_heights.reportReorg(name, node.number(), height, now);
+        if (!node_heights.report(name, node.id, node.server, .{ .block = block, .evidence = .present }, null, now)) return;
+        node_heights.announce(name, node.number(), block, announcement.is_reorg, announcement.addresses, now);
         const pool = self.pools.getPtr(name) orelse return;
-        pool.announced = @max(pool.announced, height);
+        pool.announced = if (announcement.is_reorg) height else @max(pool.announced, height);
         if (height > pool.head) pool.head, pool.head_node = .{ height, node.number() };
     }
 
@@ -194,12 +215,13 @@ pub const Store = struct {
         return entry;
     }
 
-    /// Store a response unless there is one for a newer head. Evicts the least recently used entries.
+    /// Store a response unless there is a newer one. Evicts the least recently used entries.
     pub fn put(self: *Store, limits: Limits, key: []const u8, value: *Blob, validity: Validity) !void {
         const size = key.len + value.size();
         if (size > limits.bytes or limits.entries == 0) return;
         if (self.entries.get(key)) |old| {
-            if (old.validity.generation == validity.generation and old.validity.head > validity.head) return;
+            const is_newer = old.validity.head > validity.head or (old.validity.head == validity.head and old.validity.read.started > validity.read.started);
+            if (old.validity.generation == validity.generation and is_newer) return;
             self.remove(old);
         }
         const partition = try self.partitionOf(limits.name);
@@ -252,7 +274,7 @@ pub const Store = struct {
             const pool = self.pools.getPtr(entry.pool()).?;
             const validity = entry.validity;
             const is_outdated = validity.stale_until <= now or validity.generation != self.generationOf(pool) or validity.head < pool.head;
-            if (is_outdated or pool.distrusted.contains(validity.node)) self.remove(entry);
+            if (is_outdated or pool.distrusted.contains(validity.read.node)) self.remove(entry);
         }
         // Removals leave tombstones, which slow every lookup down.
         if (self.entries.capacity() > 0) self.entries.rehash(std.hash_map.StringContext{});

@@ -1,0 +1,60 @@
+"""Monotonic reads: a client gets no result that is older than a block which it has seen (its *floor*).
+
+The guard routes each request to a node that has the floor (`guard/floors.zig` states the invariant). HAProxy may still
+take it elsewhere, by a retry, a hedge or a change of weights. So the guard also checks which node has responded, and a
+response that may be older is replaced. See docs/decisions/monotonic-reads.md.
+"""
+
+from __future__ import annotations
+
+from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
+from nodegate.haproxy.config.backend.affinity import block_unavailable, routes_by_height
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.syntax import Expanded, Words, words
+from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.config.relay import subscriptions
+from nodegate.haproxy.config.relay.headers import NODE
+
+MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
+"""The sample that is present if the response may be older than the client's floor. `syntax.GUARD` explains the form."""
+
+
+def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """For a sticky lane, after the other rules that set `Var.AHEAD` or read `Var.HASH_KEY`, but before `writer_lines`."""
+    if not _applies(gateway, pool, lane):
+        return ()
+    fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.DECISION)
+    request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
+    return (
+        # A response and its cache entry must be known as the same read.
+        set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
+        set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
+        words("http-request", "lua.nodegate_await_floor", gateway.paths.reads_socket, "if", *_routed("ask")),
+        words("http-request", *block_unavailable(Var.NO_FLOOR), "if", *if_found(Var.NO_FLOOR)),
+        set_var(Var.AHEAD, f"var({Var.FLOOR}),field(2,|)", *_routed("use")),
+        # The body is gone once a node responds. A larger one is not fully buffered.
+        set_var(Var.RESEND, "req.body", *cond("req.body_size", "le", MAX_BUFFERED_BYTES)),
+    )
+
+
+def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """For a sticky lane. Must precede the rules that cache responses."""
+    if not _applies(gateway, pool, lane):
+        return ()
+    options = gateway.settings.gateway
+    shows_node = (options.node_header or "").lower() == NODE and not options.node_alias
+    arguments = (gateway.paths.reads_socket, MAX_BUFFERED_BYTES, "-" if shows_node else NODE)
+    is_older = (*if_found(Var.FLOOR), *cond("status", 200), *cond(MAY_BE_OLDER, "-m", "found"))
+    return (words("http-response", "lua.nodegate_resend", *arguments, "if", *is_older),)
+
+
+def _applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
+    """Nodes are asked for their heads through the frontend for subscriptions."""
+    has_calls = lane not in {HISTORY_LANE, UPGRADE_LANE}
+    return has_calls and routes_by_height(gateway, pool) and subscriptions.is_enabled(gateway.guarded)
+
+
+def _routed(route: str) -> Words:
+    return cond(f"var({Var.FLOOR})", "-m", "beg", route)

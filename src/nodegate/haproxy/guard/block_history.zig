@@ -1,0 +1,122 @@
+//! A node's recent blocks, with the times at which it is known to have had them. Pure.
+
+const std = @import("std");
+
+/// A point in time that orders events of the same millisecond: 1024 times the ms, plus a sequence number.
+pub const Stamp = u64;
+
+pub fn stampAt(ms: i64) Stamp {
+    return @as(u64, @intCast(@max(0, ms))) *| 1024;
+}
+
+/// `hash` is the first `hash_digits` digits of the block's hash, or 0 if that is unknown.
+pub const Block = struct {
+    height: u64 = 0,
+    hash: u64 = 0,
+
+    pub fn conflictsWith(self: Block, other: Block) bool {
+        return self.height == other.height and self.hash != 0 and other.hash != 0 and self.hash != other.hash;
+    }
+
+    pub fn isAtLeast(self: Block, other: Block) bool {
+        return self.height >= other.height and !self.conflictsWith(other);
+    }
+};
+
+pub const hash_digits = 12;
+
+/// `Block.hash` for hexadecimal digits without a prefix.
+pub fn parseHash(digits: []const u8) u64 {
+    if (digits.len < hash_digits) return 0;
+    return std.fmt.parseUnsigned(u64, digits[0..hash_digits], 16) catch 0;
+}
+
+/// What a response proves about a block that it names.
+pub const Evidence = enum {
+    /// Nothing: a receipt may be preconfirmed, and a block that is found by its hash may not be canonical.
+    claim,
+    /// The node has the block.
+    present,
+    /// The node had no newer block when the request started.
+    head,
+};
+
+/// The node has had `block` at least `since` then. It was still the head at `head_at`, which is 0 if that is unknown.
+const Record = struct { block: Block, since: Stamp, head_at: Stamp };
+const max_records = 8;
+
+pub const History = struct {
+    slots: [max_records]Record = undefined,
+    count: usize = 0,
+    /// When the node was last found to have dropped blocks, by a reorg or a rewind.
+    reorg_at: Stamp = 0,
+
+    fn records(self: *const History) []const Record {
+        return self.slots[0..self.count];
+    }
+
+    /// Add what a request has shown that `started` then and has `ended`. True if the node has dropped blocks.
+    pub fn add(self: *History, block: Block, is_head: bool, started: Stamp, ended: Stamp) bool {
+        if (started < self.reorg_at) return false; // it may show the old branch
+        const is_reorg = for (self.records()) |record| {
+            if (record.block.conflictsWith(block)) break true;
+            if (is_head and record.block.height > block.height and record.since < started) break true;
+        } else false;
+        if (is_reorg) self.dropFrom(block.height, ended);
+        const head_at = if (is_head) started else 0;
+        for (self.slots[0..self.count]) |*record| if (std.meta.eql(record.block, block)) {
+            record.head_at = @max(record.head_at, head_at);
+            return false;
+        };
+        if (self.count == max_records) {
+            std.mem.copyForwards(Record, self.slots[0 .. max_records - 1], self.slots[1..]);
+            self.count -= 1;
+        }
+        self.slots[self.count] = .{ .block = block, .since = ended, .head_at = head_at };
+        self.count += 1;
+        return is_reorg;
+    }
+
+    /// Forget the blocks from `height` on, which a reorg has replaced.
+    pub fn dropFrom(self: *History, height: u64, at: Stamp) void {
+        var kept: usize = 0;
+        for (self.records()) |record| if (record.block.height < height) {
+            self.slots[kept] = record;
+            kept += 1;
+        };
+        self.count = kept;
+        self.reorg_at = at;
+    }
+
+    /// The first head that was observed after `at`, and when: the node had no newer block until then. `with_hash`: a
+    /// number alone does not count, since it hides a reorg at the same height.
+    pub fn headAfter(self: *const History, at: Stamp, with_hash: bool) ?struct { block: Block, at: Stamp } {
+        var first: ?*const Record = null;
+        for (self.records()) |*record| {
+            if (record.head_at <= at or (with_hash and record.block.hash == 0)) continue;
+            if (first == null or record.head_at < first.?.head_at) first = record;
+        }
+        const found = first orelse return null;
+        return .{ .block = found.block, .at = found.head_at };
+    }
+
+    /// The highest block that the node is known to have had at `at`.
+    pub fn highest(self: *const History, at: Stamp) Block {
+        var found: Block = .{};
+        for (self.records()) |record| {
+            if (record.since <= at and record.block.height >= found.height) found = record.block;
+        }
+        return found;
+    }
+
+    /// True if the node is known to have had exactly this block at `at`.
+    pub fn contained(self: *const History, block: Block, at: Stamp) bool {
+        for (self.records()) |record| if (record.since <= at and std.meta.eql(record.block, block)) return true;
+        return false;
+    }
+
+    pub fn conflictsWith(self: *const History, block: Block) bool {
+        for (self.records()) |record| if (record.block.conflictsWith(block)) return true;
+        return false;
+    }
+};

@@ -1,0 +1,198 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: the parts of monotonic reads (monotonic.zig) that wait. config/backend/monotonic.py has the rules.
+--
+--   lua.nodegate_floor_route                 a converter to the request's ticket, for txn.floor
+--   ${NODEGATE_FLOOR_CHECK}                  a sample: present if the response may be older than the client's floor
+--   lua.nodegate_await_floor SOCKET          an action for a request whose ticket says `ask`. Sets txn.ahead to a server that
+--                                            has the floor, or else txn.no_floor to an error response
+--   lua.nodegate_resend SOCKET MAX HIDDEN    an action for such a response. Replaces it with that of a node that has the floor,
+--                                            if it has at most MAX bytes, or with an error. HIDDEN: a header for the gateway only
+--   lua.nodegate_floor_for_relay             a converter from POOL|DECISION to the height of the client's floor
+--   nodegate heads POOL REPORT               commands on the runtime socket
+--   nodegate floor POOL HEIGHT
+
+do
+  local MAX_ASKS = 3 -- nodes per look
+  local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
+  local MAX_RESENDS = 2
+  local NO_FLOOR = '{"code":-32603,"message":"no node has caught up with block %d, which you have seen, try again soon"}'
+  local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, ["x-nodegate-answered"] = true }
+
+  local function check_input(txn)
+    local detour = (txn:get_var("txn.ahead") or "") .. (txn:get_var("txn.tried") or "")
+    return txn.f:srv_id() .. "|" .. detour .. "|" .. txn:get_var("txn.floor")
+  end
+
+  local function is_older(txn)
+    return guard.floor_check(check_input(txn), txn.f:srv_name(), txn.f:res_body() or "")
+  end
+
+  if native then
+    guard.setenv("NODEGATE_FLOOR_CHECK", "srv_id,concat(|,txn.ahead),concat(,txn.tried),concat(|,txn.floor),nodegate_floor_check")
+  else
+    guard.setenv("NODEGATE_FLOOR_CHECK", "lua.nodegate_floor_check")
+    core.register_converters("nodegate_floor_route", guard.floor_route)
+    core.register_fetches("nodegate_floor_check", is_older)
+  end
+  core.register_converters("nodegate_floor_for_relay", guard.floor_for_relay)
+
+  core.register_cli({ "nodegate", "heads" }, "nodegate heads POOL REPORT: set the heads that probes have found", function(applet, ...)
+    local words = { ... }
+    if not guard.set_heads(words[#words - 1], words[#words]) then applet:send("invalid heads\n") end
+  end)
+
+  core.register_cli({ "nodegate", "floor" }, "nodegate floor POOL HEIGHT: assume that all clients have seen this block", function(_, ...)
+    local words = { ... }
+    guard.announce(words[#words - 1], words[#words], "", "", "", false, "")
+  end)
+
+  -- The client's floor as of now: a ticket, the height, whether it is still held, the nodes with open reads, and the usable
+  -- nodes of the lane. With `release`, the floor is given up first.
+  local function read_state(txn, release)
+    local text = guard.floor_state(txn:get_var("txn.floor"), release)
+    local ticket, height, held = match(text, "^([^\n]*)\n(%d+) (%d)\n")
+    local state = { ticket = ticket, height = tonumber(height), is_held = held == "1", open = {}, nodes = {} }
+    local pinned = txn:get_var("txn.pinned") -- a quorum read has chosen its node
+    for id, preferred, has, open, home, usable, server in string.gmatch(text, "\n(%d+) (%d) (%d) (%d) (%d) (%d) ([^\n]+)") do
+      local node = { id = id, server = server, is_preferred = preferred == "1", has_floor = has == "1", is_open = open == "1" }
+      if node.is_open then table.insert(state.open, node) end
+      if usable == "1" and (not pinned or server == pinned) and is_up(txn, server) then
+        table.insert(state.nodes, node)
+        if home == "1" then state.home = node end
+      end
+    end
+    return state
+  end
+
+  -- A node that has the floor: the client's own, else one that it has just read from, else one that is not a backup.
+  local function best_node(state, turn)
+    if state.home and state.home.has_floor then return state.home end
+    local best
+    for index = 1, #state.nodes do
+      local node = state.nodes[(turn + index) % #state.nodes + 1]
+      if node.has_floor and node.is_open then return node end
+      if node.has_floor and (not best or (node.is_preferred and not best.is_preferred)) then best = node end
+    end
+    return best
+  end
+
+  -- The nodes to ask for the floor: the client's own, or those that load balancing may choose. Others only if none has it.
+  local function nodes_to_ask(state, turn, is_first_look)
+    if state.home and (state.home.has_floor or is_first_look) then return state.home.has_floor and {} or { state.home } end
+    local found = {}
+    for index = 1, #state.nodes do
+      local node = state.nodes[(turn + index) % #state.nodes + 1]
+      if not node.has_floor and (node.is_preferred or not is_first_look) and #found < MAX_ASKS then table.insert(found, node) end
+    end
+    return found
+  end
+
+  -- Ask the nodes with open reads for their heads, except `chosen`, which cannot have gone back. True if there were any.
+  local function close_reads(socket, pool, state, chosen)
+    local found = false
+    for _, node in ipairs(state.open) do
+      if not chosen or node.server ~= chosen.server then
+        found = true
+        if not ask_for_block(socket, pool, node) then guard.report_unreachable(pool, node.server) end
+      end
+    end
+    return found
+  end
+
+  local function all_have_floor(state)
+    for _, node in ipairs(state.nodes) do
+      if node.is_preferred and not node.has_floor then return false end
+    end
+    return true
+  end
+
+  -- Wait for a node that has everything that the client has seen. Returns it, if there is one, and the state.
+  local function await_floor(txn, socket)
+    local pool, deadline, turn = txn:get_var("txn.pool"), now_ms() + LOOK_DEADLINE_MS, math.random(1000)
+    local state
+    for look, delay in ipairs(LOOK_DELAYS_MS) do
+      if delay > 0 then core.msleep(delay) end
+      state = read_state(txn)
+      for _, node in ipairs(nodes_to_ask(state, turn + look, look == 1)) do
+        probe(socket, pool, node, state.height)
+      end
+      state = read_state(txn)
+      local node = best_node(state, turn)
+      local is_balanced = not state.home and all_have_floor(state) -- load balancing is about to choose the client's node
+      if close_reads(socket, pool, state, not is_balanced and node) then
+        state = read_state(txn)
+        node = best_node(state, turn)
+      end
+      if not node and look > 2 and not state.is_held then
+        state = read_state(txn, true)
+        node = best_node(state, turn)
+      end
+      if node or now_ms() > deadline then return node, state end
+    end
+    return nil, state
+  end
+
+  local function error_body(calls, is_batch, height)
+    local errors = concat(errors_for(calls, string.format(NO_FLOOR, height)), ",")
+    return is_batch and "[" .. errors .. "]" or errors
+  end
+
+  core.register_action("nodegate_await_floor", { "http-req" }, function(txn, socket)
+    if txn.f:nbsrv() == 0 then return end -- HAProxy's own error says more
+    local node, state = await_floor(txn, socket)
+    txn:set_var("txn.floor", state.ticket)
+    if #state.nodes == 0 then return end -- none responds, which HAProxy is about to find out
+    if not node then
+      local calls, is_batch = calls_of(txn, txn:get_var("txn.pool"))
+      return txn:set_var("txn.no_floor", error_body(calls, is_batch, state.height))
+    end
+    local is_balanced = node == state.home or (not state.home and #state.open == 0 and all_have_floor(state))
+    if not is_balanced then txn:set_var("txn.ahead", node.server) end
+  end, 1)
+
+  -- The response of a node that has the floor, if there is one, and the floor's height.
+  local function resend(txn, socket, body, max_bytes)
+    local height
+    for _ = 1, MAX_RESENDS do
+      local node, state = await_floor(txn, socket)
+      height = state.height
+      if not (node and body) then break end
+      local response = call_node(socket, txn:get_var("txn.pool"), node, body, RESEND_TIMEOUT_MS)
+      if response and #(response.body or "") > max_bytes then break end
+      if response and not guard.floor_check(node.id .. "|resent|" .. state.ticket, node.server, response.body or "") then return response end
+    end
+    return nil, height
+  end
+
+  local function error_reply(txn, body, height)
+    local calls, is_batch = calls_in(txn:get_var("txn.pool"), body or "")
+    if not body or #calls == 0 then calls, is_batch = { { id = "null" } }, false end
+    local reply = txn:reply({ status = 200, body = error_body(calls, is_batch, height) })
+    reply:add_header("content-type", "application/json")
+    reply:add_header("cache-control", "no-store")
+    reply:add_header("x-nodegate-rule", "block-unavailable")
+    return reply
+  end
+
+  core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes, hidden)
+    -- Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
+    local current = { server = txn.f:srv_name() }
+    close_reads(socket, txn:get_var("txn.pool"), read_state(txn), current)
+    if not is_older(txn) then return end
+    local body = txn:get_var("txn.resend")
+    local response, height = resend(txn, socket, body, tonumber(max_bytes))
+    local reply
+    if response then
+      reply = txn:reply({ status = 200, body = response.body })
+      for name, values in pairs(response.headers) do
+        if not DROPPED_HEADERS[name] and name ~= hidden and not string.find(name, "^access%-control%-") then reply:add_header(name, values[0]) end
+      end
+      txn:set_var("txn.verdict", "served")
+    else
+      reply = error_reply(txn, body, height)
+    end
+    end_uncached(txn)
+    txn:done(reply)
+  end, 3)
+end

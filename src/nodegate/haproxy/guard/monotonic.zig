@@ -1,0 +1,443 @@
+//! Monotonic reads in the lanes: routes a request by its client's floor (`floors.zig`), checks the response, and records
+//! what it shows. The HAProxy rules are in config/backend/monotonic.py; whatever must wait is in `monotonic.lua`.
+
+const std = @import("std");
+const api = @import("lua.zig");
+const blocks = @import("blocks.zig");
+const cache = @import("cache/lookup.zig");
+const classify = @import("failover/classify.zig");
+const clock = @import("clock.zig");
+const decisions = @import("decision.zig");
+const floors = @import("floors.zig");
+const guard = @import("guard.zig");
+const haproxy = @import("haproxy.zig");
+const history = @import("block_history.zig");
+const lines = @import("cache/miss.zig");
+const node_heights = @import("node_heights.zig");
+const policies = @import("policy.zig");
+const pools = @import("pools.zig");
+const shown_block = @import("shown_block.zig");
+const Lua = api.Lua;
+const Writer = std.Io.Writer;
+const eql = std.mem.eql;
+
+/// How long a client gets errors instead of older results, from when it last saw a block that no node has now.
+const hold_ms = 5000;
+/// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
+const ask_interval_ms = 100;
+/// A longer response is not searched for a null result, which shows nothing.
+const max_null_bytes = 256;
+
+/// What HAProxy keeps in txn.floor from a request to its response. The rules read the first two fields.
+const Ticket = struct {
+    /// `any`: normal load balancing; `use`: `server`; `ask`: `monotonic.lua` chooses.
+    route: []const u8 = "any",
+    server: []const u8 = "",
+    flags: u64 = 0,
+    client: u64,
+    /// When the cache, or else the lane, first had the request; and when its node was chosen.
+    started: u64,
+    routed: u64,
+    /// The block that the request names, if it is recent.
+    named: u64 = 0,
+    /// The client's floor and its open read at that time.
+    height: u64 = 0,
+    hash: u64 = 0,
+    node: u64 = 0,
+    at: u64 = 0,
+    open_node: u64 = 0,
+    open_ended: u64 = 0,
+    /// Where the response names its block; empty if nowhere.
+    fields: []const u8 = "",
+    pool: []const u8,
+
+    fn floor(self: *const Ticket) floors.Floor {
+        return .{ .block = .{ .height = self.height, .hash = self.hash }, .node = self.node, .at = self.at };
+    }
+
+    fn options(self: *const Ticket) Options {
+        return @bitCast(@as(u8, @truncate(self.flags)));
+    }
+
+    /// Take over what the client has seen, and return the number of its open reads.
+    fn copyFrom(self: *Ticket, client: *const floors.Client) usize {
+        self.height = client.floor.block.height;
+        self.hash = client.floor.block.hash;
+        self.node = client.floor.node;
+        self.at = client.floor.at;
+        self.open_node = 0;
+        if (!self.options().is_sticky) return 0;
+        var count: usize = 0;
+        for (client.open) |read| if (read.node != 0) {
+            self.open_node = read.node;
+            self.open_ended = read.ended;
+            count += 1;
+        };
+        return count;
+    }
+
+    /// True if `read` satisfies the floor. For a call that names an older block, that block is enough.
+    fn allows(self: *const Ticket, floor_now: floors.Floor, pool: *node_heights.Pool, read: floors.Read, head: ?history.Block, now: i64) bool {
+        if (self.options().requires_named and (pool.byId(read.node) orelse return false).height(now) < self.named) return false;
+        if (floor_now.allows(pool, read, head, now)) return true;
+        if (!self.options().reads_named_only or floor_now.needsHash(pool, now)) return false;
+        const node = pool.byId(read.node) orelse return false;
+        return node.history.highest(read.started).height >= self.named;
+    }
+};
+
+const Options = packed struct(u8) {
+    /// The request goes to a node that has the floor.
+    is_routed: bool = false,
+    /// The response of any other node is replaced.
+    is_checked: bool = false,
+    /// Load balancing keeps the client at one node. If not, tracking open reads would cost a call per request.
+    is_sticky: bool = false,
+    is_pinned: bool = false,
+    names_head: bool = false,
+    reads_named_only: bool = false,
+    /// It reads a range, which a node without its last block would cut short.
+    requires_named: bool = false,
+    /// It matters only which branch its node is on. Whether that has the block is up to other rules.
+    needs_branch_only: bool = false,
+};
+
+threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
+threadlocal var input_copy: [2048]u8 = undefined;
+
+// ---- The request
+
+/// How to treat a request; null if it does not depend on the chain, or is the gateway's own.
+fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, is_pinned: bool, now: i64) ?Options {
+    const is_single = decisions.numberPart(decision, .count) == 1;
+    const is_volatile = !is_single or (method.idem and !method.final);
+    if (!is_volatile and method.height == null) return null;
+    const newest = decisions.newestOf(decision);
+    var options: Options = .{
+        .is_pinned = is_pinned,
+        .names_head = is_single and shown_block.evidenceOf(method, decisions.isCacheable(decision)) == .head,
+        .reads_named_only = is_single and method.range == null and newest > 0 and newest < decisions.any_block,
+        .requires_named = newest >= blocks.required,
+        // A lookup that has failed over must keep its result.
+        .needs_branch_only = is_pinned or newest >= blocks.required or (is_single and newest == decisions.any_block),
+    };
+    if (!is_volatile or decisions.extract(decision, .repeatable).len == 0) return options;
+    if (newest == 0 and method.range == null and isHistoryLane(policy, decisions.extract(decision, .lane))) return options;
+    if (newest == blocks.pending or (is_single and newest == decisions.any_block)) {
+        // Read-your-writes: only its own node is sure to know a client's pending transaction.
+        const store = cache.lock();
+        defer cache.unlock();
+        if (store.isWriter(pool, decisions.extract(decision, .client), now)) return options;
+    }
+    options.is_routed = true;
+    options.is_checked = !is_pinned;
+    return options;
+}
+
+fn isHistoryLane(policy: *const policies.Policy, lane: []const u8) bool {
+    return eql(u8, lane, policy.archive_lane) or eql(u8, lane, policy.blocks_lane) or eql(u8, lane, policy.receipts_lane);
+}
+
+/// Write a request's ticket, if it needs one. `input` is POOL|STARTED|PINNED|AFFINITY|DECISION, where STARTED is from the
+/// cache's miss line, if there is one.
+fn route(input: []const u8, now: i64, out: *Writer) !void {
+    const Input = struct { pool: []const u8, started: []const u8, pinned: []const u8, affinity: []const u8, decision: []const u8 };
+    const request = lines.parseFields(Input, input) orelse return;
+    const decision = request.decision;
+    const address = decisions.extract(decision, .client);
+    if (address.len == 0 or decisions.isFinalized(decision)) return;
+    const policy = &(pools.policyOf(request.pool) orelse return).policy;
+    const method = policy.by_name.get(decisions.extract(decision, .method)) orelse &(policy.unlisted orelse return);
+    var options = optionsOf(policy, method, request.pool, decision, request.pinned.len > 0, now) orelse return;
+    const is_spread = std.mem.findNone(u8, request.affinity, "0123456789") == null; // then it is a random number
+    options.is_sticky = !is_spread and request.pinned.len == 0;
+    // In a batch, every call has a result.
+    const fields = method.height orelse "";
+    const has_fields = decisions.numberPart(decision, .count) == 1 or !eql(u8, fields, "result");
+    const newest = decisions.newestOf(decision);
+
+    defer node_heights.unlock();
+    const pool = node_heights.lock(request.pool) orelse return;
+    if (!pool.is_complete or (options.needs_branch_only and !pool.isForked(now))) {
+        options.is_routed = false;
+        options.is_checked = false;
+    }
+    const routed = pool.stamp(now);
+    var ticket: Ticket = .{
+        .flags = @as(u8, @bitCast(options)),
+        .client = floors.keyOf(request.pool, address),
+        .started = lines.parseHex(request.started) orelse routed,
+        .routed = routed,
+        .named = if (newest == decisions.any_block or newest == blocks.pending) 0 else newest % blocks.required,
+        .fields = if (has_fields) fields else "",
+        .pool = request.pool,
+    };
+    if (options.is_routed) chooseRoute(&ticket, pool, node_heights.client(pool, ticket.client, now) orelse return, now);
+    try lines.writeFields(out, &ticket);
+}
+
+fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *const floors.Client, now: i64) void {
+    const open_reads = ticket.copyFrom(client);
+    const at = ticket.routed;
+    if (ticket.options().is_pinned) {
+        if (ticket.floor().needsHash(pool, now)) ticket.route = "ask";
+        return;
+    }
+    const home = if (ticket.options().is_sticky) pool.byId(client.home) else null;
+    const is_home_known = home != null and home.?.listed;
+    if (is_home_known and ticket.allows(ticket.floor(), pool, .{ .node = client.home, .started = at }, null, now)) {
+        if (open_reads > 1 or (open_reads == 1 and ticket.open_node != client.home)) ticket.route = "ask";
+        return;
+    }
+    // `block_routing.zig` finds a node for a newer block than the floor.
+    if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
+    var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
+    var count: usize = 0;
+    var all_have_it = !is_home_known;
+    for (pool.nodes()) |*node| {
+        if (!node.listed) continue;
+        if (!ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = at }, null, now)) {
+            if (node.preferred) all_have_it = false;
+        } else if (node.isReachable(now) and (if (open_reads == 0) node.preferred else node.id == ticket.open_node)) {
+            found[count] = node;
+            count += 1;
+        }
+    }
+    if (all_have_it and open_reads == 0) return;
+    if (all_have_it or count == 0 or open_reads > 1 or now -| pool.asked_at >= ask_interval_ms) {
+        pool.asked_at = now;
+        ticket.route = "ask";
+        return;
+    }
+    ticket.route = "use";
+    ticket.server = found[(if (ticket.options().is_sticky) ticket.client else at) % count].name();
+}
+
+// ---- The response
+
+/// `is_home`: load balancing has chosen the node. `body` may be truncated or compressed.
+const Response = struct { node: []const u8, server: []const u8, is_home: bool, body: []const u8 };
+
+/// True if the client may get the response, which is then recorded as seen.
+fn check(ticket: *const Ticket, response: Response, now: i64) bool {
+    const options = ticket.options();
+    const is_null = response.body.len <= max_null_bytes and std.mem.startsWith(u8, response.body, "{") and classify.readSingle(response.body).is_null;
+    var shown: ?floors.Shown = null;
+    if (ticket.fields.len > 0) {
+        const text = classify.decompressed(response.body, .start);
+        shown = shown_block.read(text, ticket.fields, if (options.names_head) .head else .claim);
+    }
+    const id = std.fmt.parseInt(u64, response.node, 10) catch return true;
+    if (shown) |named| {
+        const store = cache.lock();
+        defer cache.unlock();
+        _ = store.learn(ticket.pool, .{ .id = response.node, .server = response.server }, named, ticket.started, now);
+    }
+    defer node_heights.unlock();
+    const pool = node_heights.lock(ticket.pool) orelse return true;
+    const node = pool.findOrAdd(id, response.server) orelse return true;
+    node.unreachable_until = 0;
+    if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
+    const client = node_heights.client(pool, ticket.client, now) orelse return true;
+    if (response.is_home and options.is_sticky) client.home = id;
+    const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
+    const head = if (shown != null and options.names_head) shown.?.block else null;
+    if (options.is_checked) {
+        var floor = ticket.floor();
+        const is_open_elsewhere = ticket.open_node != 0 and ticket.open_node != id;
+        if (is_open_elsewhere and !floor.close(pool, .{ .node = ticket.open_node, .ended = ticket.open_ended }, now)) return false;
+        if (!ticket.allows(floor, pool, .{ .node = id, .started = ticket.routed }, head, now)) return false;
+    }
+    if (is_null) return true;
+    if (ticket.named > client.floor.block.height and node.height(now) >= ticket.named) {
+        client.floor.advance(.{ .block = .{ .height = ticket.named }, .node = id, .at = read.ended }, false);
+    }
+    client.record(pool, read, shown, options.is_sticky and !pool.identifies(head, now));
+    return true;
+}
+
+/// Run `work` under panic protection, and return its output; empty after a panic.
+fn protect(comptime work: anytype, arguments: anytype) []const u8 {
+    const Task = struct {
+        arguments: @TypeOf(arguments),
+        out: Writer,
+
+        fn run(context: *anyopaque) callconv(.c) void {
+            const self: *@This() = @ptrCast(@alignCast(context));
+            @call(.auto, work, self.arguments ++ .{ clock.monotonic(), &self.out }) catch {
+                self.out.end = 0;
+            };
+        }
+    };
+    var task: Task = .{ .arguments = arguments, .out = .fixed(&output) };
+    return if (guard.protected(Task.run, &task)) task.out.buffered() else "";
+}
+
+/// Write `older` if the response must be replaced. `input` is SERVER_ID|DETOUR|TICKET, where DETOUR is empty if load
+/// balancing has chosen the node.
+fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64, out: *Writer) !void {
+    const Input = struct { node: []const u8, detour: []const u8, ticket: []const u8 };
+    const fields = lines.parseFields(Input, input) orelse return;
+    const ticket = lines.parseFields(Ticket, fields.ticket) orelse return;
+    if (!check(&ticket, .{ .node = fields.node, .server = server, .is_home = fields.detour.len == 0, .body = body }, now)) try out.writeAll("older");
+}
+
+// ---- Native converters
+
+var fetches: struct { server: *const haproxy.Fetch, body: *const haproxy.Fetch } = undefined;
+
+pub fn register() !void {
+    fetches = .{ .server = try haproxy.findFetch("srv_name"), .body = try haproxy.findFetch("res.body") };
+    try haproxy.addConverter("lua.nodegate_floor_route", routeConverter, 0);
+    try haproxy.addConverter("nodegate_floor_check", checkConverter, 0);
+}
+
+fn routeConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const found = protect(route, .{sample.bytes()});
+    haproxy.setString(sample, found);
+    return @intFromBool(found.len > 0);
+}
+
+fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const length = sample.bytes().len;
+    if (length > input_copy.len) return 0;
+    @memcpy(input_copy[0..length], sample.bytes());
+    const body = if (fetches.body.of(sample)) sample.bytes() else "";
+    const server = if (fetches.server.of(sample)) sample.bytes() else "";
+    const found = protect(checkInput, .{ @as([]const u8, input_copy[0..length]), server, body });
+    haproxy.setString(sample, found);
+    return @intFromBool(found.len > 0);
+}
+
+// ---- Lua
+
+fn pushFound(lua: *Lua, found: []const u8) c_int {
+    return if (found.len > 0) api.pushString(lua, found) else 0;
+}
+
+/// floor_route(INPUT): same as the converter.
+fn luaRoute(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(route, .{api.toString(lua, 1)}));
+}
+
+/// floor_check(INPUT, SERVER, BODY): same as the converter.
+fn luaCheck(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(checkInput, .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3) }));
+}
+
+/// Write the ticket for a request that starts now; a line `HEIGHT HELD` about the floor; and a line
+/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE SERVER` per node. With `release`, the client gives its floor up first.
+fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
+    var ticket = lines.parseFields(Ticket, text) orelse return;
+    defer node_heights.unlock();
+    const pool = node_heights.lock(ticket.pool) orelse return;
+    const client = node_heights.client(pool, ticket.client, now) orelse return;
+    if (release) client.floor = .{};
+    _ = ticket.copyFrom(client);
+    ticket.route = "any";
+    ticket.routed = pool.stamp(now);
+    try lines.writeFields(out, &ticket);
+    try out.print("\n{d} {d}\n", .{ ticket.height, @intFromBool(ticket.at > history.stampAt(now -| hold_ms)) });
+    const is_sticky = ticket.options().is_sticky;
+    for (pool.nodes()) |*node| {
+        const is_open = for (client.open) |read| {
+            if (read.node == node.id) break is_sticky;
+        } else false;
+        const has_floor = ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = ticket.routed }, null, now);
+        try out.print("{d} ", .{node.id});
+        for ([_]bool{ node.preferred, has_floor, is_open, is_sticky and node.id == client.home, node.listed and node.isReachable(now) }) |flag| {
+            try out.writeAll(if (flag) "1 " else "0 ");
+        }
+        try out.print("{s}\n", .{node.name()});
+    }
+}
+
+/// floor_state(TICKET, RELEASE): see `writeState`.
+fn luaState(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2) }));
+}
+
+/// Write the newest block that the client is known to have seen. `input` is POOL|DECISION.
+fn handOver(input: []const u8, now: i64, out: *Writer) !void {
+    const Input = struct { pool: []const u8, decision: []const u8 };
+    const request = lines.parseFields(Input, input) orelse return;
+    defer node_heights.unlock();
+    const pool = node_heights.lock(request.pool) orelse return;
+    const client = node_heights.client(pool, floors.keyOf(request.pool, decisions.extract(request.decision, .client)), now) orelse return;
+    const newest = decisions.newestOf(request.decision);
+    if (newest > 0 and decisions.isFinalized(request.decision)) {
+        // No lane sees a hit of the persistent cache. With instant finality, some nodes may still lack its block.
+        const cacheable = std.math.cast(u64, pools.cacheableOf(request.pool)) orelse 0;
+        const named = if (newest == decisions.any_block) cacheable else newest % blocks.required;
+        client.floor.advance(.{ .block = .{ .height = @min(named, cacheable) }, .at = pool.stamp(now) }, false);
+    }
+    var height = client.floor.block.height;
+    for (client.open) |read| if (pool.byId(read.node)) |node| {
+        height = @max(height, node.history.highest(read.ended).height);
+    };
+    try out.print("{d}", .{height});
+}
+
+/// floor_for_relay(INPUT): for a request that the relay is about to get; see `handOver`.
+fn luaHandOver(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(handOver, .{api.toString(lua, 1)}));
+}
+
+fn writeStamp(name: []const u8, now: i64, out: *Writer) !void {
+    defer node_heights.unlock();
+    try out.writeAll(&lines.formatHex((node_heights.lock(name) orelse return).stamp(now)));
+}
+
+/// stamp(POOL): the present time, for `learn_block`.
+fn luaStamp(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(writeStamp, .{api.toString(lua, 1)}));
+}
+
+/// `input` is POOL|SERVER_ID|SERVER|STARTED|EVIDENCE|FIELD. Writes the height.
+fn learn(input: []const u8, body: []const u8, now: i64, out: *Writer) !void {
+    const Input = struct { pool: []const u8, node: []const u8, server: []const u8, started: u64, evidence: []const u8, field: []const u8 };
+    const request = lines.parseFields(Input, input) orelse return;
+    var shown = shown_block.read(body, request.field, .head) orelse return;
+    shown.evidence = std.meta.stringToEnum(history.Evidence, request.evidence) orelse return;
+    const store = cache.lock();
+    defer cache.unlock();
+    _ = store.learn(request.pool, .{ .id = request.node, .server = request.server }, shown, request.started, now);
+    try out.print("{d}", .{shown.block.height});
+}
+
+/// learn_block(INPUT, BODY): learn from the response to one of the gateway's own calls for a block; see `learn`.
+fn luaLearnBlock(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(learn, .{ api.toString(lua, 1), api.toString(lua, 2) }));
+}
+
+fn setUnreachable(name: []const u8, server: []const u8, now: i64, _: *Writer) error{}!void {
+    defer node_heights.unlock();
+    const pool = node_heights.lock(name) orelse return;
+    (pool.find(server) orelse return).unreachable_until = now +| node_heights.unreachable_ms;
+}
+
+/// report_unreachable(POOL, SERVER): the node has not responded to one of the gateway's own calls.
+fn luaReportUnreachable(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(setUnreachable, .{ api.toString(lua, 1), api.toString(lua, 2) }));
+}
+
+fn setHeads(name: []const u8, text: []const u8, now: i64, out: *Writer) !void {
+    try node_heights.updateHeads(name, text, now -| clock.sinceEpoch(), now);
+    try out.writeAll("ok");
+}
+
+/// set_heads(POOL, REPORT): see `node_heights.updateHeads`; nil if the report is invalid.
+fn luaSetHeads(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(setHeads, .{ api.toString(lua, 1), api.toString(lua, 2) }));
+}
+
+pub const functions = .{
+    .{ "floor_route", luaRoute },
+    .{ "floor_check", luaCheck },
+    .{ "floor_state", luaState },
+    .{ "floor_for_relay", luaHandOver },
+    .{ "stamp", luaStamp },
+    .{ "learn_block", luaLearnBlock },
+    .{ "report_unreachable", luaReportUnreachable },
+    .{ "set_heads", luaSetHeads },
+};

@@ -1,0 +1,75 @@
+//! The block that a response names, according to its method's `height` in the policy. Only the beginning of a response
+//! may be available, so this scans it instead of parsing it. Pure.
+
+const std = @import("std");
+const history = @import("block_history.zig");
+const Method = @import("policy.zig").Method;
+const Shown = @import("floors.zig").Shown;
+const find = @import("headers.zig").find;
+const startsWith = std.mem.startsWith;
+
+/// What a method's height proves. `at_latest`: the call does not name another block.
+pub fn evidenceOf(method: *const Method, at_latest: bool) history.Evidence {
+    if (method.block != null) return if (at_latest) .head else .claim;
+    const is_lookup = method.blocks != null or method.receipts != null or method.final;
+    return if (is_lookup or !method.idem) .claim else .head;
+}
+
+/// The block that `text` names. `fields` are alternatives, separated by commas; `PARENT.NAME` is the first `NAME` after
+/// `PARENT`. Of a list, such as logs, the last item counts.
+pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?Shown {
+    var alternatives = std.mem.splitScalar(u8, fields, ',');
+    while (alternatives.next()) |path| {
+        var value = valueAt(text, path) orelse continue;
+        var height = number(value) orelse continue;
+        if (evidence == .head) return .{ .block = .{ .height = height, .hash = hashOfBlock(text) }, .evidence = evidence };
+        var is_single = true;
+        while (valueAt(value, path)) |later| : (value = later) {
+            const other = number(later) orelse continue;
+            is_single = is_single and other == height;
+            height = @max(height, other);
+        }
+        const hash = valueAt(text, "blockHash") orelse "";
+        if (startsWith(u8, hash, "null") or startsWith(u8, hash, "\"0x00000000000000000000000000000000")) return null; // preconfirmed
+        return .{ .block = .{ .height = height, .hash = if (is_single) parseHash(hash) else 0 }, .evidence = evidence };
+    }
+    return null;
+}
+
+fn hashOfBlock(text: []const u8) u64 {
+    const hash = valueAt(text, "hash") orelse return 0;
+    const is_of_transaction = valueAt(text[0 .. text.len - hash.len], "transactions") != null;
+    return if (is_of_transaction) 0 else parseHash(hash);
+}
+
+fn parseHash(value: []const u8) u64 {
+    return if (startsWith(u8, value, "\"0x")) history.parseHash(value[3..]) else 0;
+}
+
+/// A number or a string with one, decimal or hexadecimal. Null if it may be truncated.
+fn number(value: []const u8) ?u64 {
+    const start: usize = @intFromBool(startsWith(u8, value, "\""));
+    const end = std.mem.findAnyPos(u8, value, start, "\",}] \r\n") orelse return null;
+    const digits = value[start..end];
+    if (startsWith(u8, digits, "0x")) return std.fmt.parseUnsigned(u64, digits[2..], 16) catch null;
+    return std.fmt.parseUnsigned(u64, digits, 10) catch null;
+}
+
+/// The text from the value of the first field with this path on.
+fn valueAt(text: []const u8, path: []const u8) ?[]const u8 {
+    var rest = text;
+    var names = std.mem.splitScalar(u8, path, '.');
+    while (names.next()) |name| rest = fieldValue(rest, name) orelse return null;
+    return rest;
+}
+
+/// Quotes within strings are escaped, so these cannot imitate a field.
+fn fieldValue(text: []const u8, name: []const u8) ?[]const u8 {
+    var at: usize = 0;
+    while (find(text, at, ':')) |colon| : (at = colon + 1) {
+        const key = std.mem.trimEnd(u8, text[0..colon], " ");
+        if (key.len < name.len + 2 or key[key.len - name.len - 2] != '"' or key[key.len - 1] != '"') continue;
+        if (std.mem.eql(u8, key[key.len - name.len - 1 .. key.len - 1], name)) return std.mem.trimStart(u8, text[colon + 1 ..], " \t\r\n");
+    }
+    return null;
+}
