@@ -47,6 +47,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="pool-still", on=("pool-still",), severity=_CRITICAL),
     Rule(name="pool-chain", on=("pool-chain",), hold=Seconds(5.0)),
     Rule(name="pool-split", on=("pool-split",), hold=Seconds(5.0), severity=_CRITICAL),
+    Rule(name="pool-doubt", on=("pool-doubt",)),
     Rule(name="withheld", on=("withheld",), hold=Seconds(600.0)),
     Rule(name="registry-lost", on=("registry-lost",), hold=_MINUTE),
     Rule(name="registry-stale", on=("registry-lost",), above=300, severity=_CRITICAL, mutes=("registry-lost",)),

@@ -33,6 +33,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "pool-still": Remedy("Check whether the whole network has stalled.", _POOL),
     "pool-chain": Remedy("Give each chain its own pool, or set the pool's `chain`.", _POOL),
     "pool-split": Remedy("Compare with a block explorer and drain the wrong node, or add a node to break the tie.", _POOL),
+    "pool-doubt": Remedy("Compare the nodes' versions and settings, and drain those whose data you do not want.", _POOL),
     "pool-out": Remedy("Bring its nodes back, or add some.", _POOL),
     "withheld": Remedy("Bring nodes back, or drain those that should stop serving.", "nodegate plan"),
     "registry-lost": Remedy("Restart it; the last known nodes keep serving.", "nodegate status"),

@@ -140,6 +140,7 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
             yield _progress(view, view.height, _stalled_for(view, facts.still_after))
     yield from _wrong_chains(snapshot)
     yield from _splits(snapshot)
+    yield from _doubts(snapshot)
     for pool, out in _outs(snapshot, now).items():
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
         yield State("pool-out", f"pool/{pool}", text, sum(out) / len(out))
@@ -178,6 +179,16 @@ def _splits(snapshot: Snapshot) -> Iterator[State]:
         yield State(
             "pool-split", f"pool/{pool}", text, len(healths), summary=f"pool {pool} may serve wrong data"
         )
+
+
+def _doubts(snapshot: Snapshot) -> Iterator[State]:
+    """The pools with serving nodes that differ from the others, without proof that any of them is wrong."""
+    serving = {node.id for node in snapshot.nodes if node.intent is Intent.SERVE}
+    for pool, view in snapshot.judgement.pools.items():
+        if names := [name for name in view.consensus.doubts if name in serving]:
+            summary = f"the nodes of pool {pool} differ"
+            text = f"{summary}: {names[0]}: {view.consensus.doubts[names[0]][0]}"
+            yield State("pool-doubt", f"pool/{pool}", text, len(names), summary=summary)
 
 
 def _progress(view: PoolView, height: int, stalled_for: float | None) -> State:

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import (
+    Consensus,
     Change,
     ChangeKind,
     FleetHealth,
@@ -98,6 +99,7 @@ HELD = Withheld(
     why="3 of 5",
 )
 STANDING = PoolView(pool="main", height=9, height_at=Instant(T0 - 9000), stood_at=T0, step=Seconds(10.0))
+DOUBTED = PoolView(pool="main", consensus=Consensus(doubts={"a": ("different logs",)}))
 BEHIND = Observation(node_id="a", at=T0, duration=Seconds(0.1), outcome=Reading(height=1, claimed_tip=20))
 MUTE = replace(BEHIND, outcome=Reading())
 PAID = an_iri("a", provider=Provider(requests_per_month=100))
@@ -119,6 +121,7 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
         fleet(asked("a", Status.DEGRADED, rules=("fork",), reasons=("on a fork",)), asked("b")),
         AlertFacts(),
     ),
+    "pool-doubt": (replace(UP, judgement=replace(UP.judgement, pools={"main": DOUBTED})), AlertFacts()),
     "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), AlertFacts()),
     "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), AlertFacts()),
     "registry-lost": (replace(UP, registry_error="locked"), AlertFacts()),
