@@ -29,8 +29,8 @@ class Mutation:
     """Relative to `src/nodegate`."""
     old: str
     new: str
-    guarantee: str
-    """The guarantee that the checker must report as violated."""
+    expected: str
+    """The guarantee that the checker must report as violated, optionally followed by a colon and the rule."""
     arguments: str
     """The checker's arguments, with which the unchanged source passes."""
 
@@ -74,7 +74,7 @@ def main() -> int:
     unnoticed = 0
     with ThreadPoolExecutor(parsed.jobs) as threads:
         for mutation, output in zip(chosen, threads.map(run_checker, chosen), strict=True):
-            counterexample = re.search(rf"^{mutation.guarantee}: .*\n(  .*\n)+", output, re.MULTILINE)
+            counterexample = re.search(rf"^{mutation.expected}.*\n(  .*\n)+", output, re.MULTILINE)
             unnoticed += counterexample is None
             verdict = f"noticed\n{counterexample[0]}" if counterexample else f"NOT NOTICED\n{output}"
             print(f"{mutation.name}: {verdict}", flush=True)

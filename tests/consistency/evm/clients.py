@@ -162,11 +162,17 @@ class Indexer(Client):
         await self._random.choice((self._backfill_logs, self._backfill_blocks, self._follow))()
 
     async def _backfill_logs(self) -> None:
-        first = self._random.choice(OLD_BLOCKS)
-        if self._random.random() < 0.05:
+        """Most ranges recur, and overlap with others."""
+        query = self._random.choice(FILTERS)
+        choice = self._random.random()
+        first = self._random.choice(OLD_BLOCKS[::50])
+        if choice < 0.05:
             await self._fetch_logs(RARE_FILTER, first, first + 600)
+        elif choice < 0.25:
+            first += self._random.randrange(50)
+            await self._fetch_logs(query, first, first + self._random.randint(0, 30))
         else:
-            await self._fetch_logs(self._random.choice(FILTERS), first, first + self._random.randint(0, 30))
+            await self._fetch_logs(query, first, first + self._random.choice((4, 20, 55)))
 
     async def _fetch_logs(self, query: Json, first: int, last: int) -> None:
         """Halve a range whose result may be capped."""

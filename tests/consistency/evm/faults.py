@@ -21,7 +21,7 @@ OLD_BLOCKS = range(400, 1000)
 RETAINED_FROM = 700
 """The oldest block of a node that prunes, with or without saying so."""
 
-_LATE_INDEXES = ("late-index", "partial-index")
+_LATE_INDEXES = ("late-index", "partial-index", "slow-index")
 """Their missing logs could not be told from those of a fault with wrong data."""
 _NO_MAJORITY = ("dying-node", "stalled-node", "rewind", "kill-daemon")
 """With one of these, a wrong node cannot be outvoted in time."""
@@ -42,10 +42,11 @@ def all_faults(network: Network) -> list[Fault]:
         fault("reorg", _reorg, **instant, episodes=5),
         fault("short-fork", _short_fork, **instant, episodes=3),
         fault("rewind", _rewind, **instant, excludes=("finality-jump",)),
-        fault("late-index", partial(_late_index, partly=False), seconds=(4.0, 10.0)),
+        fault("late-index", _late_index, seconds=(4.0, 10.0)),
         fault(
-            "partial-index", partial(_late_index, partly=True), seconds=(4.0, 10.0), excludes=("late-index",)
+            "partial-index", partial(_late_index, partly=True), seconds=(4.0, 10.0), excludes=_LATE_INDEXES
         ),
+        fault("slow-index", _slow_index, seconds=(10.0, 14.0), excludes=_LATE_INDEXES),
         fault("fast-blocks", _fast_blocks, **permanent),
         fault("null-rounds", _null_rounds, **permanent),
         fault("preconfirmations", _preconfirmations, **permanent),
@@ -138,9 +139,15 @@ async def _rewind(network: Network, random: Random) -> AsyncIterator[None]:
     yield
 
 
-def _late_index(network: Network, random: Random, *, partly: bool) -> AbstractAsyncContextManager[None]:
+def _late_index(
+    network: Network, random: Random, *, partly: bool = False
+) -> AbstractAsyncContextManager[None]:
     nodes = random.sample(network.nodes, random.choice((1, len(network.nodes))))
     return _behaving(nodes, index_delay=random.uniform(0.2, 1.2), indexes_partly=partly)
+
+
+def _slow_index(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
+    return _behaving([random.choice(network.nodes)], index_delay=random.uniform(4.0, 7.0))
 
 
 @asynccontextmanager
