@@ -36,9 +36,10 @@ def _counterexamples(results: Sequence[Result], examples: int) -> Iterator[str]:
             by_rule[violation.guarantee, violation.rule].setdefault(result.seed, []).append(violation)
     shown_seeds = set()
     for (guarantee, rule), by_seed in sorted(by_rule.items()):
-        ranked = [(rank, each) for found in by_seed.values() for rank, each in enumerate(found)]
+        count = sum(map(len, by_seed.values()))
+        ranked = [(rank, each) for found in by_seed.values() for rank, each in enumerate(_distinct(found))]
         ranked.sort(key=lambda pair: pair[0])
-        yield f"\n{guarantee}: {rule} ({len(ranked):,} times; seeds {', '.join(map(str, by_seed))})"
+        yield f"\n{guarantee}: {rule} ({count:,} times; seeds {', '.join(map(str, by_seed))})"
         for _, violation in ranked[:examples]:
             shown_seeds.add(violation.seed)
             yield f"  seed {violation.seed}:"
@@ -47,6 +48,14 @@ def _counterexamples(results: Sequence[Result], examples: int) -> Iterator[str]:
         if result.seed in shown_seeds or result.has_too_many_errors:
             faults = f"faults of seed {result.seed}: {', '.join(result.schedule)}"
             yield "\n" + textwrap.fill(faults, 120, subsequent_indent="  ", break_on_hyphens=False)
+
+
+def _distinct(violations: Sequence[Violation]) -> list[Violation]:
+    """The first of the violations that begin with the same event."""
+    by_first_line: dict[str, Violation] = {}
+    for violation in violations:
+        by_first_line.setdefault(violation.counterexample[0], violation)
+    return list(by_first_line.values())
 
 
 def _totals(results: Sequence[Result]) -> Iterator[str]:

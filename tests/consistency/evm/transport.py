@@ -111,14 +111,14 @@ class Transport:
         try:
             if self.is_connected:
                 document = await self._send_frame(body, [request["id"] for request in requests])
-                cache = None
+                source = None
             else:
-                document, cache = await self._post(body)
+                document, source = await self._post(body)
         except _FAILURES as error:
             document = {"error": {"message": type(error).__name__}}
-            cache = None
+            source = None
         completed = self._now()
-        via = " ".join(filter(None, (via, batch and "batch", cache)))
+        via = " ".join(filter(None, (via, batch and "batch", source)))
         exchanges = []
         for request, response in zip(requests, _match(requests, document), strict=True):
             exchange = Exchange(self._client, request["method"], request["params"], invoked, completed, via)
@@ -131,12 +131,14 @@ class Transport:
         return exchanges
 
     async def _post(self, body: bytes) -> tuple[Any, str | None]:
+        """The response, and its node and cache status as the gateway names them."""
         headers = {"Content-Type": "application/json"}
         async with self._session.post(self._url, data=body, headers=headers) as response:
             text = await response.read()
         if response.content_type != "application/json":
             return {"error": {"message": f"status {response.reason}"}}, None
-        return json.decode(text), response.headers.get("X-Cache")
+        source = (response.headers.get(name) for name in ("X-Nodegate-Node", "X-Cache"))
+        return json.decode(text), " ".join(filter(None, source))
 
     async def _send_frame(self, body: bytes, ids: Sequence[int]) -> Any:
         assert self._socket is not None
