@@ -8,6 +8,7 @@ assume the lowest version that fits, so they report nothing that one correct nod
 from __future__ import annotations
 
 import heapq
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -28,6 +29,9 @@ class Limits:
     """How long an open subscription may withhold what all nodes have."""
     detection: float = 15.0
     """How long after the end of a fault its node may still be taken out for it."""
+
+
+NO_TIME_LIMITS = Limits(max_age=math.inf, ejection=math.inf, stream_delay=math.inf, detection=math.inf)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +57,19 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
             shown = _version(earlier, 0, truth)
             if shown > by_anyone.version and not earlier.is_state:
                 by_anyone = _Seen(shown, earlier)
-        own = by_client[operation.client]
+        own = by_client[operation.client] = _remembered(by_client[operation.client], operation, truth)
+        by_anyone = _remembered(by_anyone, operation, truth)
         if violation := _check_operation(operation, own, by_anyone, truth, limits):
             yield violation
         elif operation.names_block and (operation.block is not None or operation.height is not None):
             heapq.heappush(in_flight, (operation.completed, index, _version(operation, own.version, truth)))
+
+
+def _remembered(seen: _Seen, operation: Operation, truth: Truth) -> _Seen:
+    """What still binds an operation: nothing that was shown before a reload."""
+    if seen.by is not None and truth.has_reload(seen.by.invoked, operation.completed):
+        return _Seen()
+    return seen
 
 
 def _check_operation(
@@ -113,18 +125,33 @@ def _check_missing(
         return _violation(Guarantee.VALID, "null for what all nodes have", truth, operation)
     if truth.is_canonical(operation.missing, own.version, newest):
         return _violation(Guarantee.MONOTONIC, "null for a seen block", truth, own.by, operation)
-    if truth.is_canonical(operation.missing, anyone.version, newest):
+    if truth.is_canonical(operation.missing, anyone.version, newest) and _is_held(operation, anyone, truth):
         return _violation(Guarantee.SHARED, "null for what another client saw", truth, anyone.by, operation)
     return None
 
 
+def _is_held(operation: Operation, seen: _Seen, truth: Truth) -> bool:
+    """False if only nodes that have failed since the block was shown had it when the lookup began."""
+    assert operation.missing is not None
+    shown = seen.by.invoked if seen.by is not None else 0.0
+    failed = {each.node for each in truth.faults if each.start <= operation.completed and shown <= each.end}
+    holders = {
+        node
+        for node, version in truth.node_versions(operation.invoked).items()
+        if truth.is_canonical(operation.missing, version, version)
+    }
+    # Heads are recorded a little late, so a failed node may be the holder although none is known.
+    return not failed or not holders <= failed
+
+
 def _may_be_lost(operation: Operation, truth: Truth) -> bool:
-    """True if the node that accepted the write has been unavailable since. No other node may have it yet."""
+    """True after a reload, or if the node that accepted the write has been unavailable since. No other node may have
+    the write yet."""
     assert operation.missing_write is not None
     if operation.missing_write not in truth.writes:
         return False
     node, accepted = truth.writes[operation.missing_write]
-    return any(
+    return truth.has_reload(accepted, operation.completed) or any(
         fault.node == node and fault.start <= operation.completed and accepted <= fault.end
         for fault in truth.faults
     )

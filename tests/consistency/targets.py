@@ -26,11 +26,18 @@ from consistency.cache_server import CacheServer
 from consistency.history import Ejection
 from consistency.schedule import Fault
 from consistency.workload import Pool, Run
+from nodegate.common.errors import NodegateError
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.protocol.reports import parse_info
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import free_port, is_running, remove_folder, until
 from support.starting import Started, start
 
 START_TIMEOUT = 180.0
 """Seconds for a gateway to become ready."""
+
+HANDOVER_SECONDS = 1.0
+"""After a reload, each open connection sends one more request to the old worker."""
 
 _WRONG_DATA = re.compile(r"fork|wrong (?!chain)|missing|incomplete")
 """Matches the reasons for which comparisons eject a node."""
@@ -204,8 +211,24 @@ class Nodegate(Target):
             assert self._daemon is not None
             self._reloads += 1
             self._write_settings()
+            began = self.run.now()
+            old = await until(self._worker_pid, what="HAProxy responds", every=0.1)
             self._daemon.send_signal(signal.SIGHUP)
+
+            async def is_replaced() -> bool:
+                return await self._worker_pid() not in (None, old)
+
+            await until(is_replaced, what="HAProxy has reloaded", every=0.1)
+            self.run.truth.reloads.append((began, self.run.now() + HANDOVER_SECONDS))
         yield
+
+    async def _worker_pid(self) -> int | None:
+        runtime = RuntimeSocket(self._home / "s" / "haproxy" / "haproxy.sock")
+        try:
+            (reply,) = await runtime.send([wire.SHOW_INFO])
+            return parse_info(reply).pid
+        except NodegateError:
+            return None
 
     @asynccontextmanager
     async def _kill_relay(self, _: Random) -> AsyncIterator[None]:

@@ -176,3 +176,27 @@ def test_a_wrong_node_must_be_out_within_ten_seconds(
     truth.faults.append(NodeFault("fast", "fork", Condition.WRONG, 5, end))
     ejections = [] if ejected is None else [Ejection("fast", ejected, "fork", for_wrong_data=True)]
     assert ejection_rules(truth, *ejections) == expected
+
+
+def test_what_was_shown_before_a_reload_binds_nobody_after_it(truth: Truth) -> None:
+    truth.reloads.append((5, 6))
+    assert broken(truth, head(4, "3"), head(7, "2"), call(7, "bob", missing="3")) == []
+    assert broken(truth, head(4, "3"), head(4.5, "2")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(4, "3"), head(7, "3"), head(8, "2")) == [Guarantee.MONOTONIC]
+
+
+def test_a_block_that_only_a_failed_node_has_need_not_be_shared(truth: Truth) -> None:
+    history = (head(4, "3"), call(6, "bob", missing="3"))
+    truth.faults.append(NodeFault("slow", "dead", Condition.UNAVAILABLE, 5))
+    assert broken(truth, *history) == [Guarantee.SHARED]
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 5))
+    assert broken(truth, *history) == []
+
+
+def test_another_clients_missing_write_violates_shared(truth: Truth) -> None:
+    assert broken(truth, call(4, missing_write="tx", writer="bob")) == [Guarantee.SHARED]
+
+
+def test_a_block_that_the_response_does_not_name_binds_nobody(truth: Truth) -> None:
+    assert broken(truth, head(4, "3", names_block=False), head(5, "2")) == []
+    assert broken(truth, head(4, "3"), head(5, "2", names_block=False)) == [Guarantee.MONOTONIC]

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import math
-
 import pytest
 
-from consistency.checks import Limits
+from consistency.checks import NO_TIME_LIMITS
 from consistency.evm.workload import EvmWorkload
 from consistency.report import format_summary
 from consistency.runner import Options, run_seed
 from consistency.targets import Direct
-
-NO_TIME_LIMITS = Limits(max_age=math.inf, ejection=math.inf, stream_delay=math.inf, detection=math.inf)
 
 CHAIN_FAULTS = ("fast-blocks", "null-rounds", "preconfirmations", "system-logs", "reorg", "short-fork", "lag")
 

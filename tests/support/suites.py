@@ -24,6 +24,7 @@ EXTENDED = (
     # Programs from Debian or conda-forge that check what nodegate renders.
     "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
     "unit/test_chart.py",
+    "consistency/test_anvil.py",  # anvil, from npm
     "released/test_json_types.py",  # slow: it runs about fifty commands
     "guard/test_fuzz.py",  # libFuzzer
 )  # fmt: skip
