@@ -102,7 +102,7 @@ class BeaconWorkload(LabWorkload):
                 operation.missing = block_id(slot)  # a state that skips the slot's block
 
     async def _header(self, client: Client, name: str) -> Response:
-        response = await client.request(f"headers/{name:.12}", f"/eth/v1/beacon/headers/{name}")
+        response = await client.look_up(f"headers/{name:.12}", f"/eth/v1/beacon/headers/{name}")
         if response.document is not None:
             data = response.document["data"]
             slot = _slot(response)
@@ -113,7 +113,7 @@ class BeaconWorkload(LabWorkload):
         return response
 
     async def _block(self, client: Client, name: str) -> Response:
-        response = await client.request(f"blocks/{name:.12}", f"/eth/v2/beacon/blocks/{name}")
+        response = await client.look_up(f"blocks/{name:.12}", f"/eth/v2/beacon/blocks/{name}")
         if response.document is not None:
             slot = _slot(response)
             client.show(response, _read_of(name), slot)
@@ -123,7 +123,7 @@ class BeaconWorkload(LabWorkload):
 
     async def _state(self, client: Client, name: str) -> Response:
         """Only the simulated node's state says which block it is from; a real validator record does not."""
-        response = await client.request(f"states/{name:.12}", f"/eth/v1/beacon/states/{name}/validators/1")
+        response = await client.look_up(f"states/{name:.12}", f"/eth/v1/beacon/states/{name}/validators/1")
         if response.document is not None:
             data = response.document["data"]
             root = data["latest_block_root"]

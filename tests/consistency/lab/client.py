@@ -49,7 +49,16 @@ class Client:
     async def request(
         self, call: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
     ) -> Response:
-        """POST the body as JSON, or GET if there is none. Raises CallError unless the status is 2xx or 404."""
+        """POST the body as JSON, or GET if there is none. Raises CallError unless the status is 2xx."""
+        response = await self.look_up(call, path, body, headers)
+        if response.document is None:
+            raise response.fail("status 404")
+        return response
+
+    async def look_up(
+        self, call: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
+    ) -> Response:
+        """Like `request`, but 404 is a result."""
         await self._run.pace()
         now = self._run.now()
         operation = Operation(client=self.name, call=call, invoked=now, completed=now, via="http")
@@ -65,8 +74,8 @@ class Client:
             raise failed.fail(type(error).__name__) from error
         finally:
             operation.completed = self._run.now()
-        if cache := response.headers.get("X-Cache"):
-            operation.via = f"http, {cache}"
+        source = (response.headers.get(name) for name in ("X-Nodegate-Node", "X-Cache"))
+        operation.via = " ".join(filter(None, ("http", *source)))
         if response.status == 404:
             return Response(None, operation)
         if not response.ok:

@@ -30,10 +30,10 @@ class HornetWorkload(LabWorkload):
         }
 
     async def _get(self, client: Client, path: str) -> Response:
-        return await client.request(path, f"/api/core/v2/{path}")
+        return await client.look_up(path, f"/api/core/v2/{path}")
 
     async def _info(self, client: Client) -> None:
-        response = await self._get(client, "info")
+        response = await client.request("info", "/api/core/v2/info")
         milestone = response.document["status"]["confirmedMilestone"]
         client.show(response, Read.HEAD, milestone["index"])
         self.expect_hash(response, milestone["milestoneId"], milestone["index"])

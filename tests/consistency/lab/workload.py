@@ -91,6 +91,9 @@ class LabWorkload(Workload):
             for height in range(self.first_height - self.history_blocks, self.first_height + 1):
                 self.announce(height, parent)
                 parent = height
+            for node in nodes:
+                # The newest block has only just been made.
+                self.run.truth.move_node(node.id, self._versions[self.first_height - 1], self.run.now())
             async with running(self._produce_blocks(), self._record_heads()):
                 yield Pool(self.kind, {node.id: node.url for node in nodes})
 
