@@ -69,7 +69,11 @@ async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block(bi
         late, toml = chain.peers[2], f'[gateway]\nguard_binding = "{binding}"\n{RARELY_PROBED}'
         async with Gateway(chain.peers, toml=toml) as gateway:
             await gateway.until_serving(*ids(chain.peers))
-            assert await sources(gateway, logs(1, 1)) == {"a", "b", "late"}
+
+            async def all_nodes_serve() -> bool:  # one that is slow to show its log index is passed over
+                return await sources(gateway, logs(1, 1)) == {"a", "b", "late"}
+
+            await until(all_nodes_serve, what="the clients are spread over all nodes")
 
             head = await chain.mine(without=late)
             for client in CLIENTS:

@@ -12,6 +12,6 @@ and the access log still apply. Like HAProxy, it outlives the daemon.
 - `process` and `monitor` run in the daemon: they supervise the relay, and poll its state.
 """
 
-REVISION = 2
+REVISION = 3
 """Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
 of another revision is replaced, even if it has the same version."""

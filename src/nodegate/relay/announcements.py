@@ -8,11 +8,8 @@ from pathlib import Path
 
 import aiohttp
 
-from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, POOL
+from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, POOL, REORG, SHOWN_TO
 from nodegate.relay.reads import URL
-
-SHOWN_TO = "x-nodegate-shown-to"
-REORG = "x-nodegate-reorg"
 
 MAX_HASH_DIGITS = 9_600
 """The digits of 800 hashes, which fit into a request head."""

@@ -25,6 +25,7 @@ from nodegate.haproxy.config.relay.headers import (
     CONNECTION,
     GRPC,
     HEIGHTS,
+    LOG_INDEX,
     POLICY_VERSION,
     POOL,
     ROUTE,
@@ -58,9 +59,6 @@ from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
 from nodegate.relay.subscriptions.follower import Follower, keep_running
 from nodegate.relay.workers import WORKER_DRAIN_TIMEOUT, Workers, max_workers, report_load
-
-LOG_INDEX = "x-nodegate-log-index"
-"""From `guard/log_index.lua`: a block, and the servers that have to be checked for its logs."""
 
 MAX_HEAD_BYTES = 1_048_576
 """Generous, because HAProxy enforces the limits for clients."""

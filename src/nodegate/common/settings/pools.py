@@ -87,6 +87,9 @@ class PoolSettings(Section):
     `leastconn`."""
     websocket: bool = True
     """Allow WebSocket upgrades."""
+    check_log_index: bool | None = None
+    """Send `eth_getLogs` for new blocks only to nodes that have [indexed them](concepts/complete-logs.md). The check
+    takes about three calls per node and block, so if unset it is on, except in pools with a provider."""
     degraded_weight: float = Field(0.1, ge=0, le=1)
     """Fraction of its weight that a degraded node keeps."""
     tier_min_healthy: int = Field(1, ge=1)

@@ -26,6 +26,11 @@ local function is_up(txn, server)
   return exists and (up == 1 or up == true)
 end
 
+-- True if the request reads logs that the server has not been found to have indexed (log_index.lua).
+local function is_unindexed(txn, server)
+  return string.find(txn:get_var("txn.unindexed") or "", " " .. server .. " ", 1, true) ~= nil
+end
+
 -- Post `body` to a node through the frontend `reads`. Returns its response, or nil if it has not responded.
 local function call_node(socket, pool, node, body, timeout_ms)
   local response = core.httpclient():post({
@@ -51,6 +56,7 @@ local function ask_for_block(socket, pool, node, height)
 end
 
 local probe -- (socket, pool, node, block): ask a node for the block, unless it has just been asked. True if it has it
+local lane_nodes -- shared with log_index.lua
 
 do
   local PROBE_INTERVAL_MS = 100 -- per thread, node and block, however many requests wait
@@ -73,7 +79,7 @@ do
   end)
 
   -- The usable nodes of the request's lane, which are backups only if there is no other; and whether the block is plausible.
-  local function lane_nodes(txn, pool, block)
+  function lane_nodes(txn, pool, block)
     local lines, is_plausible = guard.nodes_by_block(pool, block)
     local preferred, others, pinned = {}, {}, txn:get_var("txn.pinned") -- a quorum read has chosen its node
     for id, is_preferred, has, server in string.gmatch(lines, "(%d+) (%d) (%d) ([^\n]+)") do
@@ -130,8 +136,11 @@ do
   end, 1)
 
   function has_block(txn, server)
-    if not txn:get_var("txn.no_block") or server == txn:get_var("txn.ahead") then return true end
-    local lines = guard.nodes_by_block(txn:get_var("txn.pool"), guard.required_block(txn:get_var("txn.line")))
+    if not txn:get_var("txn.no_block") then return true end
+    if is_unindexed(txn, server) then return false end
+    local block = guard.required_block(txn:get_var("txn.line"))
+    if not block or server == txn:get_var("txn.ahead") then return true end
+    local lines = guard.nodes_by_block(txn:get_var("txn.pool"), block)
     return string.find(lines, " 1 " .. server .. "\n", 1, true) ~= nil
   end
 

@@ -12,6 +12,8 @@
 --   nodegate heads POOL REPORT               commands on the runtime socket
 --   nodegate floor POOL HEIGHT
 
+local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
+
 do
   local MAX_ASKS = 3 -- nodes per look
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
@@ -57,7 +59,7 @@ do
     for id, preferred, has, open, home, usable, server in string.gmatch(text, "\n(%d+) (%d) (%d) (%d) (%d) (%d) ([^\n]+)") do
       local node = { id = id, server = server, is_preferred = preferred == "1", has_floor = has == "1", is_open = open == "1" }
       if node.is_open then table.insert(state.open, node) end
-      if usable == "1" and (not pinned or server == pinned) and is_up(txn, server) then
+      if usable == "1" and (not pinned or server == pinned) and is_up(txn, server) and not is_unindexed(txn, server) then
         table.insert(state.nodes, node)
         if home == "1" then state.home = node end
       end
@@ -98,6 +100,29 @@ do
       end
     end
     return found
+  end
+
+  local function nodes_among(state, servers)
+    local listed, having, lacking = " " .. concat(servers, " ") .. " ", {}, {}
+    for _, node in ipairs(state.nodes) do
+      if string.find(listed, " " .. node.server .. " ", 1, true) then
+        if node.has_floor then table.insert(having, node.server) else table.insert(lacking, node) end
+      end
+    end
+    return having, lacking
+  end
+
+  function with_floor(txn, socket, servers)
+    if not txn:get_var("txn.floor") then return servers end
+    local pool, state = txn:get_var("txn.pool"), read_state(txn)
+    local having, lacking = nodes_among(state, servers)
+    if #having > 0 or #lacking == 0 then return having end
+    close_reads(socket, pool, state)
+    state = read_state(txn)
+    for index = 1, math.min(#lacking, MAX_ASKS) do probe(socket, pool, lacking[index], state.height) end
+    state = read_state(txn)
+    txn:set_var("txn.floor", state.ticket)
+    return (nodes_among(state, servers))
   end
 
   local function all_have_floor(state)

@@ -10,13 +10,12 @@ from aiohttp import web
 
 from nodegate.common.model import BlockRef
 from nodegate.common.offload import offload
+from nodegate.haproxy.config.relay.headers import FLOOR
 from nodegate.haproxy.guard.decision import REQUIRED_BLOCK, Decision
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.jsonrpc import json_field, parsed_size, to_bytes
 from nodegate.relay.requests.responses import HttpResponse
 from nodegate.relay.requests.sender import Sender
-
-FLOOR = "x-nodegate-floor"
 
 
 def floor_of(request: web.BaseRequest) -> int:

@@ -44,7 +44,8 @@ class IndexState(StrEnum):
 
     INDEXED = "indexed"
     LATE = "late"  # the node has the block, but not all of its logs
-    ABSENT = "absent"  # the node lacks the block, or does not respond
+    ABSENT = "absent"  # the node lacks the block, or is down
+    SLOW = "slow"  # the node has not responded in time
     EMPTY = "empty"  # the block has no logs
     UNKNOWN = "unknown"  # the block has no evidence, or the node refuses the call
 

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from nodegate.relay.subscriptions.block_logs import BlockLogs, IndexState
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.relay.subscriptions.block_logs import HASH_LENGTH, BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import Block
 
 MAX_EMPTY_BLOCKS = 16
@@ -19,8 +20,8 @@ MAX_EMPTY_BLOCKS = 16
 MAX_VERIFIED = 4096
 """Pairs of node and block to remember."""
 
-MAX_CHECKS = 256
-"""In flight per pool. Nodes beyond that go unchecked."""
+MAX_LOOKUPS = 256
+"""In flight per pool. Beyond that, nodes count as slow."""
 
 NODE_TIMEOUT = 1.5
 """Seconds to wait for any node."""
@@ -38,54 +39,77 @@ class NodeIndex(NamedTuple):
     height: int = 0
 
 
+_SLOW = NodeIndex(IndexState.SLOW)
+
+
 class LogIndex:
     """The checks of one pool's nodes, which concurrent requests share."""
 
     def __init__(self, logs: BlockLogs) -> None:
         self._logs = logs
         self._verified: OrderedDict[tuple[str, str], None] = OrderedDict()  # server and block hash
-        self._checks: dict[tuple[str, str], asyncio.Task[NodeIndex]] = {}  # by server and block name
+        self._checks: dict[tuple[str, str], asyncio.Task[IndexState]] = {}  # in flight, by the same
+        self._lookups: set[asyncio.Task[NodeIndex]] = set()
 
     async def close(self) -> None:
-        checks = list(self._checks.values())
-        for check in checks:
-            check.cancel()
-        await asyncio.gather(*checks, return_exceptions=True)
+        tasks = [*self._lookups, *self._checks.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     async def states(self, name: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
         """The state of these servers for the block with this number, tag or hash. Empty if nothing can be known."""
-        if not self._logs.trusts_evidence or len(self._checks) >= MAX_CHECKS:
+        if not self._logs.trusts_evidence:
             return {}
-        checks = {server: self._start(server, name) for server in servers}
-        pending = set(checks.values())
+        if len(self._lookups) >= MAX_LOOKUPS:
+            return dict.fromkeys(servers, _SLOW)
+        lookups = {server: asyncio.create_task(self._look_up(server, name)) for server in servers}
+        pending = set(lookups.values())
+        for lookup in pending:
+            self._lookups.add(lookup)
+            lookup.add_done_callback(self._lookups.discard)
         has_result = False
         with suppress(TimeoutError):
             async with asyncio.timeout(NODE_TIMEOUT) as timeout:
                 while pending:
                     done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-                    if not has_result and any(check.result().state in _USABLE for check in done):
+                    if not has_result and any(lookup.result().state in _USABLE for lookup in done):
                         has_result = True
                         timeout.reschedule(asyncio.get_running_loop().time() + STRAGGLER_TIMEOUT)
-        straggler = NodeIndex(IndexState.ABSENT)
-        return {server: check.result() if check.done() else straggler for server, check in checks.items()}
+        return {server: lookup.result() if lookup.done() else _SLOW for server, lookup in lookups.items()}
 
-    def _start(self, server: str, name: str) -> asyncio.Task[NodeIndex]:
-        key = (server, name)
-        if key not in self._checks:
-            self._checks[key] = asyncio.create_task(self._check(server, name))
-            self._checks[key].add_done_callback(lambda _: self._checks.pop(key))
-        return self._checks[key]
-
-    async def _check(self, server: str, name: str) -> NodeIndex:
-        block = await self._logs.header(name, server)
+    async def _look_up(self, server: str, name: str) -> NodeIndex:
+        # The header is always fetched, because a reorg may have replaced the block.
+        block = await self._logs.header(name, server) or await self._before_null_round(server, name)
         if block is None:
             return NodeIndex(IndexState.ABSENT)
+        key = (server, block.hash)
+        if key not in self._checks:
+            self._checks[key] = asyncio.create_task(self._check(server, block))
+            self._checks[key].add_done_callback(lambda _: self._checks.pop(key))
+        return NodeIndex(await self._checks[key], block.number)
+
+    async def _before_null_round(self, server: str, name: str) -> Block | None:
+        """The block before the height `name`, if the node's chain has skipped that height."""
+        height = optional_quantity(name) if len(name) < HASH_LENGTH else None
+        if height is None:
+            return None
+        head = await self._logs.header("latest", server)
+        if head is None or head.number < height:
+            return None
+        # The node may also have imported the block just now.
+        for number in range(height, max(0, height - MAX_EMPTY_BLOCKS), -1):
+            if (block := await self._logs.header(hex(number), server)) is not None:
+                return block
+        return None
+
+    async def _check(self, server: str, block: Block) -> IndexState:
         state = await self._state_at(server, block)
         if state is IndexState.INDEXED:
             self._verified[server, block.hash] = None
             if len(self._verified) > MAX_VERIFIED:
                 self._verified.popitem(last=False)
-        return NodeIndex(state, block.number)
+        return state
 
     async def _state_at(self, server: str, block: Block) -> IndexState:
         for _ in range(MAX_EMPTY_BLOCKS):

@@ -101,6 +101,22 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     )
 
 
+def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
+    """A call for the logs of new blocks waits briefly for a node that has indexed them. Must follow the other rules that
+    set `Var.AHEAD`."""
+    is_enabled = gateway.pool(pool).check_log_index
+    if is_enabled is None:
+        is_enabled = not gateway.traffic_of(pool).metered
+    if not is_enabled or not routes_by_height(gateway, pool):
+        return ()
+    sockets = (gateway.paths.subscriptions_socket, gateway.paths.reads_socket)
+    for_logs = cond(from_guard("method"), "-m", "str", "eth_getLogs")
+    return (
+        words("http-request", "lua.nodegate_await_logs", *sockets, "if", *for_logs),
+        words("http-request", *block_unavailable(Var.NO_BLOCK), "if", *if_equals(Var.AHEAD, _UNDECIDED)),
+    )
+
+
 def routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
     """Only JSON-RPC calls do. A REST read of a block that its node still lacks is retried after the 404."""
     return BLOCKS_LANE in gateway.guarded.lanes(pool) and gateway.traffic_of(pool).method_key is not None

@@ -19,6 +19,7 @@ from nodegate.haproxy.config.backend import error_responses, monotonic, status_r
 from nodegate.haproxy.config.backend.affinity import (
     affinity_lines,
     has_affinity,
+    log_index_lines,
     new_block_lines,
     short_range_lines,
 )
@@ -116,6 +117,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *tokens.server_lines(lane),
         *new_block_lines(gateway, name),
         *(monotonic.request_lines(gateway, name, lane) if sticky else ()),
+        *log_index_lines(gateway, name),
         *(writer_lines(gateway, name, lane) if sticky else ()),
         # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
         words("http-response", "del-header", "Keep-Alive"),

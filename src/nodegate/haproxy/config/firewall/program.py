@@ -32,6 +32,7 @@ PARTS = (
     ("nodegate.haproxy.config.firewall", "batch.lua"),
     ("nodegate.haproxy.guard", "block_routing.lua"),
     ("nodegate.haproxy.guard", "monotonic.lua"),
+    ("nodegate.haproxy.guard", "log_index.lua"),
     ("nodegate.haproxy.config.firewall", "failover.lua"),
     ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "history.lua"),

@@ -102,6 +102,7 @@ class Var(StrEnum):
     HASH_KEY = "txn.home"  # the value hashed to pick a node: the client's key, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
+    UNINDEXED = "txn.unindexed"  # the servers that may not have indexed the logs that the request reads
     NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
     # `monotonic`.

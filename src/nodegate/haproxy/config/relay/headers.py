@@ -30,6 +30,18 @@ NODE = "x-nodegate-node"
 ANNOUNCED = "x-nodegate-told"
 """The block about to be announced to subscribers: its number, its hashes, and the `RESPONDER` of a node that has it."""
 
+SHOWN_TO = "x-nodegate-shown-to"
+"""With `ANNOUNCED`: the addresses of the clients that see the block, or `-` for none. Without it, all clients do."""
+
+REORG = "x-nodegate-reorg"
+"""With `ANNOUNCED`: 1 if the block replaces others that were announced."""
+
+FLOOR = "x-nodegate-floor"
+"""To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
+
+LOG_INDEX = "x-nodegate-log-index"
+"""To the relay, from `guard/log_index.lua`: a block, and the servers that have to be checked for its logs."""
+
 SERVER = "x-nodegate-server"
 """The server that HAProxy has chosen."""
 

@@ -17,14 +17,19 @@ from nodegate.haproxy.config.language.syntax import Backend, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.config.relay.handover import relay_backend
-from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT_KEY, HEIGHTS, LOGGED, METERED, RATED
+from nodegate.haproxy.config.relay.headers import (
+    CACHED_CALLS,
+    CLIENT_KEY,
+    FLOOR,
+    HEIGHTS,
+    LOGGED,
+    METERED,
+    RATED,
+)
 from nodegate.haproxy.guard.decision import Outcome
 
 BACKEND = "bodies:"
 """The name prefix of the relay's backends, one per policy. Their servers are not nodes."""
-
-FLOOR = "x-nodegate-floor"
-"""To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
 
 OUTCOMES = (Outcome.LARGE, Outcome.SPLIT, Outcome.SINGLE, Outcome.FAN_OUT)
 """The guard's outcomes for incomplete bodies, and for requests that need several calls to nodes."""

@@ -150,9 +150,9 @@ command("forget", 1, "METHOD|TEXT: purge cache entries; both are hex-encoded, em
   return method and guard.purge(unhex(method), unhex(text))
 end)
 
--- Subscribers are about to receive a block. txn.told has its number, hash prefixes, and the id and name of a server that has it.
+-- Subscribers are about to receive a block. txn.told has its number, hash prefixes, and optionally the id and name of a server that has it.
 core.register_action("nodegate_told", { "http-req" }, function(txn)
-  local height, hashes, id, server = string.match(txn:get_var("txn.told"), "^(%d+) (%x*) (%d*) ?(.*)$")
+  local height, hashes, id, server = string.match(txn:get_var("txn.told"), "^(%d+) (%x*) ?(%d*) ?(.*)$")
   local is_reorg, addresses = txn.f:req_fhdr("x-nodegate-reorg") == "1", txn.f:req_fhdr("x-nodegate-shown-to")
   guard.announce(txn:get_var("txn.pool"), height or 0, id or "", server or "", hashes or "", is_reorg, addresses or "")
 end)
