@@ -51,7 +51,8 @@ class Client:
         self._transport: Transport
 
     async def work(self, url: str) -> None:
-        async with client_session(self._number) as session:
+        # The address decides a client's node, so it differs between seeds.
+        async with client_session(self._number + 50 * (self._run.seed % 1000)) as session:
             self._transport = Transport(self.name, url, session, self._run.now)
             self.exchanges = self._transport.exchanges
             try:
@@ -302,7 +303,7 @@ class Sender(Client):
 def all_clients(run: Run) -> list[Client]:
     sightings: deque[Json] = deque(maxlen=8)
     clients: list[Client] = []
-    for role, over_http, over_websocket in ((Wallet, 7, 1), (Backend, 3, 1), (Indexer, 3, 1), (Sender, 2, 1)):
+    for role, over_http, over_websocket in ((Wallet, 7, 1), (Backend, 3, 1), (Indexer, 6, 1), (Sender, 2, 1)):
         for websocket in [False] * over_http + [True] * over_websocket:
             clients.append(role(run, len(clients), sightings, websocket=websocket))
     for role in (Subscriber, Subscriber, Subscriber, Poller, Poller):

@@ -24,6 +24,8 @@ class Network:
         self.run = run
         self.block_time = 1.0
         self.null_round_share = 0.0
+        self.is_in_lockstep = False
+        """All nodes get each block at once."""
         self.chain = Chain(run.seed, is_fork=is_fork)
         self._random = run.random("network")
         self._sent: dict[str, Transaction] = {}
@@ -115,7 +117,10 @@ class Network:
         version = self.run.truth.announce(view.head.hash, self.run.now())
         for node in recipients:
             delay = self.block_time * (self.lag[node] + 0.1 * self._random.random())
-            self._call_later(delay, self._deliver, node, version)
+            if self.is_in_lockstep:
+                self._deliver(node, version)
+            else:
+                self._call_later(delay, self._deliver, node, version)
 
     def _deliver(self, node: Node, version: int) -> None:
         if version > self._received[node]:

@@ -21,32 +21,32 @@ class EvmWorkload(Workload):
     def __init__(self, run: Run, *, is_fork: bool = False) -> None:
         super().__init__(run)
         self.fork = partial(EvmWorkload, is_fork=True)
-        self._network = Network(run, is_fork=is_fork)
+        self.network = Network(run, is_fork=is_fork)
         self._clients = all_clients(run)
-        self._interpreter = Interpreter(self._network.chain, run.truth)
+        self._interpreter = Interpreter(self.network.chain, run.truth)
 
     @asynccontextmanager
     async def nodes(self) -> AsyncIterator[Pool]:
-        async with self._network.running():
-            urls = {node.name: server.url for node, server in self._network.servers.items()}
+        async with self.network.running():
+            urls = {node.name: server.url for node, server in self.network.servers.items()}
             yield Pool("evm", urls, QUORUM_POLICY)
 
     def faults(self) -> Sequence[Fault]:
-        return all_faults(self._network)
+        return all_faults(self.network)
 
     def clients(self, url: str) -> Iterable[Coroutine[object, object, None]]:
-        caps = {node.behaviour.max_logs for node in self._network.nodes}
+        caps = {node.behaviour.max_logs for node in self.network.nodes}
         if len(caps) == 1:
             self._interpreter.shared_log_cap = caps.pop()
         return [client.work(url) for client in self._clients]
 
     def history(self) -> Sequence[Operation]:
-        for at, number in sorted(each for node in self._network.nodes for each in node.wrong_responses):
-            for block in self._network.chain.by_number[number]:
+        for at, number in sorted(each for node in self.network.nodes for each in node.wrong_responses):
+            for block in self.network.chain.by_number[number]:
                 self.run.truth.record_wrong_response(block.hash, at)
         return [each for client in self._clients for each in self._interpreter.operations(client.exchanges)]
 
     def check(self, limits: Limits) -> Iterator[Violation]:
         for client in self._clients:
             for stream in client.streams:
-                yield from check_stream(stream, self._network.chain, self.run.truth, limits)
+                yield from check_stream(stream, self.network.chain, self.run.truth, limits)
