@@ -29,11 +29,11 @@ from nodegate.common.model import (
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.consensus.block_parameter import ParameterProbe, recent_block
+from nodegate.core.health.consensus.block_parameter import recent_block
 from nodegate.core.health.consensus.capabilities import Capabilities, NodeCapabilities, max_steps
 from nodegate.core.health.consensus.disputes import Dispute, Disputes
 from nodegate.core.health.consensus.history import History
-from nodegate.core.health.consensus.log_retention import LogLimit, LogSearch
+from nodegate.core.health.consensus.log_retention import LogLimit
 from nodegate.core.health.consensus.pool import PoolState, Round, candidates_of
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.gateway.daemon.chains import MAX_FORMER_POOLS
@@ -227,7 +227,7 @@ class ConsensusChecker:
         pool.state = before.after(planned, pool.nodes, reports, spot, responses).without(changed)
         old, new = before.history, pool.state.history
         if old.identity not in {None, new.identity}:
-            pool.capabilities = Capabilities()
+            pool.capabilities = pool.capabilities.after_reset()
         # After a start, the persistent cache is bypassed until the nodes have confirmed the stored history.
         history_changed = (new.identity, new.is_current) != (old.identity, old.is_current)
         if history_changed or pool.state.disputes.open or before.disputes.open:
@@ -314,9 +314,7 @@ class ConsensusChecker:
         }  # fmt: skip
         history = History(identity=record.identity, origin=record.origin, finalized=record.finalized)
         capabilities = {
-            each.node: NodeCapabilities(
-                logs=LogSearch(limit=each.logs), parameter=ParameterProbe(result=each.block_parameter)
-            )
+            each.node: NodeCapabilities.of(each.logs, each.block_parameter)
             for each in record.limitations
             if (each.node, each.url_digest) in present
         }

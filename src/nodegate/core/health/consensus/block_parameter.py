@@ -38,7 +38,7 @@ class ParameterProbe:
             return ParameterProbe(result=self.result or BlockParameter.HONOURED)
         if balances.first not in balances.latest:
             return ParameterProbe(result=BlockParameter.HONOURED)
-        if balances.recent not in balances.latest:
+        if balances.recent is not None and balances.recent not in balances.latest:
             return ParameterProbe(result=BlockParameter.RECENT_ONLY)
         if self.suspect is None:
             return ParameterProbe(result=self.result, suspect=balances)

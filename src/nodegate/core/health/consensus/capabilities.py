@@ -50,6 +50,11 @@ class NodeCapabilities:
     due_at: float = -inf
     searched_at: float = -inf
 
+    @classmethod
+    def of(cls, limit: LogLimit | None, block_parameter: BlockParameter | None) -> NodeCapabilities:
+        """A node with the results of earlier probes."""
+        return cls(logs=LogSearch(limit=limit), parameter=ParameterProbe(result=block_parameter))
+
     @property
     def is_limited(self) -> bool:
         lacks_logs = self.logs.limit is not None and self.logs.limit.first > 0
@@ -72,6 +77,15 @@ class Capabilities:
         """`Consensus.block_parameter`."""
         results = {name: each.parameter.result for name, each in self.nodes.items()}
         return {name: result for name, result in results.items() if result is not None}
+
+    def after_reset(self) -> Capabilities:
+        """After the chain was reset or rewound, all nodes are probed anew. Their results apply until then."""
+        return Capabilities(
+            nodes={
+                name: NodeCapabilities.of(each.logs.limit, each.parameter.result)
+                for name, each in self.nodes.items()
+            }
+        )
 
     def without(self, node_ids: Collection[str]) -> Capabilities:
         return Capabilities(nodes={name: each for name, each in self.nodes.items() if name not in node_ids})
