@@ -7,6 +7,7 @@ assume the lowest version that fits, so they report nothing that one correct nod
 
 from __future__ import annotations
 
+import copy
 import heapq
 import math
 from collections import defaultdict
@@ -65,6 +66,14 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
             heapq.heappush(in_flight, (operation.completed, index, _version(operation, own.version, truth)))
 
 
+def count_exempt(history: Sequence[Operation], truth: Truth, limits: Limits) -> int:
+    """How many further violations `check_reads` would find if reloads and failed nodes were no excuse."""
+    strict = copy.copy(truth)
+    strict.reloads = []
+    strict.faults = []
+    return len(list(check_reads(history, strict, limits))) - len(list(check_reads(history, truth, limits)))
+
+
 def _remembered(seen: _Seen, operation: Operation, truth: Truth) -> _Seen:
     """What still binds an operation: nothing that was shown before a reload."""
     if seen.by is not None and truth.has_reload(seen.by.invoked, operation.completed):
@@ -101,10 +110,23 @@ def _version(operation: Operation, lowest: int, truth: Truth) -> int:
         assert operation.height is not None
         return truth.first_as_head(operation.height, lowest)
     if operation.read is Read.HEAD:
-        return truth.first_as_head(operation.block, lowest)
+        return _version_of_head(operation.block, lowest, truth)
     if operation.read is Read.CANONICAL:
         return truth.first_as_canonical(operation.block, lowest)
     return max(lowest, truth.first_as_canonical(operation.block, 0))
+
+
+def _version_of_head(block: str, lowest: int, truth: Truth) -> int:
+    """A reorg may add several blocks at once. A node that imports them one by one has each as its head, from the
+    height that it had before."""
+    version = truth.first_as_head(block, lowest)
+    if (
+        version == FOREVER
+        and block in truth.blocks
+        and truth.blocks[block].height >= truth.heads[lowest].height
+    ):
+        return truth.first_as_canonical(block, lowest)
+    return version
 
 
 def _regression(operation: Operation, own: _Seen, truth: Truth) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 
-from consistency.checks import Limits, check_contained, check_ejections, check_reads
+from consistency.checks import Limits, check_contained, check_ejections, check_reads, count_exempt
 from consistency.history import Ejection, Violation
 from consistency.schedule import Episode, Fault, choose, draw
 from consistency.targets import Target
@@ -46,6 +46,8 @@ class Result:
     errors: Counter[str]
     ejections: Sequence[Ejection]
     violations: Sequence[Violation]
+    exempt: int = 0
+    """Responses that one node would not give, but that the guarantees allow after a reload or a node's failure."""
 
     @property
     def has_too_many_errors(self) -> bool:
@@ -86,10 +88,12 @@ async def run_seed(seed: int, options: Options) -> Result:
         ejections = await target.ejections()
 
     history = workload.history()
+    exempt = 0
     if any(fault.wrong_data for fault in faults):
         violations = list(check_contained(history, run.truth, options.limits))
     else:
         violations = [*check_reads(history, run.truth, options.limits), *workload.check(options.limits)]
+        exempt = count_exempt(history, run.truth, options.limits)
     if ejections is not None:
         violations += check_ejections(ejections, run.truth, options.limits, end=end)
     return Result(
@@ -100,6 +104,7 @@ async def run_seed(seed: int, options: Options) -> Result:
         errors=Counter(operation.error for operation in history if operation.error is not None),
         ejections=ejections or (),
         violations=[replace(violation, seed=seed) for violation in violations],
+        exempt=exempt,
     )
 
 

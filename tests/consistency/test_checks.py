@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from consistency.checks import Limits, check_contained, check_ejections, check_reads
+from consistency.checks import Limits, check_contained, check_ejections, check_reads, count_exempt
 from consistency.history import Defect, Ejection, Guarantee, Operation, Read, Violation
 from consistency.truth import Condition, NodeFault, Truth
 
@@ -82,6 +82,21 @@ def test_an_orphan_is_served_only_by_hash_once_the_client_has_seen_the_reorg(tru
     assert broken(truth, head(11, "3'"), head(12, "3")) == [Guarantee.MONOTONIC]
     assert broken(truth, head(11, "3'"), call(12, read=Read.CANONICAL, block="3")) == [Guarantee.MONOTONIC]
     assert broken(truth, head(11, "3'"), call(12, read=Read.KNOWN, block="3")) == []
+
+
+def test_a_block_inside_a_reorg_may_be_the_head_unless_it_is_lower_than_a_seen_one(truth: Truth) -> None:
+    for block, height, parent in (("b2", 2, "1"), ("b3", 3, "b2"), ("b4", 4, "b3")):
+        truth.add_block(block, height, parent)
+    truth.announce("b4", 11)
+    assert broken(truth, head(4, "3"), head(12, "b3")) == []
+    assert broken(truth, head(4, "3"), head(12, "b2")) == [Guarantee.MONOTONIC]
+
+
+def test_a_regression_across_a_reload_is_counted_as_exempt(truth: Truth) -> None:
+    truth.reloads.append((4.5, 4.6))
+    history = (head(4, "3"), head(5, "2"), head(6, "1"))
+    assert broken(truth, *history) == [Guarantee.MONOTONIC]
+    assert count_exempt(history, truth, LIMITS) == 1
 
 
 def test_a_height_alone_does_not_show_a_reorg(truth: Truth) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -88,7 +87,9 @@ class Node:
         self._chain = chain
         self._now = now
         self._broadcast = broadcast
-        self._imported: dict[Block, float] = {}
+        self._indexed_at: dict[Block, float] = {}
+        """When each block that the node has imported during the run is in its log index."""
+        self._index_busy_until = 0.0
         self._mempool: set[str] = set()
         self._pending_nonces: dict[str, int] = {}
         self._subscriptions: dict[str, _Subscription] = {}
@@ -100,8 +101,9 @@ class Node:
         removed = self.view.beyond(view)
         added = view.beyond(self.view)
         self.view = view
+        self._index_busy_until = max(self._index_busy_until, self._now() + self.behaviour.index_delay)
         for block in added:
-            self._imported[block] = self._now()
+            self._indexed_at[block] = self._index_busy_until
             for transaction in block.sent:
                 self.receive(transaction)
         logs = [{**log, "removed": True} for block in removed for log in block.logs]
@@ -161,7 +163,7 @@ class Node:
             return block
         if len(name) == 66:
             block = self._chain.by_hash.get(name)
-            if block is None or not (self.view.contains(block) or block in self._imported):
+            if block is None or not (self.view.contains(block) or block in self._indexed_at):
                 return None
         else:
             number = self._number(name)
@@ -214,10 +216,7 @@ class Node:
         if block.number in behaviour.missing_logs:
             self._record_wrong([block.number])
             return []
-        if (
-            behaviour.index_delay
-            and self._now() < self._imported.get(block, -math.inf) + behaviour.index_delay
-        ):
+        if self._now() < self._indexed_at.get(block, 0.0):
             return block.logs[: len(block.logs) // 2] if behaviour.indexes_partly else []
         if behaviour.has_system_logs and block.number % 2:
             return [*block.logs, block.system_log]
