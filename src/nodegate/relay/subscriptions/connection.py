@@ -162,7 +162,7 @@ class Connection:
                     raw = await stack.enter_async_context(
                         session.post(self.url, data=body, headers=self.headers)
                     )
-                    # An old worker has no nodes, and closes the connection.
+                    # An old worker refuses the call, and closes the connection.
                     closes = raw.headers.get("connection", "").lower() == "close"
                     if raw.status != HTTPStatus.SERVICE_UNAVAILABLE or not closes:
                         break

@@ -81,9 +81,25 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
+        *_stopping_lines(),
         set_var(Var.CHARGED, f"req.hdr({CHARGED})"),
         set_var(
             Var.UNBUFFERED, "int(1)", *cond("req.hdr_val(content-length)", "gt", MAX_BUFFERED_BODY_BYTES)
         ),
         words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
+    )
+
+
+def _stopping_lines() -> tuple[Words, ...]:
+    """After a reload, the old worker refuses WebSocket calls on kept-alive connections, because it no longer learns which
+    blocks their clients have seen. The relay repeats them on a new connection."""
+    is_stale = (
+        *cond("stopping"),
+        *cond(f"var({Var.CONNECTION})", "-m", "len", "1:"),
+        "!",
+        *cond("http_first_req"),
+    )
+    return (
+        words("http-request", "set-log-level", "silent", "if", *is_stale),
+        words("http-request", "return", "status", 503, "hdr", "Connection", "close", "if", *is_stale),
     )

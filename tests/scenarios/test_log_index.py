@@ -1,0 +1,82 @@
+"""eth_getLogs for a new block is complete or an error while nodes index it late, through a real HAProxy and relay."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+
+from nodegate.common.model import Heights
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.relay.subscriptions import block_logs
+from support import until
+from support.dataplane_support import Answer, server
+from support.rpc_nodes import ADDRESS, RpcPool, responding, rpc, rpc_pool
+
+pytestmark = pytest.mark.scenario
+
+HEAD = 1000
+"""It has no transactions, so the block before it decides."""
+
+LOGS = [{"address": ADDRESS, "topics": [], "logIndex": hex(index)} for index in range(4)]
+
+
+def hash_of(height: int) -> str:
+    return f"0x{height:064x}"
+
+
+def node_with(indexed: int) -> Answer:
+    """A node that has all receipts, and has indexed this many of the newest logs."""
+
+    def respond(call: dict[str, Any]) -> dict[str, object]:
+        if call["method"] == "eth_getLogs":
+            return {"result": LOGS[:indexed]}
+        if call["method"] == "eth_getBlockReceipts":
+            return {"result": [{"logs": LOGS}]}
+        height = HEAD if call["params"][0] == "latest" else int(call["params"][0], 16)
+        block = {"number": hex(height), "hash": hash_of(height), "parentHash": hash_of(height - 1)}
+        return {"result": {**block, "transactions": [] if height == HEAD else [hash_of(0)]}}
+
+    return responding(respond)
+
+
+async def set_heights(pool: RpcPool) -> None:
+    nodes = tuple(NodeHeight(server=server(node), height=HEAD, preferred=True) for node in pool.nodes)
+    await pool.rig.driver.set_heights({"main": Heights(head=HEAD)})
+    await pool.rig.driver.set_node_heights({"main": PoolHeights(height=HEAD, block_time=None, nodes=nodes)})
+
+
+async def call_as_new_client(pool: RpcPool, document: object) -> Any:
+    """Such a client has seen no block, so only the log index restricts its nodes."""
+    return await pool.call(document, by=str(ip_address("198.18.0.1") + pool.rig.asked))
+
+
+async def test_logs_of_a_new_block_come_only_from_a_node_that_has_indexed_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD - 1)})
+    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5)})
+    async with rpc_pool() as pool:
+        await set_heights(pool)
+        pool.reset(node_with(0), node_with(2), node_with(3))
+
+        async def is_refused() -> bool:
+            response = await call_as_new_client(pool, by_range)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused while all nodes are late")
+        old = await call_as_new_client(pool, rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x5"}))
+        assert "result" in old
+
+        pool.reset(node_with(0), node_with(2), node_with(4))
+        for call in (by_range, by_hash, to_latest):
+
+            async def has_result(call: dict[str, Any] = call) -> bool:
+                (response,) = await call_as_new_client(pool, [call])
+                assert response.get("result", LOGS) == LOGS
+                return "result" in response
+
+            await until(has_result, what="the node with a complete index responds")
