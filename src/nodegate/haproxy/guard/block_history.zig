@@ -50,6 +50,8 @@ pub const History = struct {
     count: usize = 0,
     /// When the node was last found to have dropped blocks, by a reorg or a rewind.
     reorg_at: Stamp = 0,
+    /// Its highest block before that.
+    dropped_height: u64 = 0,
 
     fn records(self: *const History) []const Record {
         return self.slots[0..self.count];
@@ -79,6 +81,7 @@ pub const History = struct {
 
     /// Forget the blocks from `height` on, which a reorg has replaced.
     pub fn dropFrom(self: *History, height: u64, at: Stamp) void {
+        self.dropped_height = self.highest(at).height;
         var kept: usize = 0;
         for (self.records()) |record| if (record.block.height < height) {
             self.slots[kept] = record;
@@ -86,6 +89,12 @@ pub const History = struct {
         };
         self.count = kept;
         self.reorg_at = at;
+    }
+
+    /// True if the node has had a block of this height, and dropped blocks after `at`. A node that is behind goes through
+    /// old reorgs late, which says nothing about newer blocks.
+    pub fn hasDropped(self: *const History, height: u64, at: Stamp) bool {
+        return self.reorg_at > at and self.dropped_height >= height;
     }
 
     /// The first head that was observed after `at`, and when: the node had no newer block until then. `with_hash`: a

@@ -36,6 +36,7 @@ local function call_node(socket, pool, node, body, timeout_ms)
   local response = core.httpclient():post({
     url = "http://reads/", dst = "unix@" .. socket, timeout = timeout_ms, body = body,
     headers = {
+      ["content-length"] = { tostring(#body) }, -- not all nodes accept chunks; HAProxy 3.0 sends them regardless
       ["content-type"] = { "application/json" }, ["x-nodegate-pool"] = { pool },
       ["x-nodegate-client"] = { "127.0.0.1" }, ["x-nodegate-server"] = { node.server },
     },

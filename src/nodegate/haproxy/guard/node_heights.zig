@@ -300,6 +300,7 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     var each = std.mem.tokenizeScalar(u8, addresses orelse "", ' ');
     while (each.next()) |address| (client(pool, floors.keyOf(name, address), now) orelse return).floor.advance(floor, is_reorg);
     if (addresses != null) return;
+    if (!is_reorg and block.height < pool.announced.block.height and now < pool.announced_until) return;
     pool.announced_until = now +| report_ttl_ms;
     if (std.meta.eql(block, pool.announced.block)) return;
     if (is_reorg) pool.announced_reorg_at = floor.at;

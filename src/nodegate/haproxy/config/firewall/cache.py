@@ -60,7 +60,8 @@ def lookup_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
     if not is_enabled(gateway):
         return ()
     return (
-        set_var(Var.CACHE, CACHE_LOOKUP, *when),
+        # After a reload, the old process learns of no new blocks, but still gets one request on each idle connection.
+        set_var(Var.CACHE, CACHE_LOOKUP, *when, "!", *cond("stopping")),
         words("http-request", "lua.nodegate_wait", "if", *if_state("later")),
     )
 
