@@ -93,10 +93,12 @@ class Network:
             self.mine()
 
     def rewind(self, depth: int) -> None:
-        """Revert a development chain to a snapshot, on all nodes at once."""
+        """Revert a development chain to a snapshot, on all nodes at once. One that kept the old blocks would be on a
+        fork, which is another fault."""
         self._publish(self.view.truncated(self.view.head.number - depth), ())
         for node in self.nodes:
-            self._deliver(node, len(self.chain.views) - 1)
+            self._received[node] = len(self.chain.views) - 1
+            self.catch_up(node)
 
     def _extend(self, view: View, skip: int = 0) -> View:
         pending = [
@@ -125,12 +127,11 @@ class Network:
     def _deliver(self, node: Node, version: int) -> None:
         if version > self._received[node]:
             self._received[node] = version
-            self.catch_up(node)
+            if node not in self.stalled:
+                self.catch_up(node)
 
     def catch_up(self, node: Node) -> None:
         """Let a node adopt the newest version that has reached it."""
-        if node in self.stalled:
-            return
         view = self.chain.views[self._received[node]]
         self.run.truth.move_node(node.name, self._received[node], self.run.now())
         if node.behaviour.fork is not None:
