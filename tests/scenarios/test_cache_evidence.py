@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from nodegate.common.model import BlockParameter, Check, Intent, Mismatch, Provider
-from nodegate.relay.cache import rechecks
+from nodegate.relay.cache import rechecks, sqlite, state
 from nodegate.relay.cache.nodes import Nodes
 from support import until
 from support.cache_rig import (
@@ -29,6 +32,8 @@ from support.dataplane_support import Request, http
 from support.valkey import cache_server
 
 pytestmark = pytest.mark.scenario
+
+FORMER_CACHE = (Path(__file__).parents[1] / "support" / "cache-0.4.0.sql").read_text()
 
 BALANCE = rpc("eth_getBalance", TOKEN, "0x7")
 
@@ -344,3 +349,22 @@ async def test_a_checkpoint_needs_a_second_node_and_outlives_a_restart() -> None
         await rig.restart()
         await rig.agree(finalized=FINALIZED + 1)
         assert await is_cached(rig, rpc("iota_getCheckpoint", "1"))
+
+
+@pytest.mark.parametrize("combine", [False, True])
+async def test_a_file_of_release_0_4_0_opens_but_its_entries_are_not_served(combine: bool) -> None:
+    async with CacheRig(combine_log_ranges=combine) as rig:
+        directory = rig.state / "cache"
+        directory.mkdir()
+        (directory / state.FORMER_STATE_FILE).touch()
+        with closing(sqlite3.connect(directory / sqlite.FILE_NAME)) as db:
+            db.executescript(f"PRAGMA journal_mode = WAL; {FORMER_CACHE}")
+        nodes = await pool_of(rig, "one", "two")
+        assert await entries(rig) == 2
+        for call in (BALANCE, get_logs(1, 9)):
+            assert (await rig.post(call)).json == nodes[0].respond(call)
+            assert await is_cached(rig, call)
+        assert await entries(rig) == 4
+        await rig.cache.maintain()
+        assert await entries(rig) == 2
+        assert await is_cached(rig, BALANCE)
