@@ -175,6 +175,15 @@ async def test_a_provider_is_never_asked_for_evidence() -> None:
         assert sum(len(node.calls) for node in nodes) == 3
 
 
+async def test_a_trusted_provider_is_cached_in_full_although_its_quota_allows_no_probes() -> None:
+    async with CacheRig(trust_single_node=True) as rig:
+        rig.declared = {"one": {"provider": Provider(requests_per_day=1000)}}
+        await pool_of(rig, "one")
+        await rig.agree(first_logs={}, block_parameter={})
+        assert await is_stored(rig, BALANCE)
+        assert await is_stored(rig, get_logs(1, 9))
+
+
 async def test_the_client_does_not_wait_for_the_evidence(monkeypatch: pytest.MonkeyPatch) -> None:
     gate = asyncio.Event()
     fetch = Nodes.fetch
@@ -255,6 +264,9 @@ async def test_entries_are_withheld_while_all_their_nodes_are_drained() -> None:
             rig.declared = {name: {"intent": Intent.DRAIN} for name in drained}
             await rig.agree()
             assert await is_cached(rig, BALANCE) == is_served
+        await rig.chain_node("three")
+        await rig.agree(unverified={"one", "two"})  # as after a start
+        assert await is_cached(rig, BALANCE)
 
 
 @pytest.mark.parametrize("declared", [None, {"url": "http://other"}], ids=["removed", "replaced"])

@@ -90,7 +90,15 @@ class CacheService:
         for pool, policy in policies.items():
             before = self._pools.get(pool)
             identity = before.identity if before else None
-            if state := sources.pool_state(pool, policy, members.get(pool, ()), facts, identity):
+            state = sources.pool_state(
+                pool,
+                policy,
+                members.get(pool, ()),
+                facts,
+                identity,
+                trust_providers=self._settings.trust_single_node,
+            )
+            if state is not None:
                 pools[pool] = state
                 self._plan_deletions(pool, before, state)
         self._pools = pools

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from hashlib import blake2b
 
-from nodegate.common.model import BlockParameter, Check, Consensus, Intent, Node, Reading
+from nodegate.common.model import BlockParameter, Check, Consensus, Intent, Node, Reading, Status
 from nodegate.common.model.lanes import backend_name
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.values import Policy
@@ -34,9 +35,16 @@ def has_wrong_data(node: Node, facts: ReconcileFacts) -> bool:
 
 
 def pool_state(
-    pool: str, policy: Policy, nodes: Sequence[Node], facts: ReconcileFacts, former_identity: str | None
+    pool: str,
+    policy: Policy,
+    nodes: Sequence[Node],
+    facts: ReconcileFacts,
+    former_identity: str | None,
+    *,
+    trust_providers: bool,
 ) -> PoolState | None:
-    """None until the pool's chain has been identified for the first time."""
+    """None until the pool's chain has been identified for the first time. A provider's quota may not allow the probes
+    of old logs and state; with `trust_providers`, it counts as having passed those that are missing."""
     consensus = _consensus(pool, facts)
     identity = consensus.identity or former_identity
     if not identity:
@@ -46,11 +54,20 @@ def pool_state(
     # The probes see a rewound chain before the comparison of the nodes does.
     if finalized and view and view.height is not None and view.height < finalized.height:
         finalized = None
+    if trust_providers:
+        providers = [node.id for node in nodes if node.is_provider]
+        consensus = replace(
+            consensus,
+            first_logs={**dict.fromkeys(providers, 0), **consensus.first_logs},
+            block_parameter={
+                **dict.fromkeys(providers, BlockParameter.HONOURED),
+                **consensus.block_parameter,
+            },
+        )
     sources = {node.id: source for node in nodes if (source := _source(node, consensus, facts))}
-    # While no node is left, the entries are better than errors.
-    inactive = [
-        node for node in nodes if node.id not in sources and (sources or node.intent is not Intent.SERVE)
-    ]
+    inactive = [node for node in nodes if node.intent is not Intent.SERVE]
+    if sources:  # while no node is left, the entries are better than errors
+        inactive += [node for node in nodes if _is_failing(node, consensus, facts)]
     return PoolState(
         kind=policy.kind,
         identity=identity,
@@ -67,6 +84,12 @@ def _consensus(pool: str, facts: ReconcileFacts) -> Consensus:
     return view.consensus if view else Consensus()
 
 
+def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool:
+    """A node that has not been checked yet, as after a start, is not."""
+    health = facts.judgement.verdicts.get(node.id)
+    return node.id in consensus.mismatches or (health is not None and health.status is Status.DOWN)
+
+
 def _source(node: Node, consensus: Consensus, facts: ReconcileFacts) -> Source | None:
     # Checks cannot keep a third party's node from lying about a single call, which all clients would then be served.
     if node.is_third_party or node.intent is not Intent.SERVE or node.id not in consensus.verified:
@@ -79,7 +102,7 @@ def _source(node: Node, consensus: Consensus, facts: ReconcileFacts) -> Source |
     if not health.status.is_healthy or has_wrong_data(node, facts):
         return None
     first_state = None
-    if not consensus.block_parameter or consensus.block_parameter.get(node.id) is BlockParameter.HONOURED:
+    if consensus.block_parameter.get(node.id) is BlockParameter.HONOURED:
         first_state = reading.pruned or 0
     server = facts.running.servers.get((backend_name(node.pool), node.id))
     return Source(
@@ -87,7 +110,7 @@ def _source(node: Node, consensus: Consensus, facts: ReconcileFacts) -> Source |
         server=server_name(server) if server else node.id,
         last_block=min(health.height, consensus.finalized.height),
         first_block=reading.first_block or 0,
-        first_logs=consensus.first_logs.get(node.id) if consensus.first_logs else 0,
+        first_logs=consensus.first_logs.get(node.id),
         first_state=first_state,
         is_provider=node.is_provider,
     )
