@@ -236,11 +236,13 @@ HEIGHTS_INTERVAL = 3.0
 """Seconds between updates of the heads by which the guard measures open-ended block ranges."""
 
 
-def _has_new_gap(before: Heights | None, after: Heights) -> bool:
-    """True if some node now lacks blocks that all had, beyond those that it prunes as the head moves. It would return wrong
-    results for them."""
+def _is_urgent(before: Heights | None, after: Heights) -> bool:
+    """True if the persistent cache has become usable, or if some node now lacks blocks that all had, beyond those that it
+    prunes as the head moves. It would return wrong results for them."""
     if before is None:
         return False
+    if before.cacheable is None and after.cacheable is not None:
+        return True
     new_blocks = max(0, (after.head or 0) - (before.head or 0))
     return after.blocks.old > before.blocks.old + new_blocks
 
@@ -279,12 +281,12 @@ class MapChanges:
 
     async def set_heights(self, heights: Mapping[str, Heights], pid: int | None) -> None:
         """Send the pools' heights to the guard, at most every `HEIGHTS_INTERVAL` seconds, and at once to a new process
-        `pid` or if a node lacks further blocks. Raises Refused with HAProxy's message, Unavailable if it is unreachable."""
+        `pid` or if a change is urgent. Raises Refused with HAProxy's message, Unavailable if it is unreachable."""
         now = asyncio.get_running_loop().time()
         if pid != self._pid:
             self._heights, self._heights_at, self._pid = {}, 0.0, pid
         changed = [pool for pool, height in heights.items() if self._heights.get(pool) != height]
-        is_urgent = any(_has_new_gap(self._heights.get(pool), heights[pool]) for pool in changed)
+        is_urgent = any(_is_urgent(self._heights.get(pool), heights[pool]) for pool in changed)
         if not changed or (now < self._heights_at and not is_urgent):
             return
         self._heights_at = now + HEIGHTS_INTERVAL
