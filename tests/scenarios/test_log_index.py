@@ -59,6 +59,7 @@ async def test_logs_of_a_new_block_come_only_from_a_node_that_has_indexed_it(
     by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
     by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD - 1)})
     to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5)})
+    old_range = rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x5"})
     async with rpc_pool() as pool:
         await set_heights(pool)
         pool.reset(node_with(0), node_with(2), node_with(3))
@@ -68,14 +69,15 @@ async def test_logs_of_a_new_block_come_only_from_a_node_that_has_indexed_it(
             return "logs of the newest blocks" in response.get("error", {}).get("message", "")
 
         await until(is_refused, what="the range is refused while all nodes are late")
-        old = await call_as_new_client(pool, rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x5"}))
+        old = await call_as_new_client(pool, old_range)
         assert "result" in old
 
         pool.reset(node_with(0), node_with(2), node_with(4))
-        for call in (by_range, by_hash, to_latest):
+        for call in (by_range, by_hash, to_latest, [by_hash, {**old_range, "id": 2}]):
 
-            async def has_result(call: dict[str, Any] = call) -> bool:
-                (response,) = await call_as_new_client(pool, [call])
+            async def has_result(call: object = call) -> bool:
+                response = await call_as_new_client(pool, call)
+                response = response[0] if isinstance(response, list) else response
                 assert response.get("result", LOGS) == LOGS
                 return "result" in response
 

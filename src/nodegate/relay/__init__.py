@@ -8,7 +8,8 @@ and the access log still apply. Like HAProxy, it outlives the daemon.
 - `subscriptions`: WebSockets, subscriptions and filters. Slow consumers and backpressure are in `channel`.
 - `grpc`: gRPC-Web and gRPC streams.
 - `memory`: the budget that everything held for a client counts against.
-- `reads`: the relay's own calls to nodes. `jsonrpc`: messages and WebSocket frames.
+- `reads`: the relay's own calls to nodes. `announcements`: the blocks that it shows to clients.
+- `jsonrpc`: messages and WebSocket frames.
 - `process` and `monitor` run in the daemon: they supervise the relay, and poll its state.
 """
 

@@ -119,7 +119,7 @@ class NodeClient:
     async def send(self, body: bytes, node: int | str) -> tuple[str, bytes]:
         """Send a call to the node with this number, or to exactly the server with this name. Returns its id and
         response, both empty on failure."""
-        headers = self.headers(node) if isinstance(node, int) else {**self.headers(1), SERVER: node}
+        headers = self.headers(node) if isinstance(node, int) else {**self.headers(0), SERVER: node}
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with self.session.post(URL, data=body, headers=headers) as response:
                 content = bytearray()

@@ -111,7 +111,7 @@ _RULES_WITHOUT_SETTING = {
     "key-quota-day": "the API key's daily quota is used up; `nodegate keys set NAME --per-day` changes it",
     "key-quota-month": "the API key's monthly quota is used up; `nodegate keys set NAME --per-month` changes it",
     "no-node": "no node of the pool is serving; `nodegate nodes list` shows why",
-    "block-unavailable": "the range ends at a block that no node had within 2 s, so its logs would be incomplete",
+    "block-unavailable": "no node had a block that the call needs, or all of its logs, within about 2 s",
     "node-failed": "the node sent no valid response, and the call could not be retried on another node",
 }
 

@@ -18,10 +18,14 @@ do
 
   local last_check, late_until = {}, {} -- by pool
 
+  local function is_batch(txn) return guard.cut(txn:get_var("txn.line"), "id") == "[" end
+
   -- The block whose logs the request needs last, as a parameter for nodes; nil if it is old.
   local function last_block(txn, pool)
     local block = guard.required_block(txn:get_var("txn.line"))
     if not block then return "latest" end
+    local batch = is_batch(txn) and txn.f:req_body() or ""
+    if string.find(batch, '"blockHash"', 1, true) or string.find(batch, '"toBlock"%s*:%s*"latest"') then return "latest" end
     local head, final = match(guard.get_heights(pool), "^(%-?%d+)|.*|(%-?%d+)|%-?%d+$")
     local recent = block <= tonumber(final) and RECENT_FINAL_BLOCKS or RECENT_BLOCKS
     return block > tonumber(head) - recent and string.format("0x%x", block) or nil
@@ -67,9 +71,9 @@ do
   end
 
   local function prepare_error(txn, pool)
-    local calls, is_batch = calls_of(txn, pool)
+    local calls, as_array = calls_of(txn, pool)
     local errors = concat(errors_for(calls, NOT_INDEXED), ",")
-    txn:set_var("txn.no_block", is_batch and "[" .. errors .. "]" or errors)
+    txn:set_var("txn.no_block", as_array and "[" .. errors .. "]" or errors)
   end
 
   local function divert(txn, pool, indexed, others)
@@ -87,7 +91,8 @@ do
     if #nodes == 0 then return true end
     local lines = check(sockets.relay, pool, block, nodes)
     if not lines then return not has_late_nodes(pool), block end
-    local hash = block == "latest" and has_late_nodes(pool) and match(txn.f:req_body() or "", '"blockHash"%s*:%s*"(0x%x+)"')
+    local may_name_hash = block == "latest" and has_late_nodes(pool) and not is_batch(txn)
+    local hash = may_name_hash and match(txn.f:req_body() or "", '"blockHash"%s*:%s*"(0x%x+)"')
     if hash then return route(txn, sockets, pool, hash) end
     local states = parse_states(txn, lines)
     if #states.others == 0 then return true end
