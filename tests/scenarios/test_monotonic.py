@@ -1,0 +1,200 @@
+"""A client never gets a result that is older than a block which it has seen. No daemon runs, so the gateway knows only what
+a test reports as probed, and what responses show."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from typing import Any
+
+import pytest
+
+from nodegate.common.model import ChangeKind, Instant, PoolView
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from support import until
+from support.dataplane_support import Node, Request, Response, drained, http, server
+from support.policy_rig import BEHIND, PolicyRig, rule
+
+pytestmark = pytest.mark.scenario
+
+ADDRESS, TRANSACTION = "0x" + "11" * 20, "0x" + "22" * 32
+POLICY = f"{BEHIND}[methods.eth_call]\ncache = 600\n[methods.eth_blockNumber]\ncache = 600\n"
+
+CALL = ("eth_call", {"to": ADDRESS}, "latest")
+NONCE = ("eth_getTransactionCount", ADDRESS, "latest")
+LATEST = ("eth_getBlockByNumber", "latest", False)
+RECEIPT = ("eth_getTransactionReceipt", TRANSACTION)
+
+
+@dataclass
+class Chain:
+    """One node's chain. The result of a state read names the head, such as `5a`."""
+
+    height: int = 5
+    branch: str = "a"
+    compresses: bool = False
+    preconfirms: bool = False
+
+    def hash(self, height: int) -> str:
+        return "0x" + f"{height}{self.branch}".ljust(64, "0")
+
+    def result(self, method: str, params: list[Any]) -> object:
+        if method == "eth_blockNumber":
+            return hex(self.height)
+        if method == "eth_getBlockByNumber":
+            height = self.height if params[0] == "latest" else int(params[0], 16)
+            return {"hash": self.hash(height), "number": hex(height)} if height <= self.height else None
+        if method == "eth_getTransactionReceipt":
+            height = self.height + self.preconfirms
+            return {"blockHash": self.hash(height), "blockNumber": hex(height), "transactionHash": params[0]}
+        return f"{self.height}{self.branch}"
+
+    def respond(self, request: Request) -> bytes:
+        call = json.loads(request.body)
+        result = self.result(call["method"], call["params"])
+        body = json.dumps({"jsonrpc": "2.0", "id": call["id"], "result": result}).encode()
+        if self.compresses:
+            return http(gzip.compress(body), headers="Content-Encoding: gzip\r\n")
+        return http(body)
+
+
+@dataclass
+class Pool:
+    """Two nodes. `own` is the one that load balancing chooses for the client."""
+
+    rig: PolicyRig
+    own: Chain
+    other: Chain
+    own_node: Node
+    other_node: Node
+
+    async def probe(self) -> None:
+        """Report the nodes' heads, as a reconciliation does."""
+        nodes = []
+        for chain, node in ((self.own, self.own_node), (self.other, self.other_node)):
+            head = ProbedHead(
+                height=chain.height, hash=chain.hash(chain.height), started=Instant(time.time())
+            )
+            nodes.append(NodeHeight(server=server(node), height=chain.height, preferred=True, head=head))
+        height = min(self.own.height, self.other.height)
+        await self.rig.driver.running()
+        await self.rig.driver.set_node_heights(
+            {"main": PoolHeights(height=height, block_time=None, nodes=tuple(nodes))}
+        )
+        snapshot = PoolSnapshot(view=PoolView(pool="main", height=height), level=True, affine=True)
+        await self.rig.driver.set_pools({"main": snapshot})
+
+    async def send(self, method: str, *params: object) -> Response:
+        call = {"jsonrpc": "2.0", "id": 7, "method": method, "params": params}
+        return await self.rig.ask(json.dumps(call).encode())
+
+    async def read(self, method: str, *params: object) -> Any:
+        response = await self.send(method, *params)
+        assert response.json["id"] == 7
+        return response.json["result"]
+
+    async def cache_call(self) -> None:
+        async def is_hit() -> bool:
+            return (await self.send(*CALL)).headers.get("x-cache") == "hit"
+
+        await until(is_hit, what="the call is cached")
+
+    async def move_client(self) -> None:
+        """Make load balancing choose the other node, while the client's own one stays reachable."""
+        servers = (each for each in self.rig.wanted.values() if each.name == self.own_node.name)
+        assert await self.rig.do(ChangeKind.SET_STATE, *map(drained, servers)) == ()
+
+
+@asynccontextmanager
+async def two_nodes(binding: str = "auto") -> AsyncIterator[Pool]:
+    async with PolicyRig(POLICY, kind="evm", gateway={"guard_binding": binding}) as rig:
+        one, two = Chain(), Chain()
+        pool = Pool(rig, one, two, await rig.serve("one", one.respond), await rig.serve("two", two.respond))
+        await pool.probe()
+        if (await pool.send(*NONCE)).headers["x-nodegate-node"] == "two":
+            pool = replace(pool, own=two, other=one, own_node=pool.other_node, other_node=pool.own_node)
+        yield pool
+
+
+async def test_the_cache_serves_no_state_from_before_a_response_that_may_have_shown_a_new_block() -> None:
+    async with two_nodes() as pool:
+        for shows_block in (NONCE, RECEIPT, LATEST, ("eth_call", {"to": ADDRESS, "gas": "0x1"}, "latest")):
+            await pool.cache_call()
+            pool.own.height += 1
+            await pool.read(*shows_block)
+            assert await pool.read(*CALL) == f"{pool.own.height}a"
+            await pool.read(*LATEST)
+        await pool.cache_call()
+        pool.own.branch = "b"
+        assert await pool.read(*NONCE) == await pool.read(*CALL) == "9b"
+
+
+async def test_a_preconfirmed_receipt_neither_moves_the_head_nor_ends_caching() -> None:
+    async with two_nodes() as pool:
+        pool.own.preconfirms = True
+        assert (await pool.read(*RECEIPT))["blockNumber"] == "0x6"
+        assert await pool.read("eth_blockNumber") == "0x5"
+        await pool.cache_call()
+        pool.own.height = 6
+        assert await pool.read("eth_blockNumber") in {"0x5", "0x6"}
+        await pool.read(*LATEST)
+        assert await pool.read(*CALL) == "6a"
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_a_client_that_moves_keeps_its_old_node_until_the_new_one_has_what_state_revealed(
+    binding: str,
+) -> None:
+    async with two_nodes(binding) as pool:
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6a"
+        await pool.move_client()
+        assert [await pool.read(*NONCE) for _ in range(3)] == ["6a"] * 3
+        pool.other.height = 6
+
+        async def has_moved() -> bool:
+            response = await pool.send(*NONCE)
+            assert response.json["result"] == "6a"
+            return response.headers["x-nodegate-node"] == pool.other_node.name
+
+        await until(has_moved, what="the client reads from the other node")
+
+
+async def test_after_a_reorg_to_a_lower_height_a_client_gets_no_state_of_the_longer_orphaned_branch() -> None:
+    async with two_nodes() as pool:
+        await pool.read(*LATEST)
+        pool.own.height, pool.own.branch = 4, "b"
+        assert await pool.read(*NONCE) == "4b"
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "4b"
+
+
+async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_probe_has_seen_it() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        await pool.read(*LATEST)
+        await pool.own_node.stop()
+        assert await pool.read(*NONCE) == "6a"
+
+
+async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:
+    async with two_nodes() as pool:
+        pool.own.height, pool.own.compresses = 6, True
+        before = time.monotonic()
+        await pool.send(*RECEIPT)
+        await pool.own_node.stop()
+
+        async def is_served() -> bool:
+            response = await pool.send(*NONCE)
+            if "error" in response.json:
+                assert (rule(response), response.json["id"]) == ("block-unavailable", 7)
+                assert "block 6" in response.json["error"]["message"]
+            return "result" in response.json
+
+        await until(is_served, what="the client is served again")
+        assert time.monotonic() - before > 4.9  # a slow machine only makes this longer
