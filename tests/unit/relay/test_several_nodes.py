@@ -258,7 +258,7 @@ async def test_a_transaction_goes_to_several_nodes_and_the_first_good_answer_cou
 
 async def test_other_nodes_are_asked_for_the_transactions_that_one_does_not_have() -> None:
     hashes = [letter * 81 for letter in "ABCDEFGH"]
-    have = iter([None, "ACD", "B", "", "EF", "G"])  # one node after the other; the first one fails
+    have = iter([None, "ACD", "B", "", "EF", "G", ""])  # one node after the other; the first one fails
     asked = []
 
     def respond(call: dict[str, Any]) -> dict[str, Any]:
@@ -270,7 +270,7 @@ async def test_other_nodes_are_asked_for_the_transactions_that_one_does_not_have
     async with service(respond, kind="iri") as ask:
         answer = await ask({"command": "getTrytes", "hashes": hashes})
     assert answer == {"trytes": [letter * 2673 for letter in "ABCDEFG9"]}
-    assert asked == ["ABCDEFGH", "ABCDEFGH", "BEFGH", "EFGH", "EFGH", "GH"]
+    assert asked == ["ABCDEFGH", "ABCDEFGH", "BEFGH", "EFGH", "EFGH", "GH", "H"]
 
 
 async def test_a_list_of_which_a_node_has_all_is_passed_on_as_it_is() -> None:

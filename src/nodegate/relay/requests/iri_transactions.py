@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import random
 import re
 from contextlib import suppress
 
@@ -12,6 +13,7 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.haproxy.config.relay.headers import PICK
 from nodegate.haproxy.guard.decision import Decision
 from nodegate.relay.jsonrpc import json_field, to_bytes
 from nodegate.relay.memory.budget import OverBudget
@@ -20,8 +22,8 @@ from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 TRANSACTION_TRYTES = 2673
 
-MAX_REFETCHES = 4
-"""Further requests for missing transactions: nodes do not report which ones they have."""
+MAX_REFETCHES = 5
+"""Nodes to ask for missing transactions, of which one may be the first again: nodes do not report which ones they have."""
 
 REFETCH_TIMEOUT = 15.0
 """Seconds for all of those. Anything still missing then stays missing."""
@@ -61,10 +63,15 @@ def _transactions(response: bytes | bytearray) -> list[str]:
 
 async def _fill(sender: Sender, decision: Decision, call: dict[str, object], found: dict[str, str]) -> None:
     """Replace the missing transactions in `found` with those from other nodes."""
-    for _ in range(MAX_REFETCHES):
+    seed = random.randrange(1000)
+    for index in range(MAX_REFETCHES):
         missing = [name for name, each in found.items() if each == _MISSING]
         if not missing:
             return
         with suppress(OverBudget, aiohttp.ClientError, OSError):
-            response = await sender.fetch(to_bytes({**call, "hashes": missing}), decision)
-            found.update(zip(missing, _transactions(response.body), strict=False))
+            body = to_bytes({**call, "hashes": missing})
+            node = {PICK: f"{seed} {index} primary"}
+            async with sender.send(body, decision, whole=True, node=node) as response:
+                if PICK in response.headers:  # the lane has no further node
+                    return
+                found.update(zip(missing, _transactions(response.body), strict=False))

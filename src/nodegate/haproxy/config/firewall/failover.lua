@@ -18,6 +18,8 @@ guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(
 guard.setenv("NODEGATE_LOOKUPS", native and "var(txn.line),nodegate_lookups" or "lua.nodegate_lookups")
 guard.setenv("NODEGATE_FOUND_ELSEWHERE", native and "status,nodegate_alternatives" or "status")
 
+local reachable_servers -- (backend): the servers that take its requests now, each with its `name`
+
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`
   -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
@@ -61,6 +63,15 @@ do
       if not server.is_backup then return true end
     end
     return false
+  end
+
+  function reachable_servers(backend)
+    local servers, found = servers_of(backend, MAX_UNCACHED_PICK), {}
+    local uses_backups = not has_primary(servers)
+    for _, server in ipairs(servers) do
+      if uses_backups or not server.is_backup then table.insert(found, server) end
+    end
+    return found
   end
 
   -- These servers, best first: primaries, then deprioritised nodes (weight 1), then backups. `seed` rotates each group.
@@ -190,7 +201,9 @@ do
     local ids = alternatives(txn)
     if txn:get_var("txn.pinned") then return end -- the relay wants this node's own response
     for id in string.gmatch(ids, "%d+") do
-      local function accepts(server) return server.id == tonumber(id) and can_serve(txn, server.name) end
+      -- If an earlier retry was meant for this node and has ended elsewhere, it has just died.
+      local is_dead = txn:get_var("txn.tried") and txn:get_var("txn.home") == hash_key_for(tonumber(id))
+      local function accepts(server) return server.id == tonumber(id) and not is_dead and can_serve(txn, server.name) end
       if retry_elsewhere(txn, "behind", accepts) then return end
     end
   end)

@@ -47,8 +47,11 @@ def lane_lines(
 ) -> tuple[Words, ...]:
     """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules."""
     policy = gateway.guarded.of(pool)
-    if policy is None or lane in {HISTORY_LANE, UPGRADE_LANE}:
+    if policy is None or lane == UPGRADE_LANE:
         return tuple(slow)
+    use_pinned = words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED))
+    if lane == HISTORY_LANE:
+        return (*slow, use_pinned)
     failover = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found"))
     accept = words("tcp-response", "content", "accept", "if")
     inspected = cond(INSPECTED, "-m", "found")
@@ -68,7 +71,7 @@ def lane_lines(
         *_with_delay(slow),
         *([] if is_grpc else [set_var(Var.LOOKUPS, LOOKUPS)]),
         words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),
-        words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED)),
+        use_pinned,
     )
 
 

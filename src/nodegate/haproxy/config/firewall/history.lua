@@ -36,6 +36,15 @@ local function filled(text, other)
   return text, missing
 end
 
+-- Up to MAX_ATTEMPTS servers of the history lane besides the one that has responded, in random order.
+local function other_servers(txn, pool)
+  local backend, names = "pool_" .. pool .. ":history", {}
+  for _, server in ipairs(reachable_servers(backend)) do
+    if server.name ~= txn.f:srv_name() then table.insert(names, math.random(#names + 1), server.name) end
+  end
+  return { table.unpack(names, 1, math.min(#names, MAX_ATTEMPTS)) }
+end
+
 local function too_large(own)
   local id = string.match(own, '"jsonrpc"') and (string.match(own, '"id": ?("[^"]*")') or string.match(own, '"id": ?([^,}]+)'))
   if id then return '{"jsonrpc":"2.0","id":' .. id .. ',"error":{"code":-32000,"message":"' .. TOO_LARGE .. '"}}', 200 end
@@ -52,7 +61,8 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
   local is_trytes = string.find(own, '^{"trytes"')
   if is_trytes and not string.find(own, "}%s*$") then return end -- only its start is buffered
   local found, text
-  for _ = 1, is_trytes and math.min(MAX_ATTEMPTS, txn.f:nbsrv("pool_" .. pool .. ":history")) or 1 do
+  for _, server in ipairs(is_trytes and other_servers(txn, pool) or { "" }) do
+    request.headers["x-nodegate-server"] = server ~= "" and { server } or nil
     local response = core.httpclient()[body and "post" or "get"](core.httpclient(), request)
     local missing = true
     if response and is_trytes and response.body then

@@ -19,7 +19,7 @@ from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import certificate_name
 from nodegate.haproxy.config.relay import finalized, grpc, handover
-from nodegate.haproxy.config.relay.headers import DECISION, STREAM
+from nodegate.haproxy.config.relay.headers import DECISION, SERVER, STREAM
 
 RESERVED_CONNECTIONS = 50
 """Connections on top of `gateway.maxconn`, so that a full gateway can still be measured."""
@@ -106,6 +106,7 @@ def history_reads(gateway: GatewaySpec) -> Frontend:
         lines=(
             words("bind", gateway.paths.history_socket, "mode", "600"),
             words("maxconn", gateway.settings.gateway.maxconn),
+            set_var(Var.PINNED, f"req.hdr({SERVER})"),
             *handover.client_lines(),
             set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})"),
             set_var(Var.POOL, f"var({Var.ROUTE})"),
