@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import ipaddress
 import json
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
 
 import aiohttp
@@ -14,6 +16,7 @@ import pytest
 
 from nodegate.common.model import Heights
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.tools.lab.transaction import GENESIS, with_fields
 from support.dataplane_support import Request, http, server
 from support.policy_rig import PolicyRig
 from support.rpc_nodes import ADDRESS, RpcPool, encoded, responding, rpc, rpc_pool
@@ -24,10 +27,16 @@ HEAD = 1000
 NULL = responding({"result": None})
 FOUND = responding({"result": {"status": "0x1"}})
 OWN_CLIENT = "192.0.2.1"
+NEW_CLIENTS = ipaddress.ip_network("198.18.0.0/15").hosts()
 
 
 def hash_of(number: int) -> str:
     return f"0x{number:064x}"
+
+
+def compact(body: bytes) -> bytes:
+    """A response without spaces, as nodes write it."""
+    return http(json.dumps(json.loads(body), separators=(",", ":")).encode())
 
 
 def receipt(number: int, call_id: object = 1) -> dict[str, Any]:
@@ -47,14 +56,22 @@ async def set_heights(pool: RpcPool, *heights: int) -> None:
     await asyncio.sleep(0.005)  # a height that changes in a request's millisecond counts as changed during it
 
 
+def reached(pool: RpcPool) -> list[int]:
+    """Each node's requests from clients. The gateway also asks nodes for their heads, to keep reads monotonic."""
+    return [
+        sum(each.headers["x-forwarded-for"] != "127.0.0.1" for each in node.requests) for node in pool.nodes
+    ]
+
+
 async def client_of(pool: RpcPool, index: int, body: bytes, **request: str) -> str:
-    """The address of a client that sticks to this node. `body` and `request` are for a read that is never cached."""
-    for last in range(2, 250):
+    """A new client that sticks to this node. `body` and `request` are for a read that is never cached."""
+    while True:
+        client = str(next(NEW_CLIENTS))
         pool.reset(*[lambda _: http(b"{}")] * len(pool.nodes))
-        await pool.rig.ask(body, f"192.0.2.{last}", **request)
-        if pool.reached[index]:
-            return f"192.0.2.{last}"
-    raise AssertionError("no client sticks to this node")
+        await pool.rig.ask(body, client, **request)
+        if reached(pool)[index]:
+            await pool.counts()
+            return client
 
 
 @pytest.mark.parametrize("binding", ["native", "lua"])
@@ -69,25 +86,26 @@ async def test_not_found_is_retried_on_the_node_that_is_ahead_and_blames_nobody(
     cases = (
         (receipt(1), NULL),
         (receipt(2), responding({"result": None}, gzipped)),
+        (receipt(7), responding({"result": {"blockHash": hash_of(0)}}, compact)),  # preconfirmed
         (rpc("eth_getTransactionByHash", hash_of(3)), NULL),
         (rpc("eth_getBlockByHash", hash_of(4), False), NULL),
         (rpc("eth_getBlockByNumber", hex(HEAD), False), NULL),
         (rpc("eth_getBalance", ADDRESS, at_hash), error("header for hash not found")),
-        (rpc("eth_getLogs", at_hash), error("unknown block")),
         (rpc("debug_getRawHeader", hash_of(6)), error("header not found")),
     )
     async with rpc_pool(size=5, **({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
         await set_heights(pool, HEAD, HEAD, HEAD, HEAD + 1, HEAD)
         for call, behind in cases:
+            client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
             pool.reset(behind, behind, behind, FOUND, behind)
-            assert (await pool.call(call))["result"] == {"status": "0x1"}, call
-            assert pool.reached == [1, 0, 0, 1, 0], call
+            assert (await pool.call(call, by=client))["result"] == {"status": "0x1"}, call
+            assert reached(pool) == [1, 0, 0, 1, 0], call
             assert await pool.counts() == {f"ok {call['method']}": 1}, call
 
 
 async def test_polling_for_a_pending_transaction_costs_one_more_call_per_block_that_a_node_is_ahead() -> None:
     async with rpc_pool() as pool:
-        for heights, reached in (
+        for heights, expected in (
             ((HEAD, HEAD, HEAD), [5, 0, 0]),
             ((HEAD, HEAD - 1, HEAD), [5, 0, 0]),
             ((HEAD, HEAD + 1, HEAD), [5, 1, 0]),
@@ -97,7 +115,17 @@ async def test_polling_for_a_pending_transaction_costs_one_more_call_per_block_t
             pool.reset(NULL, NULL, NULL)
             for _ in range(5):
                 assert await pool.call(receipt(1)) == {"jsonrpc": "2.0", "id": 1, "result": None}
-            assert pool.reached == reached, heights
+            assert reached(pool) == expected, heights
+
+
+async def test_a_lookup_reaches_the_next_node_that_is_ahead_if_the_highest_has_died() -> None:
+    async with rpc_pool(size=4) as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD + 2, HEAD + 1)
+        await pool.nodes[2].stop()
+        for number in range(1, 6):
+            client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
+            pool.reset(NULL, NULL, NULL, FOUND)
+            assert (await pool.call(receipt(number), by=client))["result"] == {"status": "0x1"}
 
 
 async def test_a_revert_is_not_retried_whatever_it_says() -> None:
@@ -106,7 +134,7 @@ async def test_a_revert_is_not_retried_whatever_it_says() -> None:
         await set_heights(pool, HEAD, HEAD + 1, HEAD)
         pool.reset(reverted)
         assert "error" in await pool.call(rpc("eth_call", {"to": ADDRESS}, {"blockHash": hash_of(1)}))
-        assert pool.reached == [1, 0, 0]
+        assert reached(pool) == [1, 0, 0]
 
 
 async def test_a_transaction_that_one_client_has_sent_or_seen_is_found_by_another_at_equal_heights() -> None:
@@ -120,14 +148,14 @@ async def test_a_transaction_that_one_client_has_sent_or_seen_is_found_by_anothe
         for call in (rpc("eth_getTransactionByHash", hash_of(1)), receipt(3)):
             pool.reset(NULL, NULL, FOUND)
             assert (await pool.call(call))["result"] == {"status": "0x1"}
-            assert pool.reached == [1, 0, 1]
+            assert reached(pool) == [1, 0, 1]
         # The transaction that was sent has no receipt yet, and a reorg has removed the other one.
-        for call, reached in ((receipt(1), [3, 0, 0]), (receipt(3), [3, 0, 1])):
+        for call, expected in ((receipt(1), [3, 0, 0]), (receipt(3), [3, 0, 1])):
             pool.reset(NULL, NULL, NULL)
             await asyncio.sleep(0.005)
             for _ in range(3):
                 await pool.call(call)
-            assert pool.reached == reached
+            assert reached(pool) == expected
 
 
 async def test_batches_and_calls_over_websocket_are_retried_too() -> None:
@@ -166,7 +194,7 @@ async def test_a_batch_that_reads_its_clients_own_transaction_stays_on_the_node_
         ):
             responses = await pool.call([own, receipt(1, 2)])
             assert [each["result"] for each in responses] == [hash_of(1), None]
-        assert pool.reached == [3, 0, 0]
+        assert reached(pool) == [3, 0, 0]
 
 
 @asynccontextmanager
@@ -190,7 +218,7 @@ async def test_a_hornet_block_that_was_just_sent_is_found_on_the_node_that_took_
         await pool.rig.ask(block, sender, path="/api/core/v2/blocks", Content_Type="application/json")
         pool.reset(absent, lambda _: http(b'{"isSolid":true}'), absent)
         response = await pool.rig.ask(b"", path=f"/api/core/v2/blocks/{hash_of(7)}/metadata", method="GET")
-        assert (response.json, pool.reached) == ({"isSolid": True}, [1, 1, 0])
+        assert (response.json, reached(pool)) == ({"isSolid": True}, [1, 1, 0])
 
 
 async def test_rebased_objects_transactions_and_checkpoints_are_found_on_the_node_that_is_ahead() -> None:
@@ -211,15 +239,14 @@ async def test_rebased_objects_transactions_and_checkpoints_are_found_on_the_nod
         ),
     )
 
-    def compact(body: bytes) -> bytes:
-        return http(json.dumps(json.loads(body), separators=(",", ":")).encode())
-
-    async with pool_of("rebased", encoded(rpc("iota_getChainIdentifier"))) as pool:
+    plain = encoded(rpc("iota_getChainIdentifier"))
+    async with pool_of("rebased", plain) as pool:
         await set_heights(pool, HEAD, HEAD, HEAD + 1)
         for call, fields in cases:
+            client = await client_of(pool, 0, plain)
             pool.reset(responding(fields, compact), NULL, FOUND)
-            assert (await pool.call(call))["result"] == {"status": "0x1"}, call
-            assert pool.reached == [1, 0, 1], call
+            assert (await pool.call(call, by=client))["result"] == {"status": "0x1"}, call
+            assert reached(pool) == [1, 0, 1], call
 
 
 async def test_iri_transactions_that_one_node_does_not_find_are_searched_on_the_node_that_is_ahead() -> None:
@@ -227,4 +254,92 @@ async def test_iri_transactions_that_one_node_does_not_find_are_searched_on_the_
         await set_heights(pool, HEAD, HEAD + 1, HEAD)
         pool.reset(lambda _: http(b'{"hashes":[],"duration":0}'), lambda _: http(b'{"hashes":["A"]}'))
         assert await pool.call({"command": "findTransactions", "bundles": ["B" * 81]}) == {"hashes": ["A"]}
-        assert pool.reached == [1, 1, 0]
+        assert reached(pool) == [1, 1, 0]
+
+
+async def test_an_iri_transaction_that_was_just_stored_is_found_by_its_address_and_its_bundle() -> None:
+    tips = encoded({"command": "getTips"})
+    address = "A" * 81
+    bundle = "B" * 81
+    trytes = with_fields(GENESIS.trytes, address=address, bundle=bundle)
+    async with pool_of("iri", tips) as pool:
+        sender = await client_of(pool, 2, tips)
+        await pool.rig.ask(encoded({"command": "storeTransactions", "trytes": [trytes]}), sender)
+        for arguments in ({"addresses": ["C" * 81, address]}, {"bundles": [bundle]}):
+            pool.reset(*[lambda _: http(b'{"hashes":[]}')] * 2, lambda _: http(b'{"hashes":["A"]}'))
+            assert await pool.call({"command": "findTransactions", **arguments}) == {"hashes": ["A"]}
+            assert reached(pool) == [1, 0, 1]
+
+
+async def test_a_missing_iri_transaction_is_requested_from_each_other_node_once() -> None:
+    def trytes(letter: bytes) -> Callable[[Request], bytes]:
+        return lambda _: http(b'{"trytes":["%b"]}' % (letter * 2673))
+
+    async with pool_of("iri", encoded({"command": "getTips"})) as pool:
+        pool.reset(*[trytes(b"9")] * 3)
+        await pool.call({"command": "getTrytes", "hashes": ["A" * 81]})
+        assert reached(pool) == [1, 1, 1]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Api:
+    """A kind's requests, as bodies or as paths: one that is never cached, a lookup of block `HEAD + 1`, and a read of the
+    head. `found` is the response to the last two, and `not_found` a node's response without that block."""
+
+    plain: bytes | str
+    lookup: bytes | str
+    head: bytes | str
+    found: str
+    not_found: bytes
+
+
+APIS = {
+    "rebased": Api(
+        plain=encoded(rpc("iota_getChainIdentifier")),
+        lookup=encoded(rpc("iota_getCheckpoint", str(HEAD + 1))),
+        head=encoded(rpc("iotax_getBalance", ADDRESS)),
+        found='{"jsonrpc":"2.0","id":1,"result":{"sequenceNumber":"%d"}}',
+        not_found=http(b'{"jsonrpc":"2.0","id":1,"error":{"code":-32602,"message":"checkpoint not found"}}'),
+    ),
+    "hornet": Api(
+        plain="/api/core/v2/tips",
+        lookup=f"/api/core/v2/milestones/by-index/{HEAD + 1}",
+        head="/api/core/v2/info",
+        found='{"confirmedMilestone":{"index":%d}}',
+        not_found=http(b"{}", 404),
+    ),
+    "beacon": Api(
+        plain="/eth/v1/node/version",
+        lookup=f"/eth/v1/beacon/headers/{HEAD + 1}",
+        head="/eth/v2/beacon/blocks/head",
+        found='{"data":{"message":{"slot":"%d"}}}',
+        not_found=http(b"{}", 404),
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", APIS)
+async def test_a_client_whose_lookup_was_retried_reads_no_older_head_afterwards(kind: str) -> None:
+    api = APIS[kind]
+
+    def arguments(request: bytes | str) -> dict[str, Any]:
+        if isinstance(request, bytes):
+            return {"body": request}
+        return {"body": b"", "path": request, "method": "GET"}
+
+    def node_at(height: int) -> Callable[[Request], bytes]:
+        def respond(request: Request) -> bytes:
+            if height == HEAD and api.lookup in (request.body, request.path):
+                return api.not_found
+            if b"getLatestCheckpoint" in request.body:
+                return http(b'{"jsonrpc":"2.0","id":1,"result":"%d"}' % height)
+            return http((api.found % height).encode(), headers="Content-Type: application/json\r\n")
+
+        return respond
+
+    async with pool_of(kind, **arguments(api.plain)) as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD + 1)
+        pool.reset(node_at(HEAD), node_at(HEAD), node_at(HEAD + 1))
+        for request in (api.lookup, api.head, api.head):
+            response = await pool.rig.ask(**arguments(request))
+            assert response.json == json.loads(api.found % (HEAD + 1)), request

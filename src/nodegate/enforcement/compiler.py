@@ -59,6 +59,7 @@ def compile_policy(
             if not method.deny and policy.cached(name, method)
         ),
         subscriptions=policy.has_subscriptions,
+        monotonic=policy.monotonic is not None,
     )
 
 

@@ -98,6 +98,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "archive_lane": ARCHIVE_LANE,
         "blocks_lane": BLOCKS_LANE,
         "receipts_lane": RECEIPTS_LANE,
+        "monotonic": policy.monotonic and policy.monotonic.model_dump(),
         "answers": policy.cache.max_answers,
         "answer_bytes": policy.cache.max_bytes,
     }
@@ -173,8 +174,8 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "cache": policy.cached(name, method),
         **{key: _argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
         "persist": _argument(policy.persisted(method)),
-        "lookup": method.lookup is not False and method.idempotent,
-        "lookup_id": _argument(method.lookup) if isinstance(method.lookup, str) else None,
+        "lookup": method.is_lookup,
+        "lookup_ids": [_argument(path) for path in method.lookup_ids],
         "not_found": [_hex(text) for text in method.not_found] or None,
         "rates": [
             limit or 0 for rate in (method.rate, method.rate_overall) for limit in (rate.per_10s, rate.per_1m)

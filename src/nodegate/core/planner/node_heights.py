@@ -5,15 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nodegate.common.model import Instant, Observation, Reading, Routing, ServerState
-from nodegate.common.model.lanes import BLOCKS_LANE, Lanes, backend_name
+from nodegate.common.model.lanes import ONCE_LANE, Lanes, backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.core.facts import ReconcileFacts
 
 
 def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[str, PoolHeights]:
-    """By pool whose calls name blocks. `outcome` is the routing after the changes. A node that has not reported a height
+    """By pool with a policy. `outcome` is the routing after the changes. A node that has not reported a height
     counts as having no block."""
-    nodes: dict[str, list[NodeHeight]] = {pool: [] for pool, own in lanes.items() if BLOCKS_LANE in own}
+    nodes: dict[str, list[NodeHeight]] = {
+        pool: [] for pool, own in lanes.items() if own and ONCE_LANE not in own
+    }
     for node in facts.inventory.nodes if nodes else ():
         server = outcome.servers.get((backend_name(node.pool), node.id))
         health = facts.judgement.verdicts.get(node.id)

@@ -47,7 +47,7 @@ def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
     found += _at("default", _compare("unlisted methods", before.default, after.default))
     for name in sorted({*before.classes, *after.classes}):
         found += _at(f"classes.{name}", _fields(before.classes.get(name), after.classes.get(name)))
-    for table in ("head", "body", "client", "cors", "cache"):
+    for table in ("head", "body", "client", "cors", "cache", "monotonic"):
         found += _at(table, _fields(getattr(before, table), getattr(after, table)))
     old, new = before.budget, after.budget
     found += _at("budget", _rates("units for one client", old, new))
@@ -255,7 +255,7 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("content types", lambda method: ", ".join(method.types) or "any", None),
     ("without proof of work counts as", lambda method: method.without_pow or "itself", None),
     ("needs a node token", lambda method: _format_value(method.token), None),
-    ("lookup", lambda method: _format_value(method.lookup), None),
+    ("lookup", lambda method: ", ".join(method.lookup_ids) or _format_value(method.is_lookup), None),
     ("texts for not found", lambda method: ", ".join(method.not_found) or "none", None),
     ("retried on the least-pruned nodes", lambda method: _format_value(method.history), None),
     ("retried after the statuses", lambda method: ", ".join(map(str, method.retry_statuses)) or "none", None),

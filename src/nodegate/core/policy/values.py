@@ -42,6 +42,8 @@ _RATE = re.compile(r"([1-9][0-9]{0,8})/(10s|1m)")
 _METHOD = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}")
 _TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`~-]{1,64}")
 _FIELD = re.compile(r"[A-Za-z0-9_]{1,64}")
+_HEIGHT_FIELDS = re.compile(r"[A-Za-z0-9_]{1,64}([.,][A-Za-z0-9_]{1,64}){0,7}")
+_HEAD_REQUEST = re.compile(r"[A-Za-z0-9_./:-]{1,200}")
 _ARG = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 _FEATURE = re.compile(r"[A-Za-z0-9_-]{1,32}(/[A-Za-z0-9_-]{1,16})?")
 _TYPE = re.compile(r"[a-z]{1,32}/[a-z0-9.+-]{1,64}")
@@ -107,6 +109,10 @@ def _parsed_by(parse: Callable[[str], object]) -> AfterValidator:
 Rates = Annotated[Rate, BeforeValidator(_parse_rate)]
 MethodName = Annotated[str, _matching(_METHOD, "a method's name (letters, digits and _ . : -)")]
 FieldName = Annotated[str, _matching(_FIELD, "a field name")]
+HeightFields = Annotated[
+    str, _matching(_HEIGHT_FIELDS, "a field such as slot or status.index, or several with commas")
+]
+HeadRequest = Annotated[str, _matching(_HEAD_REQUEST, "a method's name or a path")]
 Token = Annotated[str, _matching(_TOKEN, "a header's name"), AfterValidator(str.lower)]
 ArgPath = Annotated[str, _matching(_ARG, "an argument such as depth, 0 or 0.fromBlock")]
 Glob = Annotated[str, _matching(_PRINTABLE, "a pattern of printable ASCII, where * is anything")]
@@ -248,12 +254,12 @@ class Method(Section):
     when the pool's head moves, and after one block time."""
     stale: int = Field(0, ge=0, le=86_400)
     """Seconds for which an expired response is still served while it is refreshed (stale-while-revalidate)."""
-    height: FieldName | None = None
-    """Field of the response that holds the node's height, such as `result` for `eth_blockNumber`. A response from
-    below the pool's head is not cached, and one from above it expires all older entries."""
+    height: HeightFields | None = None
+    """Field of the response that holds the node's height, such as `result` for `eth_blockNumber`. `PARENT.NAME` is a
+    field within another, and commas separate alternatives. A response from below the pool's head is not cached, and one from above it expires all older entries."""
     block: ArgPath | None = None
     """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
-    the response cache."""
+    the response cache. For REST, it is the number of the path segment, whose latest block is `head`."""
     state: ArgPath | None = None
     """Argument that names the block whose state is read. Calls for old state go to the [archive
     nodes](reference/node-kinds.md) that have it. JSON-RPC only."""
@@ -294,10 +300,10 @@ class Method(Section):
     token: bool = False
     """Require a bearer token (JWT), and send the request to the node that issued it, identified by its option
     `peer_id`. REST only."""
-    lookup: ArgPath | bool = False
+    lookup: bool | ArgPath | tuple[ArgPath, ...] = False
     """The call asks for something that a node may not have yet. A `null`, status 404 or a "not found" error is then
-    [retried on a node that is ahead](concepts/failover.md#lookups). Instead of `true`, name the argument (for REST, the
-    path segment) if it is an id, or a list of ids, that a write returns: the node that took the write is then tried too."""
+    [retried on a node that is ahead](concepts/failover.md#lookups). Instead of `true`, name the arguments (for REST, the
+    path segment) that hold ids which a write creates: the node that took the write is then tried too."""
     not_found: tuple[Text, ...] = ()
     """For a `lookup`, texts that also mean "not found" when they occur in the response, such as `'"notExists"'`. One `*`
     may stand for the rest of a JSON string."""
@@ -325,6 +331,17 @@ class Method(Section):
         """The lanes for the kinds of old data that the method reads."""
         arguments = {ARCHIVE_LANE: self.state, BLOCKS_LANE: self.blocks, RECEIPTS_LANE: self.receipts}
         return tuple(lane for lane, argument in arguments.items() if argument is not None)
+
+    @property
+    def is_lookup(self) -> bool:
+        return bool(self.lookup) and self.idempotent
+
+    @property
+    def lookup_ids(self) -> tuple[str, ...]:
+        """The arguments that `lookup` names."""
+        if isinstance(self.lookup, bool):
+            return ()
+        return (self.lookup,) if isinstance(self.lookup, str) else self.lookup
 
     @property
     def batchable(self) -> bool:
@@ -418,6 +435,17 @@ class CacheRules(Section):
     """Maximum number of cached responses; 0 disables the cache."""
     max_bytes: int = Field(67_108_864, ge=0)
     """Maximum size of all cache keys and responses in bytes; 0 disables the cache. The default is 64 MiB."""
+
+
+class MonotonicRules(Section):
+    """Keeps a client's reads from going back when it changes nodes, for [kinds other than
+    EVM](reference/node-kinds.md#consistency). It applies to idempotent methods that are not `final`; for REST, only to
+    those with `height`, `block` or `lookup`. Without this table, only sticky sessions keep reads in order."""
+
+    ask: tuple[HeadRequest, ...] = Field(min_length=1, max_length=4)
+    """How the gateway asks a node for its head: a method without arguments or, for REST, a path. Several are tried in turn."""
+    height: HeightFields
+    """Field of the response that holds the height, written like a method's `height`."""
 
 
 class Cors(Section):
@@ -529,6 +557,7 @@ class Policy(Section):
     client: ClientRules = Field(default_factory=ClientRules)
     cors: Cors | None = None
     cache: CacheRules = Field(default_factory=CacheRules)
+    monotonic: MonotonicRules | None = None
     budget: Budget = Field(default_factory=Budget)
     keys: Mapping[MethodName, ApiKey] = Field(default_factory=dict)
     classes: Mapping[Class, ClassLimits] = Field(default_factory=dict)

@@ -31,29 +31,54 @@ local function is_unindexed(txn, server)
   return string.find(txn:get_var("txn.unindexed") or "", " " .. server .. " ", 1, true) ~= nil
 end
 
--- Post `body` to a node through the frontend `reads`. Returns its response, or nil if it has not responded.
-local function call_node(socket, pool, node, body, timeout_ms)
-  local response = core.httpclient():post({
-    url = "http://reads/", dst = "unix@" .. socket, timeout = timeout_ms, body = body,
+-- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept`.
+-- Returns the node's response, or nil if it has not responded or has failed.
+local function call_node(socket, pool, node, request, timeout_ms)
+  local client = core.httpclient()
+  local response = client[request.body and "post" or "get"](client, {
+    url = "http://reads" .. (request.target or "/"), dst = "unix@" .. socket, timeout = timeout_ms, body = request.body,
     headers = {
-      ["content-length"] = { tostring(#body) }, -- not all nodes accept chunks; HAProxy 3.0 sends them regardless
-      ["content-type"] = { "application/json" }, ["x-nodegate-pool"] = { pool },
+      ["content-type"] = { "application/json" }, ["accept"] = { request.accept or "application/json" },
+      ["x-iota-api-version"] = guard.form(pool) == "command" and { "1" } or nil, ["x-nodegate-pool"] = { pool },
       ["x-nodegate-client"] = { "127.0.0.1" }, ["x-nodegate-server"] = { node.server },
+      ["content-length"] = request.body and { tostring(#request.body) }, -- not every server accepts a chunked body
     },
   })
-  local responder = response and response.status == 200 and response.headers and response.headers["x-nodegate-answered"]
+  local status = response and response.status or 0
+  local has_responded = status == 200 or (request.target and status >= 400 and status < 500)
+  local responder = has_responded and response.headers and response.headers["x-nodegate-answered"]
   if responder and match(responder[0] or "", " (.*)") == node.server then return response end
   guard.report_unreachable(pool, node.server)
 end
 
+-- The requests that show whether a node has a block, by default its head; the field with the height; and what that proves.
+-- A policy with the table `monotonic` can only ask for the head.
+local function block_requests(pool, height)
+  local BLOCK = '{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["%s",false]}'
+  local CALLS = { jsonrpc = '{"jsonrpc":"2.0","id":1,"method":"%s","params":[]}', command = '{"command":"%s"}' }
+  local field, names = guard.head_requests(pool)
+  if not field then
+    local body = string.format(BLOCK, height and string.format("0x%x", height) or "latest")
+    return { { body = body } }, "number", height and "present" or "head"
+  end
+  local requests, call = {}, CALLS[guard.form(pool)]
+  for name in string.gmatch(names, "%S+") do
+    table.insert(requests, call and { body = string.format(call, name) } or { target = name })
+  end
+  return requests, field, "head"
+end
+
 -- Ask a node for a block, by default its head, and tell the guard. Returns the block's height, if the node has one.
 local function ask_for_block(socket, pool, node, height)
-  local CALL, TIMEOUT_MS = '{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["%s",false]}', 1000
-  local started = guard.stamp(pool)
-  local response = call_node(socket, pool, node, string.format(CALL, height and string.format("0x%x", height) or "latest"), TIMEOUT_MS)
-  if not response then return end
-  local input = concat({ pool, node.id, node.server, started, height and "present" or "head", "number" }, "|")
-  return tonumber(guard.learn_block(input, response.body or "") or "")
+  local TIMEOUT_MS = 1000
+  local requests, field, evidence = block_requests(pool, height)
+  for _, request in ipairs(requests) do
+    local input = concat({ pool, node.id, node.server, guard.stamp(pool), evidence, field }, "|")
+    local response = call_node(socket, pool, node, request, TIMEOUT_MS)
+    if not response then return end
+    local found = guard.learn_block(input, response.body or "")
+    if found then return tonumber(found) end
+  end
 end
 
 local probe -- (socket, pool, node, block): ask a node for the block, unless it has just been asked. True if it has it

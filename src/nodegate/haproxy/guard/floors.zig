@@ -38,7 +38,7 @@ pub const Floor = struct {
 
     /// Advance to `head`, which `read`'s node had at `observed_at` and which bounds what `read` has shown.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
-        const has_reorged = if (pool.byId(read.node)) |node| node.history.reorg_at > self.at else false;
+        const has_reorged = if (pool.byId(read.node)) |node| node.history.hasDropped(self.block.height, self.at) else false;
         const replaces = observed_at > self.at and (read.node == self.node or has_reorged);
         self.advance(.{ .block = head, .node = read.node, .at = read.ended }, replaces);
     }
@@ -88,6 +88,8 @@ pub const Client = struct {
     open: [max_open_reads]Read = @splat(.{}),
     /// The node that load balancing last chose for the client; 0 if unknown.
     home: u64 = 0,
+    /// Until then, in ms, only `home` may have the effects of the client's last write.
+    writing_until: i64 = 0,
     /// The last announcement to all clients that the floor includes.
     announced_at: Stamp = 0,
 

@@ -18,7 +18,7 @@ do
   local MAX_ASKS = 3 -- nodes per look
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_RESENDS = 2
-  local NO_FLOOR = '{"code":-32603,"message":"no node has caught up with block %d, which you have seen, try again soon"}'
+  local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
   local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, ["x-nodegate-answered"] = true }
 
   local function check_input(txn)
@@ -53,8 +53,8 @@ do
   -- nodes of the lane. With `release`, the floor is given up first.
   local function read_state(txn, release)
     local text = guard.floor_state(txn:get_var("txn.floor"), release)
-    local ticket, height, held = match(text, "^([^\n]*)\n(%d+) (%d)\n")
-    local state = { ticket = ticket, height = tonumber(height), is_held = held == "1", open = {}, nodes = {} }
+    local ticket, height, held, writing = match(text, "^([^\n]*)\n(%d+) (%d) (%d)\n")
+    local state = { ticket = ticket, height = tonumber(height), is_held = held == "1", is_writing = writing == "1", open = {}, nodes = {} }
     local pinned = txn:get_var("txn.pinned") -- a quorum read has chosen its node
     for id, preferred, has, open, home, usable, server in string.gmatch(text, "\n(%d+) (%d) (%d) (%d) (%d) (%d) ([^\n]+)") do
       local node = { id = id, server = server, is_preferred = preferred == "1", has_floor = has == "1", is_open = open == "1" }
@@ -139,7 +139,9 @@ do
     for look, delay in ipairs(LOOK_DELAYS_MS) do
       if delay > 0 then core.msleep(delay) end
       state = read_state(txn)
-      for _, node in ipairs(nodes_to_ask(state, turn + look, look == 1)) do
+      -- Read-your-writes: other nodes may lack the client's write, so they serve only if its own does not catch up.
+      local needs_home = state.is_writing and state.home and look < #LOOK_DELAYS_MS
+      for _, node in ipairs(nodes_to_ask(state, turn + look, look == 1 or needs_home)) do
         probe(socket, pool, node, state.height)
       end
       state = read_state(txn)
@@ -153,13 +155,17 @@ do
         state = read_state(txn, true)
         node = best_node(state, turn)
       end
-      if node or now_ms() > deadline then return node, state end
+      local is_final = node and (not needs_home or node == state.home)
+      if is_final or now_ms() > deadline then return node, state end
     end
     return nil, state
   end
 
-  local function error_body(calls, is_batch, height)
-    local errors = concat(errors_for(calls, string.format(NO_FLOOR, height)), ",")
+  -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.
+  local function error_body(pool, calls, is_batch, height)
+    local text = string.format(NO_FLOOR, height)
+    if guard.form(pool) ~= "jsonrpc" then return string.format('{"code":503,"message":"%s","error":"%s"}', text, text) end
+    local errors = concat(errors_for(calls, '{"code":-32603,"message":"' .. text .. '"}'), ",")
     return is_batch and "[" .. errors .. "]" or errors
   end
 
@@ -169,8 +175,9 @@ do
     txn:set_var("txn.floor", state.ticket)
     if #state.nodes == 0 then return end -- none responds, which HAProxy is about to find out
     if not node then
-      local calls, is_batch = calls_of(txn, txn:get_var("txn.pool"))
-      return txn:set_var("txn.no_floor", error_body(calls, is_batch, state.height))
+      local pool = txn:get_var("txn.pool")
+      local calls, is_batch = calls_of(txn, pool)
+      return txn:set_var("txn.no_floor", error_body(pool, calls, is_batch, state.height))
     end
     local is_balanced = node == state.home or (not state.home and #state.open == 0 and all_have_floor(state))
     if not is_balanced then txn:set_var("txn.ahead", node.server) end
@@ -178,12 +185,13 @@ do
 
   -- The response of a node that has the floor, if there is one, and the floor's height.
   local function resend(txn, socket, body, max_bytes)
+    local request = { body = body ~= "" and body or nil, target = txn:get_var("txn.target"), accept = txn:get_var("txn.accept") }
     local height
     for _ = 1, MAX_RESENDS do
       local node, state = await_floor(txn, socket)
       height = state.height
       if not (node and body) then break end
-      local response = call_node(socket, txn:get_var("txn.pool"), node, body, RESEND_TIMEOUT_MS)
+      local response = call_node(socket, txn:get_var("txn.pool"), node, request, RESEND_TIMEOUT_MS)
       if response and #(response.body or "") > max_bytes then break end
       if response and not guard.floor_check(node.id .. "|resent|" .. state.ticket, node.server, response.body or "") then return response end
     end
@@ -191,9 +199,10 @@ do
   end
 
   local function error_reply(txn, body, height)
-    local calls, is_batch = calls_in(txn:get_var("txn.pool"), body or "")
+    local pool = txn:get_var("txn.pool")
+    local calls, is_batch = calls_in(pool, body or "")
     if not body or #calls == 0 then calls, is_batch = { { id = "null" } }, false end
-    local reply = txn:reply({ status = 200, body = error_body(calls, is_batch, height) })
+    local reply = txn:reply({ status = guard.form(pool) == "jsonrpc" and 200 or 503, body = error_body(pool, calls, is_batch, height) })
     reply:add_header("content-type", "application/json")
     reply:add_header("cache-control", "no-store")
     reply:add_header("x-nodegate-rule", "block-unavailable")
@@ -209,7 +218,7 @@ do
     local response, height = resend(txn, socket, body, tonumber(max_bytes))
     local reply
     if response then
-      reply = txn:reply({ status = 200, body = response.body })
+      reply = txn:reply({ status = response.status, body = response.body })
       for name, values in pairs(response.headers) do
         if not DROPPED_HEADERS[name] and name ~= hidden and not string.find(name, "^access%-control%-") then reply:add_header(name, values[0]) end
       end

@@ -25,6 +25,10 @@ const eql = std.mem.eql;
 const hold_ms = 5000;
 /// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
 const ask_interval_ms = 100;
+/// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by then.
+const write_hold_ms = 10_000;
+/// Two epochs of a beacon chain, after which a block is final.
+const reorg_blocks = 64;
 /// A longer response is not searched for a null result, which shows nothing.
 const max_null_bytes = 256;
 
@@ -56,7 +60,7 @@ const Ticket = struct {
     }
 
     fn options(self: *const Ticket) Options {
-        return @bitCast(@as(u8, @truncate(self.flags)));
+        return @bitCast(@as(OptionBits, @truncate(self.flags)));
     }
 
     /// Take over what the client has seen, and return the number of its open reads.
@@ -86,7 +90,8 @@ const Ticket = struct {
     }
 };
 
-const Options = packed struct(u8) {
+const OptionBits = u10;
+const Options = packed struct(OptionBits) {
     /// The request goes to a node that has the floor.
     is_routed: bool = false,
     /// The response of any other node is replaced.
@@ -100,6 +105,10 @@ const Options = packed struct(u8) {
     requires_named: bool = false,
     /// It matters only which branch its node is on. Whether that has the block is up to other rules.
     needs_branch_only: bool = false,
+    /// It is a write whose effects its node shows at once, before they are in a block.
+    is_write: bool = false,
+    /// It looks up one thing. If a node with the floor has not found that, any node's result is newer.
+    is_lookup: bool = false,
 };
 
 threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
@@ -134,23 +143,46 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     return options;
 }
 
+/// Like `optionsOf`, for a policy with the table `monotonic`. Its calls name no recent blocks and are never batched.
+fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, target: []const u8) ?Options {
+    const is_rest = policy.form == .rest;
+    if (is_rest and method.height == null and method.block == null and !method.lookup) return null;
+    if (eql(u8, method.class, "write")) return .{ .is_routed = true, .is_write = true };
+    if (!method.idem or method.final or isHistoryLane(policy, decisions.extract(decision, .lane))) return null;
+    const block = if (is_rest) shown_block.blockOfTarget(method, target) else "head";
+    const at_latest = eql(u8, block, "head");
+    const is_recent = if (std.fmt.parseUnsigned(u63, block, 10)) |number| number > pools.headOf(pool) - reorg_blocks else |_| false;
+    return .{
+        .is_routed = true,
+        // After a 404 for a recent slot, a node that is behind may return an orphan. Other blocks are the same everywhere.
+        .is_checked = at_latest or is_recent,
+        .names_head = shown_block.evidenceOf(method, at_latest) == .head,
+        .is_lookup = method.lookup and method.block == null,
+    };
+}
+
 fn isHistoryLane(policy: *const policies.Policy, lane: []const u8) bool {
     return eql(u8, lane, policy.archive_lane) or eql(u8, lane, policy.blocks_lane) or eql(u8, lane, policy.receipts_lane);
 }
 
-/// Write a request's ticket, if it needs one. `input` is POOL|STARTED|PINNED|AFFINITY|DECISION, where STARTED is from the
+/// Write a request's ticket, if it needs one. `input` is POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION, where STARTED is from the
 /// cache's miss line, if there is one.
 fn route(input: []const u8, now: i64, out: *Writer) !void {
-    const Input = struct { pool: []const u8, started: []const u8, pinned: []const u8, affinity: []const u8, decision: []const u8 };
+    const Input = struct { pool: []const u8, started: []const u8, pinned: []const u8, affinity: []const u8, target: []const u8, decision: []const u8 };
     const request = lines.parseFields(Input, input) orelse return;
     const decision = request.decision;
     const address = decisions.extract(decision, .client);
     if (address.len == 0 or decisions.isFinalized(decision)) return;
     const policy = &(pools.policyOf(request.pool) orelse return).policy;
     const method = policy.by_name.get(decisions.extract(decision, .method)) orelse &(policy.unlisted orelse return);
-    var options = optionsOf(policy, method, request.pool, decision, request.pinned.len > 0, now) orelse return;
+    const is_pinned = request.pinned.len > 0;
+    if (is_pinned and policy.monotonic != null) return;
+    var options = (if (policy.monotonic != null)
+        optionsByTable(policy, method, request.pool, decision, request.target)
+    else
+        optionsOf(policy, method, request.pool, decision, is_pinned, now)) orelse return;
     const is_spread = std.mem.findNone(u8, request.affinity, "0123456789") == null; // then it is a random number
-    options.is_sticky = !is_spread and request.pinned.len == 0;
+    options.is_sticky = !is_spread and !is_pinned;
     // In a batch, every call has a result.
     const fields = method.height orelse "";
     const has_fields = decisions.numberPart(decision, .count) == 1 or !eql(u8, fields, "result");
@@ -164,7 +196,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     }
     const routed = pool.stamp(now);
     var ticket: Ticket = .{
-        .flags = @as(u8, @bitCast(options)),
+        .flags = @as(OptionBits, @bitCast(options)),
         .client = floors.keyOf(request.pool, address),
         .started = lines.parseHex(request.started) orelse routed,
         .routed = routed,
@@ -204,7 +236,7 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *const floors.
         }
     }
     if (all_have_it and open_reads == 0) return;
-    if (all_have_it or count == 0 or open_reads > 1 or now -| pool.asked_at >= ask_interval_ms) {
+    if (all_have_it or count == 0 or now < client.writing_until or open_reads > 1 or now -| pool.asked_at >= ask_interval_ms) {
         pool.asked_at = now;
         ticket.route = "ask";
         return;
@@ -215,8 +247,8 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *const floors.
 
 // ---- The response
 
-/// `is_home`: load balancing has chosen the node. `body` may be truncated or compressed.
-const Response = struct { node: []const u8, server: []const u8, is_home: bool, body: []const u8 };
+/// `is_home`: load balancing has chosen the node. `is_retried_lookup`: another node has not found what this one has. `body` may be truncated or compressed.
+const Response = struct { node: []const u8, server: []const u8, is_home: bool, is_retried_lookup: bool, body: []const u8 };
 
 /// True if the client may get the response, which is then recorded as seen.
 fn check(ticket: *const Ticket, response: Response, now: i64) bool {
@@ -239,10 +271,12 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
     const client = node_heights.client(pool, ticket.client, now) orelse return true;
-    if (response.is_home and options.is_sticky) client.home = id;
+    // Load balancing follows a write, too (config/backend/writers.py).
+    if ((response.is_home or options.is_write) and options.is_sticky) client.home = id;
+    if (options.is_write) client.writing_until = now +| write_hold_ms;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
-    if (options.is_checked) {
+    if (options.is_checked and !(options.is_lookup and response.is_retried_lookup)) {
         var floor = ticket.floor();
         const is_open_elsewhere = ticket.open_node != 0 and ticket.open_node != id;
         if (is_open_elsewhere and !floor.close(pool, .{ .node = ticket.open_node, .ended = ticket.open_ended }, now)) return false;
@@ -279,7 +313,8 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
     const Input = struct { node: []const u8, detour: []const u8, ticket: []const u8 };
     const fields = lines.parseFields(Input, input) orelse return;
     const ticket = lines.parseFields(Ticket, fields.ticket) orelse return;
-    if (!check(&ticket, .{ .node = fields.node, .server = server, .is_home = fields.detour.len == 0, .body = body }, now)) try out.writeAll("older");
+    const is_retried_lookup = std.mem.endsWith(u8, fields.detour, "=behind");
+    if (!check(&ticket, .{ .node = fields.node, .server = server, .is_home = fields.detour.len == 0, .is_retried_lookup = is_retried_lookup, .body = body }, now)) try out.writeAll("older");
 }
 
 // ---- Native converters
@@ -325,7 +360,7 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(checkInput, .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3) }));
 }
 
-/// Write the ticket for a request that starts now; a line `HEIGHT HELD` about the floor; and a line
+/// Write the ticket for a request that starts now; a line `HEIGHT HELD WRITING` about the floor; and a line
 /// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE SERVER` per node. With `release`, the client gives its floor up first.
 fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
@@ -337,7 +372,7 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     ticket.route = "any";
     ticket.routed = pool.stamp(now);
     try lines.writeFields(out, &ticket);
-    try out.print("\n{d} {d}\n", .{ ticket.height, @intFromBool(ticket.at > history.stampAt(now -| hold_ms)) });
+    try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(ticket.at > history.stampAt(now -| hold_ms)), @intFromBool(now < client.writing_until) });
     const is_sticky = ticket.options().is_sticky;
     for (pool.nodes()) |*node| {
         const is_open = for (client.open) |read| {
@@ -410,6 +445,15 @@ fn luaLearnBlock(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(learn, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
+/// head_requests(POOL): the field with the height and the methods or paths, separated by spaces, by which its policy asks a
+/// node for its head; nil if it has none.
+fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
+    const table = (pools.policyOf(api.toString(lua, 1)) orelse return 0).policy.monotonic orelse return 0;
+    var out: Writer = .fixed(&output);
+    for (table.ask) |request| out.print("{s} ", .{request}) catch return 0;
+    return api.pushString(lua, table.height) + api.pushString(lua, out.buffered());
+}
+
 fn setUnreachable(name: []const u8, server: []const u8, now: i64, _: *Writer) error{}!void {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return;
@@ -438,6 +482,7 @@ pub const functions = .{
     .{ "floor_for_relay", luaHandOver },
     .{ "stamp", luaStamp },
     .{ "learn_block", luaLearnBlock },
+    .{ "head_requests", luaHeadRequests },
     .{ "report_unreachable", luaReportUnreachable },
     .{ "set_heads", luaSetHeads },
 };

@@ -11,8 +11,15 @@ const startsWith = std.mem.startsWith;
 /// What a method's height proves. `at_latest`: the call does not name another block.
 pub fn evidenceOf(method: *const Method, at_latest: bool) history.Evidence {
     if (method.block != null) return if (at_latest) .head else .claim;
-    const is_lookup = method.blocks != null or method.receipts != null or method.final;
+    const is_lookup = method.blocks != null or method.receipts != null or method.lookup or method.final;
     return if (is_lookup or !method.idem) .claim else .head;
+}
+
+/// The block that a REST request names in the path segment `block`. Without that key, it reads the head.
+pub fn blockOfTarget(method: *const Method, target: []const u8) []const u8 {
+    var segments = std.mem.tokenizeAny(u8, target, "/?");
+    for (0..(method.block orelse return "head").parts[0].index orelse return "") |_| _ = segments.next();
+    return segments.next() orelse "";
 }
 
 /// The block that `text` names. `fields` are alternatives, separated by commas; `PARENT.NAME` is the first `NAME` after

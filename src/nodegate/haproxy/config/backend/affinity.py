@@ -141,9 +141,9 @@ def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     return (words("http-response", *block_unavailable(Var.NO_BLOCK), "if", *lacks_block),)
 
 
-def block_unavailable(error: Var) -> Words:
-    """The action that responds with the JSON-RPC errors in this variable."""
+def block_unavailable(error: Var, status: int = 200) -> Words:
+    """The action that responds with the errors in this variable. The default status is that of JSON-RPC."""
     return words(
-        "return", "status", 200, "content-type", "application/json", "hdr", "Cache-Control", "no-store",
+        "return", "status", status, "content-type", "application/json", "hdr", "Cache-Control", "no-store",
         "hdr", "X-Nodegate-Rule", BLOCK_UNAVAILABLE, "lf-string", f"%[var({error}),{ESCAPE_DEL}]",
     )  # fmt: skip

@@ -111,6 +111,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *_request_id(options, lane),
         *_forwarding(gateway, pool, traffic),
         _protect_cookies(),
+        *(monotonic.target_lines(gateway, name, lane) if sticky else ()),
         *_upstream(pool, traffic),
         *(_host_header_lines() if named else ()),
         *([words("http-send-name-header", SERVER)] if traffic.tells_server else []),

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend.affinity import block_unavailable, routes_by_height
+from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
@@ -21,21 +22,38 @@ MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
 """The sample that is present if the response may be older than the client's floor. `syntax.GUARD` explains the form."""
 
 
+BODY_TIMEOUT = "1s"
+"""How long HAProxy waits for the start of a body, which names the block."""
+
+BODY_START_BYTES = 4096
+
+
+def target_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """For a sticky lane, before its path is rewritten: keep what it takes to send a REST request again."""
+    policy = gateway.guarded.of(pool)
+    if policy is None or not policy.is_rest or not _applies(gateway, pool, lane):
+        return ()
+    return (set_var(Var.TARGET, 'pathq,regsub("[|]","%7C",g)'), set_var(Var.ACCEPT, "req.fhdr(accept)"))
+
+
 def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
     """For a sticky lane, after the other rules that set `Var.AHEAD` or read `Var.HASH_KEY`, but before `writer_lines`."""
     if not _applies(gateway, pool, lane):
         return ()
-    fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.DECISION)
+    fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
     request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
+    status = 200 if _is_json_rpc(gateway, pool) else 503
+    use_server = words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD))
     return (
         # A response and its cache entry must be known as the same read.
         set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
         set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
         words("http-request", "lua.nodegate_await_floor", gateway.paths.reads_socket, "if", *_routed("ask")),
-        words("http-request", *block_unavailable(Var.NO_FLOOR), "if", *if_found(Var.NO_FLOOR)),
+        words("http-request", *block_unavailable(Var.NO_FLOOR, status), "if", *if_found(Var.NO_FLOOR)),
         set_var(Var.AHEAD, f"var({Var.FLOOR}),field(2,|)", *_routed("use")),
         # The body is gone once a node responds. A larger one is not fully buffered.
         set_var(Var.RESEND, "req.body", *cond("req.body_size", "le", MAX_BUFFERED_BYTES)),
+        *([] if routes_by_height(gateway, pool) else [use_server]),  # `new_block_lines` has it
     )
 
 
@@ -46,14 +64,33 @@ def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     options = gateway.settings.gateway
     shows_node = (options.node_header or "").lower() == NODE and not options.node_alias
     arguments = (gateway.paths.reads_socket, MAX_BUFFERED_BYTES, "-" if shows_node else NODE)
-    is_older = (*if_found(Var.FLOOR), *cond("status", 200), *cond(MAY_BE_OLDER, "-m", "found"))
-    return (words("http-response", "lua.nodegate_resend", *arguments, "if", *is_older),)
+    has_result = (*if_found(Var.FLOOR), *cond("status", 200))
+    wait = words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "at-least", BODY_START_BYTES)
+    return (
+        # For EVM, the failover has waited long enough.
+        *([] if routes_by_height(gateway, pool) else [(*wait, "if", *has_result)]),
+        words(
+            "http-response",
+            "lua.nodegate_resend",
+            *arguments,
+            "if",
+            *has_result,
+            *cond(MAY_BE_OLDER, "-m", "found"),
+        ),
+    )
 
 
 def _applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
     """Nodes are asked for their heads through the frontend for subscriptions."""
-    has_calls = lane not in {HISTORY_LANE, UPGRADE_LANE}
-    return has_calls and routes_by_height(gateway, pool) and subscriptions.is_enabled(gateway.guarded)
+    policy = gateway.guarded.of(pool)
+    if policy is None or lane in {HISTORY_LANE, UPGRADE_LANE}:
+        return False
+    return policy.monotonic or (routes_by_height(gateway, pool) and subscriptions.is_enabled(gateway.guarded))
+
+
+def _is_json_rpc(gateway: GatewaySpec, pool: str) -> bool:
+    policy = gateway.guarded.of(pool)
+    return policy is not None and policy.style is Style.JSON_RPC
 
 
 def _routed(route: str) -> Words:

@@ -19,7 +19,9 @@ _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
 
 def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
     """For a sticky lane, after all rules that read `Var.HASH_KEY`. A request that is spread has another key, or none."""
-    if gateway.guarded.of(pool) is None or lane not in _LANES:
+    policy = gateway.guarded.of(pool)
+    # Outside EVM any read may show a transaction that is not in a block yet.
+    if policy is None or not (lane in _LANES or policy.monotonic):
         return ()
     of_pool = f"concat(|,{Var.POOL})"
     stay = set_var(

@@ -71,6 +71,8 @@ class EnforcedPolicy:
     """The lanes that have cached methods."""
     subscriptions: bool = False
     """The gateway serves subscriptions and filters itself, and terminates their WebSockets."""
+    monotonic: bool = False
+    """The policy says how to ask a node for its head, so reads can be kept monotonic in a pool that is not EVM."""
 
     @property
     def kind(self) -> str:

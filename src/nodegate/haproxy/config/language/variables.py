@@ -111,6 +111,8 @@ class Var(StrEnum):
     )
     NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that
     RESEND = "txn.resend"  # the request's body, in case the response is older than that
+    TARGET = "txn.target"  # for REST, also its path and query
+    ACCEPT = "txn.accept"  # and its Accept header
 
     # `hedging`.
     HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set

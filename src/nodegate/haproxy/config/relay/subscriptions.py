@@ -97,8 +97,9 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
 
 
 def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
-    """The frontend through which the relay fetches blocks and logs. The client that it names determines the node."""
-    if not is_enabled(gateway.guarded):
+    """The frontend through which the relay fetches blocks and logs. The client that it names determines the node.
+    The guard also asks nodes for their heads here."""
+    if not any(policy.subscriptions or policy.monotonic for policy in gateway.guarded.used):
         return
     pool, client = f"pool_%[var({Var.POOL})]", f"req.hdr({CLIENT})"
     upgrade = cond("req.hdr(upgrade)", "-m", "found")

@@ -346,7 +346,8 @@ pub const Cache = struct {
         // Copied before the lock is taken, because it may be megabytes.
         const text = if (miss.is("own--") or call.method.cache == 0) null else responses.compacted(shared.allocator, result);
         const value = if (text) |bytes| try blobs.Blob.create(shared.allocator, bytes) else null;
-        const shown = if (call.method.height) |fields| shown_block.read(rawText(item), fields, shown_block.evidenceOf(call.method, true)) else null;
+        const at_latest = self.policy.form != .rest or eql(u8, shown_block.blockOfTarget(call.method, miss.path), "head");
+        const shown = if (call.method.height) |fields| shown_block.read(rawText(item), fields, shown_block.evidenceOf(call.method, at_latest)) else null;
         const store = lock();
         defer unlock();
         defer if (value) |blob| blob.release(store.allocator);

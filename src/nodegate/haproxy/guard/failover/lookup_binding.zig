@@ -10,6 +10,7 @@ const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
 const failover = @import("binding.zig");
 const guard = @import("../guard.zig");
+const hash_digits = @import("../block_history.zig").hash_digits;
 const haproxy = @import("../haproxy.zig");
 const lookups = @import("lookups.zig");
 const node_heights = @import("../node_heights.zig");
@@ -40,7 +41,7 @@ const RequestReader = struct {
         request.at = clock.monotonic();
         request.shape = shape;
         request.count = 0;
-        if (shape == .write) return request.bytes();
+        if (shape == .write and self.context.policy.form != .command) return request.bytes();
         return if (guard.protected(run, self) and request.count > 0) request.bytes() else "";
     }
 
@@ -66,7 +67,7 @@ const ResponseReader = struct {
         if (!guard.protected(run, self)) return &.{};
         if (self.needs_more) return null;
         const own_results = results[0..request.count];
-        const is_missing = std.mem.findAny(lookups.Result, own_results, &.{ .not_found, .failed }) != null;
+        const is_missing = std.mem.findAny(lookups.Result, own_results, &.{ .not_found, .no_block }) != null;
         const is_paid = is_missing and isPaid(self.context.pool);
         defer node_heights.unlock();
         const response: sightings.Response = .{
@@ -92,8 +93,20 @@ const ResponseReader = struct {
         if (request.shape != .write) return lookups.readResponse(self.context, &request, self.status, body, results[0..request.count]);
         lookups.readCreated(self.context, self.status, body, &request);
         @memset(results[0..request.count], .found);
+        if (request.count > 0) markAsNew(self.context.pool, body);
     }
 };
+
+/// Read-your-writes: lookups of an EVM transaction that was just sent must not go to the lane for old receipts, to which
+/// its node may not belong.
+fn markAsNew(pool: []const u8, response: []const u8) void {
+    _, const result = std.mem.cut(u8, response, "\"result\"") orelse return;
+    _, const hash = std.mem.cut(u8, result, "\"0x") orelse return;
+    if (hash.len < hash_digits) return;
+    const store = cache.lock();
+    defer cache.unlock();
+    store.addNewHashes(pool, hash[0..hash_digits]) catch {};
+}
 
 fn isPaid(pool: []const u8) bool {
     const store = cache.lock();
@@ -125,7 +138,7 @@ fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     const context = contextOf(sample.bytes(), decision) orelse return 0;
     const shape = context.shape() orelse return 0;
     const source = if (context.policy.form == .rest) fetches.target else fetches.body;
-    var reader: RequestReader = .{ .context = context, .text = if (shape != .write and source.of(sample)) sample.bytes() else "" };
+    var reader: RequestReader = .{ .context = context, .text = if (source.of(sample)) sample.bytes() else "" };
     const value = reader.read(shape);
     haproxy.setString(sample, value);
     return @intFromBool(value.len > 0);

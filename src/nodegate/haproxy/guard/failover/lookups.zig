@@ -18,6 +18,9 @@ pub const max_items = 100;
 /// The lengths of ids in the response to a write: from a digest in base58 to a hash in trytes.
 const min_id_bytes = 43;
 const max_id_bytes = 81;
+/// Fields of an IRI transaction, in trytes.
+const iri_address_offset = 2187;
+const iri_bundle_offset = 2349;
 
 /// One thing that is looked up. `key` identifies it within all pools, and `call` is the hash of its JSON-RPC call's id.
 pub const Item = extern struct { key: u64, call: u64 = 0 };
@@ -86,7 +89,9 @@ pub const Context = struct {
     /// The shape of the request as far as the decision shows it; null if it is neither a lookup nor a write.
     pub fn shape(self: Context) ?Request.Shape {
         const called = self.method() orelse return null;
-        if (json.eql(called.class, "write") or json.eql(called.class, "pow")) return .write;
+        if (json.eql(called.class, "write")) return .write;
+        // IRI only returns the result of proof of work, while HORNET also submits it.
+        if (json.eql(called.class, "pow") and self.policy.form == .rest) return .write;
         if (!self.isBatch()) return if (self.isLookup(called)) .single else null;
         return if (decisions.newestOf(self.decision) == 0) null else .batch;
     }
@@ -114,16 +119,17 @@ pub const Context = struct {
 /// Add the lookup of a REST request. `target` is its path and query.
 pub fn readTarget(context: Context, target: []const u8, request: *Request) void {
     const method = context.method() orelse return;
-    const position = method.lookup_id orelse return request.add(.{ .key = context.keyOf(method.name, target) });
+    if (method.lookup_ids.len == 0) return request.add(.{ .key = context.keyOf(method.name, target) });
     var segments = std.mem.tokenizeAny(u8, target, "/?");
-    for (0..position.parts[0].index orelse return) |_| _ = segments.next();
+    for (0..method.lookup_ids[0].parts[0].index orelse return) |_| _ = segments.next();
     request.add(.{ .key = context.keyOf("", segments.next() orelse return) });
 }
 
-/// Add the lookups of a JSON-RPC call or batch, or of an IRI command.
+/// Add the lookups of a JSON-RPC call or batch, or of an IRI command; for IRI also what a write creates.
 pub fn readBody(context: Context, scratch: *json.Scratch, body: []const u8, request: *Request) void {
     const document = Document.parse(scratch, body, context.policy.depth, context.policy.values) orelse return;
     const root = &document.values[0];
+    if (request.shape == .write) return readTransactions(context, document, root, request);
     if (root.kind != .array) return readCall(context, document, root, request);
     var at = document.firstChild(root);
     for (0..root.count) |_| {
@@ -139,15 +145,28 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
     if (!context.isLookup(method)) return;
     const arguments = if (is_command) call else document.field(call, "params") orelse return;
     const call_hash = if (document.field(call, "id")) |id| Wyhash.hash(0, rawText(id)) else 0;
-    const path = method.lookup_id orelse return request.add(.{ .key = context.keyOf(method.name, arguments.text), .call = call_hash });
-    const id = argumentAt(document, arguments, path) orelse return;
-    if (id.kind != .array) return request.add(.{ .key = context.keyOf("", id.text), .call = call_hash });
-    if (id.count > 1 and request.shape == .single) request.shape = .list;
-    var at = document.firstChild(id);
-    for (0..id.count) |_| {
-        request.add(.{ .key = context.keyOf("", document.values[at].text), .call = call_hash });
-        at = document.values[at].next;
+    const before = request.count;
+    for (method.lookup_ids) |path| {
+        const argument = argumentAt(document, arguments, path) orelse continue;
+        for (stringsIn(document, argument)) |*id| request.add(.{ .key = context.keyOf("", id.text), .call = call_hash });
     }
+    if (request.count == before) request.add(.{ .key = context.keyOf(method.name, arguments.text), .call = call_hash });
+    if (request.count > 1 and request.shape == .single) request.shape = .list;
+}
+
+/// Add the addresses and bundles of the transactions that an IRI command stores. Its response names nothing.
+fn readTransactions(context: Context, document: Document, command: *const Value, request: *Request) void {
+    for (stringsIn(document, document.field(command, "trytes") orelse return)) |*transaction| {
+        if (transaction.text.len < iri_bundle_offset + max_id_bytes) continue;
+        for ([_]usize{ iri_address_offset, iri_bundle_offset }) |offset| {
+            request.add(.{ .key = context.keyOf("", transaction.text[offset..][0..max_id_bytes]) });
+        }
+    }
+}
+
+/// The items of a list of strings, or else the value itself.
+fn stringsIn(document: Document, value: *const Value) []const Value {
+    return if (value.kind == .array) document.values[document.firstChild(value)..][0..value.count] else value[0..1];
 }
 
 fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) ?*const Value {
@@ -168,9 +187,20 @@ fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) 
 
 // ---- Responses
 
-/// What a response says about an item. `failed` is a "not found" that may also be the node's fault, such as `header not
-/// found`. `unknown`: it is another error, or the item lies beyond the response's beginning.
-pub const Result = enum { unknown, found, not_found, failed };
+/// What a response says about an item.
+pub const Result = enum {
+    /// It is another error, or the item lies beyond the response's beginning.
+    unknown,
+    found,
+    not_found,
+    /// The node lacks the item's block, but only a node that is ahead explains why: the result is preconfirmed, or an error
+    /// such as `header not found` may also be the node's fault.
+    no_block,
+};
+
+/// A preconfirmed receipt has this within its first bytes.
+const preconfirmed = "\"blockHash\":\"0x00000000000000000000000000000000";
+const preconfirmed_search_bytes = 2048;
 
 /// Whether more of the body could change the results. `body` is decompressed.
 pub fn needsMore(context: Context, request: *const Request, body: []const u8) bool {
@@ -218,8 +248,10 @@ fn hasPhrase(body: []const u8, phrase: []const u8) bool {
 fn resultOfRpc(response: []const u8) Result {
     const reading = classify.readSingle(response);
     if (reading.is_null) return .not_found;
-    if (reading.says_not_found) return if (reading.outcome.isFault()) .failed else .not_found;
-    return if (reading.outcome == .ok and !reading.needs_more) .found else .unknown;
+    if (reading.says_not_found) return if (reading.outcome.isFault()) .no_block else .not_found;
+    if (reading.outcome != .ok or reading.needs_more) return .unknown;
+    const start = response[0..@min(response.len, preconfirmed_search_bytes)];
+    return if (std.mem.find(u8, start, preconfirmed) == null) .found else .no_block;
 }
 
 /// The source of a response's own `id`, which may follow its result.
@@ -242,7 +274,10 @@ fn callIdOf(response: []const u8) ?[]const u8 {
 
 /// Add the ids in the response to a write: transactions, blocks and objects that its node now has.
 pub fn readCreated(context: Context, status: i64, body: []const u8, request: *Request) void {
-    if (status >= 300 or (context.policy.form == .jsonrpc and classify.readSingle(body).outcome != .ok)) return;
+    if (status >= 300 or (context.policy.form == .jsonrpc and classify.readSingle(body).outcome != .ok)) {
+        request.count = 0;
+        return;
+    }
     var at: usize = 0;
     while (find(body, at, '"')) |start| {
         at = classify.endOfString(body, start) orelse return;

@@ -54,7 +54,7 @@ pub const Response = struct {
         for (self.request.all(), self.results) |item, result| switch (result) {
             .found => self.recordFound(getOrAdd(item.key, self.now)),
             // The response to a list does not say which of its items are missing.
-            .not_found, .failed => if (self.request.shape != .list) self.recordAbsent(getOrAdd(item.key, self.now)),
+            .not_found, .no_block => if (self.request.shape != .list) self.recordAbsent(getOrAdd(item.key, self.now)),
             .unknown => {},
         };
     }
@@ -81,7 +81,7 @@ pub const Response = struct {
         if (self.hasFreshWrite()) return ids.items;
         var absent_at: ?u64 = null;
         for (self.request.all(), self.results) |item, result| {
-            if (result != .not_found and result != .failed) continue;
+            if (result != .not_found and result != .no_block) continue;
             const sighting = if (get(item.key, self.now)) |known| known.* else Sighting{};
             absent_at = @min(absent_at orelse sighting.absent_at, sighting.absent_at);
             // A node that is not behind has no excuse for a fault, which the failover then counts and retries.
@@ -91,7 +91,7 @@ pub const Response = struct {
         const own = self.ownNode() orelse return ids.items;
         var ahead: [node_heights.max_nodes]*const Node = undefined;
         var count: usize = 0;
-        for (self.pool.nodes()) |*node| if (node != own and node.height(self.now) > floor and self.isAhead(node, own)) {
+        for (self.pool.nodes()) |*node| if (node != own and node.mayHave(self.now) > floor and self.isAhead(node, own)) {
             ahead[count] = node;
             count += 1;
         };
@@ -121,7 +121,8 @@ pub const Response = struct {
     fn isAhead(self: Response, node: *const Node, other: *const Node) bool {
         const height = node.height(self.now);
         const others_height = other.height(self.now) -| @intFromBool(self.hasAdvanced(other));
-        if (@min(node.reported, height) > others_height) return true; // a client has seen that block
+        const shown = @min(@max(node.reported, node.claimed), node.mayHave(self.now));
+        if (shown > others_height) return true; // a client has seen that block
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
     }
 
@@ -142,13 +143,12 @@ pub const Response = struct {
     }
 
     fn nodeWithId(self: Response, id: u64) ?*const Node {
-        for (self.pool.nodes()) |*node| if (node.id == id) return node;
-        return null;
+        return self.pool.byId(id);
     }
 };
 
 fn isHigher(now: i64, node: *const Node, other: *const Node) bool {
-    return node.height(now) > other.height(now);
+    return node.mayHave(now) > other.mayHave(now);
 }
 
 fn appendNew(ids: *std.ArrayList(u64), id: u64) void {
