@@ -69,8 +69,8 @@ def test_an_intent_is_told_beside_the_status_unless_it_is_to_serve() -> None:
         ({"observed": PROBE}, "last probe", "3.0 ms"),
         ({"observed": PROBE.model_copy(update={"text": "busy"})}, "last probe", "3.0 ms, busy"),
         ({"observed": PROBE.model_copy(update={"failure": "tls", "text": "old"})}, "last probe", "3.0 ms, tls: old"),
-        ({"observed": PROBE.model_copy(update={"pruned": 0})}, "pruned up to", "nothing"),
-        ({"observed": PROBE.model_copy(update={"pruned": 1000})}, "pruned up to", "1,000"),
+        ({"observed": PROBE, "pruned": 0}, "pruned up to", "nothing"),
+        ({"observed": PROBE, "pruned": 1000}, "pruned up to", "1,000"),
         ({"observed": PROBE}, "pruned up to", None),
     ],
 )  # fmt: skip
