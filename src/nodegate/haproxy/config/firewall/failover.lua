@@ -131,7 +131,9 @@ do
     -- Even then an untried node may be left, because a tried one may have been ejected while it had the request.
     local seems_exhausted = attempts >= f:nbsrv(backend)
     if count > 0 or accepts or seems_exhausted then -- otherwise HAProxy's own choice will do: it avoids the previous node
-      local servers = servers_of(backend, seems_exhausted and MAX_UNCACHED_PICK or nil)
+      -- A lookup needs one particular node, which may have returned to service since the list was cached.
+      local needs_fresh_list = seems_exhausted or fault == "behind"
+      local servers = servers_of(backend, needs_fresh_list and MAX_UNCACHED_PICK or nil)
       local uses_backups = not has_primary(servers)
       local others = ranked(servers, f:rand(1000), function(server)
         if server.name == current or tried[server.name] then return false end
