@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import (
-    Consensus,
     Change,
     ChangeKind,
+    Consensus,
     FleetHealth,
     Instant,
     Intent,
