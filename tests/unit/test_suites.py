@@ -11,7 +11,7 @@ from support.suites import EXTENDED, QUICK_SCENARIOS, suite_of
 TESTS = Path(__file__).parents[1]
 FILES = [
     path.relative_to(TESTS).as_posix()
-    for folder in ("contract", "guard", "released", "scenarios", "unit")
+    for folder in ("consistency", "contract", "guard", "released", "scenarios", "unit")
     for path in (TESTS / folder).rglob("test_*.py")
 ]
 NEEDS_MORE = re.compile(
