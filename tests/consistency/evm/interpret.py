@@ -91,7 +91,9 @@ class Interpreter:
         if name == hex(block.number):
             operation.read = Read.CANONICAL
         elif name != block.hash:
-            raise _Wrong(f"data of {self.truth.label(block.hash)}", self._named(name, operation) or block)
+            # After a rewind, the requested block may be on no current branch.
+            requested = self.chain.by_hash.get(name) or (self.chain.by_number[int(name, 16)] or [block])[-1]
+            raise _Wrong(f"data of {self.truth.label(block.hash)}", requested)
 
     def _view(self, operation: Operation) -> View:
         """The network's view when the response arrived."""

@@ -49,9 +49,12 @@ class NodeServer:
             body=_respond(await request.read(), self.node.call), content_type="application/json"
         )
 
-    async def _serve_websocket(self, request: web.BaseRequest) -> web.WebSocketResponse:
+    async def _serve_websocket(self, request: web.BaseRequest) -> web.StreamResponse:
         socket = web.WebSocketResponse(compress=False)
-        await socket.prepare(request)
+        try:
+            await socket.prepare(request)
+        except ConnectionError:  # the client has given up
+            return web.Response()
         outbox: asyncio.Queue[bytes] = asyncio.Queue()
         subscriptions = []
 
