@@ -14,10 +14,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Heights
+from nodegate.common.model import ChangeKind, Heights, Retention
+from nodegate.common.model.lanes import BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.tools.lab.transaction import GENESIS, with_fields
-from support.dataplane_support import Request, http, server
+from support.dataplane_support import Request, http, resting, server
 from support.policy_rig import PolicyRig
 from support.rpc_nodes import ADDRESS, RpcPool, encoded, responding, rpc, rpc_pool
 
@@ -126,6 +127,42 @@ async def test_a_lookup_reaches_the_next_node_that_is_ahead_if_the_highest_has_d
             client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
             pool.reset(NULL, NULL, NULL, FOUND)
             assert (await pool.call(receipt(number), by=client))["result"] == {"status": "0x1"}
+
+
+async def test_a_lookup_by_hash_reaches_a_pruned_node_that_is_ahead() -> None:
+    async with rpc_pool() as pool:
+
+        async def call_as_new_client(document: object) -> Any:
+            return await pool.call(document, by=str(next(NEW_CLIENTS)))
+
+        pruned = pool.nodes[2]
+        in_lane = [
+            resting(each)
+            for each in pool.rig.wanted.values()
+            if each.name == pruned.name and each.backend.endswith((BLOCKS_LANE, RECEIPTS_LANE))
+        ]
+        await pool.rig.do(ChangeKind.SET_STATE, *in_lane)
+        await set_heights(pool, HEAD, HEAD, HEAD + 1)
+        kept = Retention(old=500)
+        await pool.rig.driver.set_heights({"main": Heights(head=HEAD, blocks=kept, receipts=kept)})
+
+        pool.reset(NULL, NULL, FOUND)
+        assert (await call_as_new_client(receipt(1)))["result"] == {"status": "0x1"}
+        responses = await call_as_new_client([receipt(2, 1), receipt(3, 2)])
+        assert [each["result"] for each in responses] == [{"status": "0x1"}] * 2
+
+        pool.reset(NULL, NULL, FOUND)
+        old_block = rpc("eth_getBlockByNumber", hex(100), False, call_id=2)
+        responses = await call_as_new_client([receipt(4, 1), old_block])
+        assert [each["result"] for each in responses] == [None, None], "the pruned node lacks block 100"
+
+        pool.reset(NULL, NULL, NULL)
+        for _ in range(5):
+            assert (await call_as_new_client(receipt(5)))["result"] is None
+        assert sum(hash_of(5).encode() in each.body for each in pruned.requests) == 1
+
+        pool.reset(NULL, NULL, responding({"result": {"logs": ["0x" + "ab" * 10_000]}}))
+        assert "try again soon" in (await call_as_new_client(receipt(6)))["error"]["message"]
 
 
 async def test_a_revert_is_not_retried_whatever_it_says() -> None:

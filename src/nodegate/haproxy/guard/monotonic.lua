@@ -8,6 +8,8 @@
 --                                            has the floor, or else txn.no_floor to an error response
 --   lua.nodegate_resend SOCKET MAX HIDDEN    an action for such a response. Replaces it with that of a node that has the floor,
 --                                            if it has at most MAX bytes, or with an error. HIDDEN: a header for the gateway only
+--   lua.nodegate_lookup_outside SOCKET MAX HIDDEN   an action for a lookup that no node of its lane has found. Replaces the
+--                                            response with that of the node in txn.outside, if that has found everything
 --   lua.nodegate_floor_for_relay             a converter from POOL|DECISION to the height of the client's floor
 --   nodegate heads POOL REPORT               commands on the runtime socket
 --   nodegate floor POOL HEIGHT
@@ -18,7 +20,9 @@ do
   local MAX_ASKS = 3 -- nodes per look
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_RESENDS = 2
+  local HASH_LENGTH = 66
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
+  local ONLY_OUTSIDE = "only a node with less history has this block yet, try again soon"
   local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, ["x-nodegate-answered"] = true }
 
   local function check_input(txn)
@@ -162,8 +166,7 @@ do
   end
 
   -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.
-  local function error_body(pool, calls, is_batch, height)
-    local text = string.format(NO_FLOOR, height)
+  local function error_body(pool, calls, is_batch, text)
     if guard.form(pool) ~= "jsonrpc" then return string.format('{"code":503,"message":"%s","error":"%s"}', text, text) end
     local errors = concat(errors_for(calls, '{"code":-32603,"message":"' .. text .. '"}'), ",")
     return is_batch and "[" .. errors .. "]" or errors
@@ -177,7 +180,7 @@ do
     if not node then
       local pool = txn:get_var("txn.pool")
       local calls, is_batch = calls_of(txn, pool)
-      return txn:set_var("txn.no_floor", error_body(pool, calls, is_batch, state.height))
+      return txn:set_var("txn.no_floor", error_body(pool, calls, is_batch, string.format(NO_FLOOR, state.height)))
     end
     local is_balanced = node == state.home or (not state.home and #state.open == 0 and all_have_floor(state))
     if not is_balanced then txn:set_var("txn.ahead", node.server) end
@@ -198,15 +201,29 @@ do
     return nil, height
   end
 
-  local function error_reply(txn, body, height)
+  local function error_reply(txn, body, text)
     local pool = txn:get_var("txn.pool")
     local calls, is_batch = calls_in(pool, body or "")
     if not body or #calls == 0 then calls, is_batch = { { id = "null" } }, false end
-    local reply = txn:reply({ status = guard.form(pool) == "jsonrpc" and 200 or 503, body = error_body(pool, calls, is_batch, height) })
+    local reply = txn:reply({ status = guard.form(pool) == "jsonrpc" and 200 or 503, body = error_body(pool, calls, is_batch, text) })
     reply:add_header("content-type", "application/json")
     reply:add_header("cache-control", "no-store")
     reply:add_header("x-nodegate-rule", "block-unavailable")
     return reply
+  end
+
+  local function node_reply(txn, response, hidden)
+    local reply = txn:reply({ status = response.status, body = response.body })
+    for name, values in pairs(response.headers) do
+      if not DROPPED_HEADERS[name] and name ~= hidden and not string.find(name, "^access%-control%-") then reply:add_header(name, values[0]) end
+    end
+    txn:set_var("txn.verdict", "served")
+    return reply
+  end
+
+  local function replace_response(txn, reply)
+    end_uncached(txn)
+    txn:done(reply)
   end
 
   core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes, hidden)
@@ -216,17 +233,43 @@ do
     if not is_older(txn) then return end
     local body = txn:get_var("txn.resend")
     local response, height = resend(txn, socket, body, tonumber(max_bytes))
-    local reply
-    if response then
-      reply = txn:reply({ status = response.status, body = response.body })
-      for name, values in pairs(response.headers) do
-        if not DROPPED_HEADERS[name] and name ~= hidden and not string.find(name, "^access%-control%-") then reply:add_header(name, values[0]) end
-      end
-      txn:set_var("txn.verdict", "served")
-    else
-      reply = error_reply(txn, body, height)
+    if response then return replace_response(txn, node_reply(txn, response, hidden)) end
+    replace_response(txn, error_reply(txn, body, string.format(NO_FLOOR, height)))
+  end, 3)
+
+  -- A pruned node may return an empty list for what it lacks.
+  local function has_all_results(text)
+    for _, pattern in ipairs({ '"result"%s*:%s*null', '"result"%s*:%s*%[%s*%]', '"error"%s*:%s*{' }) do
+      if string.find(text, pattern) then return false end
     end
-    end_uncached(txn)
-    txn:done(reply)
+    return true
+  end
+
+  -- False if a call is known to be about old data, or reads state that a pruned node might get wrong without an error.
+  local function may_leave_lane(pool, body)
+    for _, call in ipairs((calls_in(pool, body))) do
+      local lane = guard.cut(call.decision, "lane")
+      local needs_history = lane == "blocks" or lane == "receipts"
+      local is_by_hash = #(match(call.text, '"params"%s*:%s*%[%s*"(0x%x+)"') or "") == HASH_LENGTH
+      if lane == "archive" or (needs_history and not is_by_hash) then return false end
+    end
+    return true
+  end
+
+  core.register_action("nodegate_lookup_outside", { "http-res" }, function(txn, socket, max_bytes, hidden)
+    local responder, id, server = match(txn:get_var("txn.outside"), "^(%S+) (%d+) (.+)$")
+    local pool = txn:get_var("txn.pool")
+    local body = txn:get_var("txn.resend")
+    if responder ~= txn.f:srv_name() or not body or not may_leave_lane(pool, body) then return end
+    local response = call_node(socket, pool, { id = id, server = server }, { body = body }, RESEND_TIMEOUT_MS)
+    local text = response and response.body
+    if not text then return end
+    -- This records what the node lacks, so that polls for a pending transaction ask it only once per block.
+    guard.alternatives(txn.f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), tonumber(id), response.status, text, false)
+    if not has_all_results(text) then return end
+    if #text > tonumber(max_bytes) then return replace_response(txn, error_reply(txn, body, ONLY_OUTSIDE)) end
+    local ticket = txn:get_var("txn.floor")
+    if ticket and guard.floor_check(id .. "|resent|" .. ticket, server, text) then return end
+    replace_response(txn, node_reply(txn, response, hidden))
   end, 3)
 end

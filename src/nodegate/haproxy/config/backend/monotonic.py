@@ -66,9 +66,14 @@ def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     arguments = (gateway.paths.reads_socket, MAX_BUFFERED_BYTES, "-" if shows_node else NODE)
     has_result = (*if_found(Var.FLOOR), *cond("status", 200))
     wait = words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "at-least", BODY_START_BYTES)
+    if routes_by_height(gateway, pool):  # the failover has waited for the body
+        first = words(
+            "http-response", "lua.nodegate_lookup_outside", *arguments, "if", *if_found(Var.OUTSIDE)
+        )
+    else:
+        first = (*wait, "if", *has_result)
     return (
-        # For EVM, the failover has waited long enough.
-        *([] if routes_by_height(gateway, pool) else [(*wait, "if", *has_result)]),
+        first,
         words(
             "http-response",
             "lua.nodegate_resend",

@@ -199,6 +199,21 @@ do
     end
   end
 
+  -- A lookup by hash goes to the lane of the least-pruned nodes, but a new block may reach a pruned node first. HAProxy
+  -- retries only within a lane, so this leaves the first such node of `ids` in txn.outside, for monotonic.lua.
+  local function choose_outside_lane(txn, ids)
+    local main = "pool_" .. txn:get_var("txn.pool")
+    if txn.f:be_name() == main or guard.cut(txn:get_var("txn.line"), "class") ~= "read" then return end
+    for id in string.gmatch(ids, "%d+") do
+      for _, server in ipairs(servers_of(main)) do
+        local is_usable = server.id == tonumber(id) and not server.is_backup and can_serve(txn, server.name)
+        if is_usable and not is_up(txn, server.name) then
+          return txn:set_var("txn.outside", txn.f:srv_name() .. " " .. id .. " " .. server.name)
+        end
+      end
+    end
+  end
+
   core.register_action("nodegate_retry_lookup", { "tcp-res" }, function(txn)
     local ids = alternatives(txn)
     if txn:get_var("txn.pinned") then return end -- the relay wants this node's own response
@@ -208,6 +223,7 @@ do
       local function accepts(server) return server.id == tonumber(id) and not is_dead and can_serve(txn, server.name) end
       if retry_elsewhere(txn, "behind", accepts) then return end
     end
+    choose_outside_lane(txn, ids)
   end)
 
   core.register_action("nodegate_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)

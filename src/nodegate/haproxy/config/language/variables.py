@@ -110,6 +110,7 @@ class Var(StrEnum):
         "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/monotonic.zig`)
     )
     NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that
+    OUTSIDE = "txn.outside"  # the responding server, and a node outside the lane that may have what it has not found
     RESEND = "txn.resend"  # the request's body, in case the response is older than that
     TARGET = "txn.target"  # for REST, also its path and query
     ACCEPT = "txn.accept"  # and its Accept header
