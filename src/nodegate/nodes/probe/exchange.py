@@ -30,10 +30,13 @@ from nodegate.nodes.probe.target import Target
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
+STALL_CHECK_INTERVAL = 0.25
+"""Seconds between looks at whether the event loop was blocked during an exchange."""
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+
+@dataclass(slots=True, kw_only=True)
 class Deadline:
-    """The end of a probe: `at` in loop time, `seconds` the whole span, for messages."""
+    """The end of a probe: `at` in loop time, which `_Timer` may postpone, and `seconds` the whole span, for messages."""
 
     at: float
     seconds: float
@@ -108,11 +111,11 @@ class Exchanger:
         stage = _Stage(timeout_message=f"the name {target.host} was not resolved")
         try:
             async with asyncio.timeout(None) as timeout:
-                end = asyncio.get_running_loop().call_at(deadline.at, _expire, timeout, deadline.at)
+                timer = _Timer(timeout, deadline)
                 try:
                     outcome = await self._try_addresses(target, request, stage)
                 finally:
-                    end.cancel()
+                    timer.cancel()
         except TimeoutError:
             if stage.address is not None:
                 self._addresses.record_failure(target.connect_host, target.port, stage.address)
@@ -239,6 +242,30 @@ class Exchanger:
                 return bytes(body)
         response.close()
         return bytes(body) if partial else self._too_large()
+
+
+class _Timer:
+    """Times an exchange out. Time in which the event loop is blocked, as while a daemon starts on a busy machine, is not
+    the node's fault, and postpones the deadline."""
+
+    def __init__(self, timeout: asyncio.Timeout, deadline: Deadline) -> None:
+        self._timeout = timeout
+        self._deadline = deadline
+        self._handle = self._schedule()
+
+    def cancel(self) -> None:
+        self._handle.cancel()
+
+    def _schedule(self) -> asyncio.TimerHandle:
+        loop = asyncio.get_running_loop()
+        due = loop.time() + STALL_CHECK_INTERVAL
+        if due < self._deadline.at:
+            return loop.call_at(due, self._check, due)
+        return loop.call_at(self._deadline.at, _expire, self._timeout, self._deadline.at)
+
+    def _check(self, due: float) -> None:
+        self._deadline.at += max(0.0, asyncio.get_running_loop().time() - due)
+        self._handle = self._schedule()
 
 
 def _expire(timeout: asyncio.Timeout, at: float) -> None:

@@ -63,6 +63,19 @@ async def test_an_answer_that_this_machine_had_no_time_to_read_counts(
     assert isinstance((await asked).outcome, Answer)
 
 
+async def test_time_in_which_the_event_loop_was_blocked_does_not_count_against_a_probe(
+    exchanger: Exchanger, serve: Any, sending: Any
+) -> None:
+    server = await serve(sending(OK))
+    deadline = Deadline.within(PATIENCE)
+    planned = deadline.at
+    exchange = asyncio.create_task(exchanger.send(a_target(server.url), QUESTION, deadline))
+    await asyncio.sleep(0)
+    time.sleep(1.0)  # noqa: ASYNC251 -- as a daemon that starts on a busy machine
+    assert isinstance((await exchange).outcome, Answer)
+    assert deadline.at >= planned + 0.7
+
+
 async def test_sends_the_question_and_returns_the_answer(
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
