@@ -73,10 +73,10 @@ class Pool:
     own_node: Node
     other_node: Node
 
-    async def probe(self) -> None:
+    async def probe(self, *more: tuple[Chain, Node]) -> None:
         """Report the nodes' heads, as a reconciliation does."""
         nodes = []
-        for chain, node in ((self.own, self.own_node), (self.other, self.other_node)):
+        for chain, node in ((self.own, self.own_node), (self.other, self.other_node), *more):
             head = ProbedHead(
                 height=chain.height, hash=chain.hash(chain.height), started=Instant(time.time())
             )
@@ -172,6 +172,29 @@ async def test_after_a_reorg_to_a_lower_height_a_client_gets_no_state_of_the_lon
         assert await pool.read(*NONCE) == "4b"
         await pool.move_client()
         assert await pool.read(*NONCE) == "4b"
+
+
+async def test_a_read_by_number_avoids_a_node_that_has_missed_a_reorg_which_no_probe_has_seen() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        pool.own.branch = "b"
+        assert await pool.read("eth_blockNumber") == "0x6"
+        await pool.move_client()
+        block = await pool.read("eth_getBlockByNumber", "0x5", False)
+        assert block["hash"] == pool.own.hash(5)
+
+
+async def test_after_a_node_has_died_its_client_gets_the_highest_block_that_it_may_have_shown() -> None:
+    async with two_nodes() as pool:
+        ahead = Chain(height=6)
+        third_node = await pool.rig.serve("three", ahead.respond)
+        servers = [each for each in pool.rig.wanted.values() if each.name == third_node.name]
+        await pool.rig.do(ChangeKind.SET_STATE, *map(drained, servers))
+        await pool.probe((ahead, third_node))
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6a"
+        await pool.own_node.stop()
+        assert await pool.read(*NONCE) == "6a"
 
 
 async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_probe_has_seen_it() -> None:

@@ -36,15 +36,20 @@ pub const Floor = struct {
         self.* = .{ .block = .{ .height = other.block.height, .hash = hash }, .node = other.node, .at = other.at };
     }
 
+    /// True if the node with this id has dropped blocks of the floor's height since the floor was shown.
+    pub fn isDroppedBy(self: Floor, pool: *Pool, id: u64) bool {
+        const node = pool.byId(id) orelse return false;
+        return node.history.hasDropped(self.block.height, self.at);
+    }
+
     /// Advance to `head`, which `read`'s node had at `observed_at` and which bounds what `read` has shown.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
-        const has_reorged = if (pool.byId(read.node)) |node| node.history.hasDropped(self.block.height, self.at) else false;
-        const replaces = observed_at > self.at and (read.node == self.node or has_reorged);
+        const replaces = observed_at > self.at and (read.node == self.node or self.isDroppedBy(pool, read.node));
         self.advance(.{ .block = head, .node = read.node, .at = read.ended }, replaces);
     }
 
-    /// Advance over an open read. False if its node has yet to be asked for its head. If that is impossible, the node's
-    /// last known block is the best guess.
+    /// Advance over an open read. False if its node has yet to be asked for its head. If that is impossible, the best
+    /// guess is the highest block of any node: the lost node may have had it since its last known one.
     pub fn close(self: *Floor, pool: *Pool, read: Read, now: i64) bool {
         const node = pool.byId(read.node) orelse return pool.height != null;
         if (node.history.headAfter(read.ended, pool.has_hashes)) |head| {
@@ -53,6 +58,11 @@ pub const Floor = struct {
         }
         if (node.isReachable(now)) return false;
         self.advance(.{ .block = node.history.highest(read.ended), .node = read.node, .at = read.ended }, false);
+        const at = pool.stamp(now);
+        for (pool.nodes()) |*other| {
+            const block = other.history.highest(at);
+            if (other.listed and block.height > self.block.height) self.* = .{ .block = block, .node = other.id, .at = at };
+        }
         return true;
     }
 

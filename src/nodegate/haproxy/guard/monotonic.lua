@@ -21,6 +21,7 @@ do
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_RESENDS = 2
   local HASH_LENGTH = 66
+  local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
   local ONLY_OUTSIDE = "only a node with less history has this block yet, try again soon"
   local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, ["x-nodegate-answered"] = true }
@@ -245,13 +246,12 @@ do
     return true
   end
 
-  -- False if a call is known to be about old data, or reads state that a pruned node might get wrong without an error.
+  -- True if any node can serve each call, or it is a lookup by hash that may be about a new block.
   local function may_leave_lane(pool, body)
     for _, call in ipairs((calls_in(pool, body))) do
-      local lane = guard.cut(call.decision, "lane")
-      local needs_history = lane == "blocks" or lane == "receipts"
+      local lane = guard.cut(call.decision, "lane") or "read"
       local is_by_hash = #(match(call.text, '"params"%s*:%s*%[%s*"(0x%x+)"') or "") == HASH_LENGTH
-      if lane == "archive" or (needs_history and not is_by_hash) then return false end
+      if not (LANES_OF_ALL_NODES[lane] or (is_by_hash and LANES_OF_OLD_BLOCKS[lane])) then return false end
     end
     return true
   end

@@ -27,7 +27,7 @@ const hold_ms = 5000;
 const ask_interval_ms = 100;
 /// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by then.
 const write_hold_ms = 10_000;
-/// Two epochs of a beacon chain, after which a block is final.
+/// Two epochs of a beacon chain, after which no reorg is expected.
 const reorg_blocks = 64;
 /// A longer response is not searched for a null result, which shows nothing.
 const max_null_bytes = 256;
@@ -80,13 +80,11 @@ const Ticket = struct {
         return count;
     }
 
-    /// True if `read` satisfies the floor. For a call that names an older block, that block is enough.
+    /// True if `read` satisfies the floor. A call for an older block needs the floor too: a node that lacks it may be on a
+    /// branch that no response has shown to be orphaned yet.
     fn allows(self: *const Ticket, floor_now: floors.Floor, pool: *node_heights.Pool, read: floors.Read, head: ?history.Block, now: i64) bool {
         if (self.options().requires_named and (pool.byId(read.node) orelse return false).height(now) < self.named) return false;
-        if (floor_now.allows(pool, read, head, now)) return true;
-        if (!self.options().reads_named_only or floor_now.needsHash(pool, now)) return false;
-        const node = pool.byId(read.node) orelse return false;
-        return node.history.highest(read.started).height >= self.named;
+        return floor_now.allows(pool, read, head, now);
     }
 };
 
@@ -122,13 +120,14 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     const is_volatile = !is_single or (method.idem and !method.final);
     if (!is_volatile and method.height == null) return null;
     const newest = decisions.newestOf(decision);
+    const is_old_range = newest >= blocks.required and @as(i64, @intCast(newest % blocks.required)) < pools.headOf(pool) - reorg_blocks;
     var options: Options = .{
         .is_pinned = is_pinned,
         .names_head = is_single and shown_block.evidenceOf(method, decisions.isCacheable(decision)) == .head,
         .reads_named_only = is_single and method.range == null and newest > 0 and newest < decisions.any_block,
         .requires_named = newest >= blocks.required,
-        // A lookup that has failed over must keep its result.
-        .needs_branch_only = is_pinned or newest >= blocks.required or (is_single and newest == decisions.any_block),
+        .needs_branch_only = is_pinned or (is_single and is_old_range),
+        .is_lookup = is_single and newest == decisions.any_block,
     };
     if (!is_volatile or decisions.extract(decision, .repeatable).len == 0) return options;
     if (newest == 0 and method.range == null and isHistoryLane(policy, decisions.extract(decision, .lane))) return options;

@@ -298,7 +298,11 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     if (!pool.isPlausible(block.height, now)) return;
     const floor: floors.Floor = .{ .block = block, .node = id, .at = pool.stamp(now) };
     var each = std.mem.tokenizeScalar(u8, addresses orelse "", ' ');
-    while (each.next()) |address| (client(pool, floors.keyOf(name, address), now) orelse return).floor.advance(floor, is_reorg);
+    while (each.next()) |address| {
+        const seen = &(client(pool, floors.keyOf(name, address), now) orelse return).floor;
+        // A relay that has started after a rewind does not know that its blocks replace higher ones.
+        seen.advance(floor, is_reorg or seen.isDroppedBy(pool, seen.node));
+    }
     if (addresses != null) return;
     if (!is_reorg and block.height < pool.announced.block.height and now < pool.announced_until) return;
     pool.announced_until = now +| report_ttl_ms;

@@ -203,7 +203,7 @@ do
   -- retries only within a lane, so this leaves the first such node of `ids` in txn.outside, for monotonic.lua.
   local function choose_outside_lane(txn, ids)
     local main = "pool_" .. txn:get_var("txn.pool")
-    if txn.f:be_name() == main or guard.cut(txn:get_var("txn.line"), "class") ~= "read" then return end
+    if txn.f:be_name() == main then return end
     for id in string.gmatch(ids, "%d+") do
       for _, server in ipairs(servers_of(main)) do
         local is_usable = server.id == tonumber(id) and not server.is_backup and can_serve(txn, server.name)
