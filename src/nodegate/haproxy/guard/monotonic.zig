@@ -275,7 +275,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (options.is_write) client.writing_until = now +| write_hold_ms;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
-    if (options.is_checked and !(options.is_lookup and response.is_retried_lookup)) {
+    if (options.is_checked and !(options.is_lookup and response.is_retried_lookup and !is_null)) {
         var floor = ticket.floor();
         const is_open_elsewhere = ticket.open_node != 0 and ticket.open_node != id;
         if (is_open_elsewhere and !floor.close(pool, .{ .node = ticket.open_node, .ended = ticket.open_ended }, now)) return false;
