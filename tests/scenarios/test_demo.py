@@ -77,7 +77,7 @@ async def test_the_evm_demo_catches_a_fork_and_a_node_without_logs(folder: str) 
     assert said.code == 0, said
     texts = {event["event"]: event["text"] for event in said.json["events"]}
     assert "evm-2 is out: on a minority fork: block " in texts["a node is on a fork"]
-    assert "evm-3 is out: missing logs: block " in texts["a node has lost its logs"]
+    assert "evm-3 is out: wrong logs: block " in texts["a node has lost its logs"]
     assert texts["subscribers received every block"].endswith("none twice")
 
 

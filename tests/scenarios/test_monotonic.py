@@ -197,6 +197,15 @@ async def test_after_a_node_has_died_its_client_gets_the_highest_block_that_it_m
         assert await pool.read(*NONCE) == "6a"
 
 
+async def test_a_node_with_a_false_height_does_not_lock_its_clients_out_of_other_nodes() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 10**9
+        await pool.send(*LATEST)
+        await pool.send(*NONCE)
+        await pool.move_client()
+        assert [await pool.read(*NONCE) for _ in range(3)][-1] == "5a"
+
+
 async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_probe_has_seen_it() -> None:
     async with two_nodes() as pool:
         pool.own.height = pool.other.height = 6

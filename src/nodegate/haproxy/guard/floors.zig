@@ -56,7 +56,7 @@ pub const Floor = struct {
             self.advanceToHead(pool, read, head.block, head.at);
             return true;
         }
-        if (node.isReachable(now)) return false;
+        if (now >= node.no_head_until) return false;
         self.advance(.{ .block = node.history.highest(read.ended), .node = read.node, .at = read.ended }, false);
         const at = pool.stamp(now);
         for (pool.nodes()) |*other| {

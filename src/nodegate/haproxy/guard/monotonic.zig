@@ -456,7 +456,9 @@ fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
 fn setUnreachable(name: []const u8, server: []const u8, now: i64, _: *Writer) error{}!void {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return;
-    (pool.find(server) orelse return).unreachable_until = now +| node_heights.unreachable_ms;
+    const node = pool.find(server) orelse return;
+    node.unreachable_until = now +| node_heights.unreachable_ms;
+    node.no_head_until = node.unreachable_until;
 }
 
 /// report_unreachable(POOL, SERVER): the node has not responded to one of the gateway's own calls.

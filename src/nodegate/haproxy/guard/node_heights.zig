@@ -40,6 +40,8 @@ pub const Node = struct {
     history: block_history.History = .{},
     probe_started: i64 = 0,
     unreachable_until: i64 = 0,
+    /// Until then it is not asked for its head to close a read. A node may serve clients and yet report no usable head.
+    no_head_until: i64 = 0,
 
     pub fn name(self: *const Node) []const u8 {
         return self.name_buffer[0..self.name_length];
@@ -113,6 +115,7 @@ pub const Pool = struct {
             node.claimed_at = now;
             return;
         }
+        if (shown.evidence == .head) node.no_head_until = 0;
         const ended = self.stamp(now);
         const is_new = block.hash != 0 and !node.history.contained(block, ended);
         if (node.history.add(block, shown.evidence == .head, started, ended)) self.afterReorg(node, block.height, ended, now);
@@ -227,7 +230,10 @@ pub fn report(name: []const u8, id: []const u8, server: []const u8, shown: floor
     defer unlock();
     const pool = lock(name) orelse return false;
     const height = shown.block.height;
-    if (!pool.isPlausible(height, now)) return false;
+    if (!pool.isPlausible(height, now)) {
+        if (pool.find(server)) |known| known.no_head_until = now +| unreachable_ms;
+        return false;
+    }
     const node = pool.findOrAdd(std.fmt.parseInt(u64, id, 10) catch return true, server) orelse return true;
     pool.learn(node, shown, started orelse pool.stamp(now), now);
     // A lower height does not renew a higher one, so a wrong one expires.
