@@ -59,12 +59,21 @@ def build(directory: Path, fuzzer: Path) -> Path:
     return program
 
 
+def result_with_height(fields: str) -> object:
+    """A result with a height at the first of a method's `height` paths."""
+    result: object = 5000
+    for name in reversed(fields.split(",")[0].split(".")):
+        result = {name: result}
+    return result
+
+
 def cache_seeds(lines: list[str]) -> Iterator[bytes]:
     """Exchanges for `fuzzCache` in fuzz.zig, for each cacheable method of a compiled policy."""
     parts = [json.loads(line) for line in lines]
     form = next(part["form"] for part in parts if part["t"] == "base")
     for method in (part for part in parts if part["t"] == "method" and part["cache"]):
-        name, result = method["name"], {method["height"] or "value": 5000}
+        name = method["name"]
+        result = result_with_height(method["height"] or "value")
         calls = [{"jsonrpc": "2.0", "id": each, "method": name, "params": []} for each in (1, "b")]
         items = [{"jsonrpc": "2.0", "id": each, "result": result} for each in (1, "b")]
         exchanges: dict[str, list[tuple[str, object]]] = {
