@@ -211,7 +211,10 @@ async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_prob
         pool.own.height = pool.other.height = 6
         await pool.read(*LATEST)
         await pool.own_node.stop()
-        assert await pool.read(*NONCE) == "6a"
+        response = await pool.send(*NONCE)
+        assert response.json["result"] == "6a"
+        assert response.headers["x-nodegate-node"] == pool.other_node.name
+        assert "x-nodegate-shown-node" not in response.headers
 
 
 async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:

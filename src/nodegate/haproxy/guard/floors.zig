@@ -98,6 +98,8 @@ pub const Client = struct {
     open: [max_open_reads]Read = @splat(.{}),
     /// The node that load balancing last chose for the client; 0 if unknown.
     home: u64 = 0,
+    /// The same for the lanes that may lack some nodes: those for old data and for features.
+    partial_lane_home: u64 = 0,
     /// Until then, in ms, only `home` may have the effects of the client's last write.
     writing_until: i64 = 0,
     /// The last announcement to all clients that the floor includes.

@@ -6,9 +6,9 @@
 --   ${NODEGATE_FLOOR_CHECK}                  a sample: present if the response may be older than the client's floor
 --   lua.nodegate_await_floor SOCKET          an action for a request whose ticket says `ask`. Sets txn.ahead to a server that
 --                                            has the floor, or else txn.no_floor to an error response
---   lua.nodegate_resend SOCKET MAX HIDDEN    an action for such a response. Replaces it with that of a node that has the floor,
---                                            if it has at most MAX bytes, or with an error. HIDDEN: a header for the gateway only
---   lua.nodegate_lookup_outside SOCKET MAX HIDDEN   an action for a lookup that no node of its lane has found. Replaces the
+--   lua.nodegate_resend SOCKET MAX           an action for such a response. Replaces it with that of a node that has the floor,
+--                                            if it has at most MAX bytes, or with an error
+--   lua.nodegate_lookup_outside SOCKET MAX   an action for a lookup that no node of its lane has found. Replaces the
 --                                            response with that of the node in txn.outside, if that has found everything
 --   lua.nodegate_floor_for_relay             a converter from POOL|DECISION to the height of the client's floor
 --   nodegate heads POOL REPORT               commands on the runtime socket
@@ -24,6 +24,7 @@ do
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
   local ONLY_OUTSIDE = "only a node with less history has this block yet, try again soon"
+  local NODE, SHOWN_NODE = "x-nodegate-node", "x-nodegate-shown-node" -- as in config/relay/headers.py
   local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, ["x-nodegate-answered"] = true }
 
   local function check_input(txn)
@@ -213,10 +214,14 @@ do
     return reply
   end
 
-  local function node_reply(txn, response, hidden)
+  local function node_reply(txn, response)
     local reply = txn:reply({ status = response.status, body = response.body })
     for name, values in pairs(response.headers) do
-      if not DROPPED_HEADERS[name] and name ~= hidden and not string.find(name, "^access%-control%-") then reply:add_header(name, values[0]) end
+      if name == SHOWN_NODE then
+        reply:add_header(NODE, values[0])
+      elseif not DROPPED_HEADERS[name] and name ~= NODE and not string.find(name, "^access%-control%-") then
+        reply:add_header(name, values[0])
+      end
     end
     txn:set_var("txn.verdict", "served")
     return reply
@@ -227,16 +232,16 @@ do
     txn:done(reply)
   end
 
-  core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes, hidden)
+  core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes)
     -- Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
     local current = { server = txn.f:srv_name() }
     close_reads(socket, txn:get_var("txn.pool"), read_state(txn), current)
     if not is_older(txn) then return end
     local body = txn:get_var("txn.resend")
     local response, height = resend(txn, socket, body, tonumber(max_bytes))
-    if response then return replace_response(txn, node_reply(txn, response, hidden)) end
+    if response then return replace_response(txn, node_reply(txn, response)) end
     replace_response(txn, error_reply(txn, body, string.format(NO_FLOOR, height)))
-  end, 3)
+  end, 2)
 
   -- A pruned node may return an empty list for what it lacks.
   local function has_all_results(text)
@@ -256,7 +261,7 @@ do
     return true
   end
 
-  core.register_action("nodegate_lookup_outside", { "http-res" }, function(txn, socket, max_bytes, hidden)
+  core.register_action("nodegate_lookup_outside", { "http-res" }, function(txn, socket, max_bytes)
     local responder, id, server = match(txn:get_var("txn.outside"), "^(%S+) (%d+) (.+)$")
     local pool = txn:get_var("txn.pool")
     local body = txn:get_var("txn.resend")
@@ -270,6 +275,6 @@ do
     if #text > tonumber(max_bytes) then return replace_response(txn, error_reply(txn, body, ONLY_OUTSIDE)) end
     local ticket = txn:get_var("txn.floor")
     if ticket and guard.floor_check(id .. "|resent|" .. ticket, server, text) then return end
-    replace_response(txn, node_reply(txn, response, hidden))
-  end, 3)
+    replace_response(txn, node_reply(txn, response))
+  end, 2)
 end

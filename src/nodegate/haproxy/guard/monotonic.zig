@@ -88,7 +88,7 @@ const Ticket = struct {
     }
 };
 
-const OptionBits = u10;
+const OptionBits = u11;
 const Options = packed struct(OptionBits) {
     /// The request goes to a node that has the floor.
     is_routed: bool = false,
@@ -107,6 +107,8 @@ const Options = packed struct(OptionBits) {
     is_write: bool = false,
     /// It looks up one thing. If a node with the floor has not found that, any node's result is newer.
     is_lookup: bool = false,
+    /// Its lane may lack some nodes, so load balancing may choose another node than in the other lanes.
+    in_partial_lane: bool = false,
 };
 
 threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
@@ -129,8 +131,11 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
         .needs_branch_only = is_pinned or (is_single and is_old_range),
         .is_lookup = is_single and newest == decisions.any_block,
     };
-    if (!is_volatile or decisions.extract(decision, .repeatable).len == 0) return options;
-    if (newest == 0 and method.range == null and isHistoryLane(policy, decisions.extract(decision, .lane))) return options;
+    const lane = decisions.extract(decision, .lane);
+    const is_old = newest == 0 and method.range == null and isHistoryLane(policy, lane);
+    if (is_old and is_single) return null;
+    options.in_partial_lane = isHistoryLane(policy, lane) or std.mem.findScalar(u8, lane, '.') != null;
+    if (is_old or !is_volatile or decisions.extract(decision, .repeatable).len == 0) return options;
     if (newest == blocks.pending or (is_single and newest == decisions.any_block)) {
         // Read-your-writes: only its own node is sure to know a client's pending transaction.
         const store = cache.lock();
@@ -160,7 +165,9 @@ fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method
     };
 }
 
-fn isHistoryLane(policy: *const policies.Policy, lane: []const u8) bool {
+/// Also true for the old data of a method with a feature, such as `heavy.debug.archive`.
+fn isHistoryLane(policy: *const policies.Policy, name: []const u8) bool {
+    const lane = if (std.mem.findScalarLast(u8, name, '.')) |dot| name[dot + 1 ..] else name;
     return eql(u8, lane, policy.archive_lane) or eql(u8, lane, policy.blocks_lane) or eql(u8, lane, policy.receipts_lane);
 }
 
@@ -214,10 +221,11 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *const floors.
         if (ticket.floor().needsHash(pool, now)) ticket.route = "ask";
         return;
     }
-    const home = if (ticket.options().is_sticky) pool.byId(client.home) else null;
+    const home_id = if (ticket.options().in_partial_lane) client.partial_lane_home else client.home;
+    const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
-    if (is_home_known and ticket.allows(ticket.floor(), pool, .{ .node = client.home, .started = at }, null, now)) {
-        if (open_reads > 1 or (open_reads == 1 and ticket.open_node != client.home)) ticket.route = "ask";
+    if (is_home_known and ticket.allows(ticket.floor(), pool, .{ .node = home_id, .started = at }, null, now)) {
+        if (open_reads > 1 or (open_reads == 1 and ticket.open_node != home_id)) ticket.route = "ask";
         return;
     }
     // `block_routing.zig` finds a node for a newer block than the floor.
@@ -271,7 +279,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
     const client = node_heights.client(pool, ticket.client, now) orelse return true;
     // Load balancing follows a write, too (config/backend/writers.py).
-    if ((response.is_home or options.is_write) and options.is_sticky) client.home = id;
+    if ((response.is_home or options.is_write) and options.is_sticky) {
+        if (options.in_partial_lane) client.partial_lane_home = id else client.home = id;
+    }
     if (options.is_write) client.writing_until = now +| write_hold_ms;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
@@ -373,13 +383,14 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     try lines.writeFields(out, &ticket);
     try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(ticket.at > history.stampAt(now -| hold_ms)), @intFromBool(now < client.writing_until) });
     const is_sticky = ticket.options().is_sticky;
+    const home_id = if (ticket.options().in_partial_lane) client.partial_lane_home else client.home;
     for (pool.nodes()) |*node| {
         const is_open = for (client.open) |read| {
             if (read.node == node.id) break is_sticky;
         } else false;
         const has_floor = ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = ticket.routed }, null, now);
         try out.print("{d} ", .{node.id});
-        for ([_]bool{ node.preferred, has_floor, is_open, is_sticky and node.id == client.home, node.listed and node.isReachable(now) }) |flag| {
+        for ([_]bool{ node.preferred, has_floor, is_open, is_sticky and node.id == home_id, node.listed and node.isReachable(now) }) |flag| {
             try out.writeAll(if (flag) "1 " else "0 ");
         }
         try out.print("{s}\n", .{node.name()});

@@ -16,7 +16,6 @@ from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay import subscriptions
-from nodegate.haproxy.config.relay.headers import NODE
 
 MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
 """The sample that is present if the response may be older than the client's floor. `syntax.GUARD` explains the form."""
@@ -61,9 +60,7 @@ def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     """For a sticky lane. Must precede the rules that cache responses."""
     if not _applies(gateway, pool, lane):
         return ()
-    options = gateway.settings.gateway
-    shows_node = (options.node_header or "").lower() == NODE and not options.node_alias
-    arguments = (gateway.paths.reads_socket, MAX_BUFFERED_BYTES, "-" if shows_node else NODE)
+    arguments = (gateway.paths.reads_socket, MAX_BUFFERED_BYTES)
     has_result = (*if_found(Var.FLOOR), *cond("status", 200))
     wait = words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "at-least", BODY_START_BYTES)
     if routes_by_height(gateway, pool):  # the failover has waited for the body

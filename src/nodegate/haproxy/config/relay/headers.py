@@ -30,6 +30,9 @@ NODE = "x-nodegate-node"
 ANNOUNCED = "x-nodegate-told"
 """The block about to be announced to subscribers: its number, its hashes, and the `RESPONDER` of a node that has it."""
 
+SHOWN_NODE = "x-nodegate-shown-node"
+"""Beside `NODE`, if clients get a header of that name: its value for them, which may be an alias."""
+
 SHOWN_TO = "x-nodegate-shown-to"
 """With `ANNOUNCED`: the addresses of the clients that see the block, or `-` for none. Without it, all clients do."""
 

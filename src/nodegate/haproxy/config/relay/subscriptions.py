@@ -23,7 +23,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_outcome,
     set_var,
 )
-from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
+from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.relay.headers import (
@@ -35,6 +35,7 @@ from nodegate.haproxy.config.relay.headers import (
     POOL,
     RESPONDER,
     SERVER,
+    SHOWN_NODE,
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
@@ -119,9 +120,17 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.AHEAD, f"req.hdr({SERVER})"),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
+            _shown_node_line(gateway),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),
             words("http-after-response", "set-header", RESPONDER, "%[srv_id] %[srv_name]"),
             words("use_backend", f"{pool}:{UPGRADE_LANE}", "if", *upgrade, *crowded),
             words("use_backend", pool),
         ),
     )
+
+
+def _shown_node_line(gateway: GatewaySpec) -> Words:
+    """Keep the node's name for clients, in case the guard passes the response on to one."""
+    if gateway.settings.gateway.node_header.lower() != NODE:
+        return words("http-after-response", "del-header", SHOWN_NODE)
+    return words("http-after-response", "set-header", SHOWN_NODE, f"%[res.fhdr({NODE})]")
