@@ -62,7 +62,7 @@ def build(directory: Path, fuzzer: Path) -> Path:
 def result_with_height(fields: str) -> object:
     """A result with a height at the first of a method's `height` paths."""
     result: object = 5000
-    for name in reversed(fields.split(",")[0].split(".")):
+    for name in reversed(fields.split(",", maxsplit=1)[0].split(".")):
         result = {name: result}
     return result
 
