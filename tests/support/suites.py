@@ -1,6 +1,6 @@
 """Which test files belong to `make test`, and which only to `make test-all`.
 
-The quick suite is for everybody: it needs no root, no system packages and no npm packages, and takes at most six minutes on two
+The quick suite is for everybody: it needs no root, no system packages and no npm packages, and takes about eight minutes on two
 cores. Each file is in exactly one suite.
 """
 
