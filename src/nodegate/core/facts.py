@@ -6,6 +6,7 @@ from collections.abc import Mapping, Set
 from dataclasses import dataclass, field, replace
 
 from nodegate.common.model import (
+    Consensus,
     Criteria,
     FleetHealth,
     Instant,
@@ -52,3 +53,8 @@ class ReconcileFacts:
             return self
         previous = self.judgement
         return replace(self, judgement=replace(previous, verdicts={**previous.verdicts, **health_by_node}))
+
+    def consensus_of(self, pool: str) -> Consensus:
+        """Empty for a pool whose health has not been evaluated."""
+        view = self.judgement.pools.get(pool)
+        return Consensus() if view is None else view.consensus

@@ -14,7 +14,6 @@ from nodegate.common.model import (
     ALL_BLOCKS,
     ARCHIVE_FEATURE,
     BlockParameter,
-    Consensus,
     Heights,
     Intent,
     Node,
@@ -79,16 +78,11 @@ def _honouring(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
 
 
 def _block_parameter(node: Node, facts: ReconcileFacts) -> BlockParameter:
-    return _consensus(node, facts).block_parameter.get(node.id, BlockParameter.HONOURED)
+    return facts.consensus_of(node.pool).block_parameter.get(node.id, BlockParameter.HONOURED)
 
 
 def _first_log(node: Node, facts: ReconcileFacts) -> int:
-    return _consensus(node, facts).first_logs.get(node.id, 0)
-
-
-def _consensus(node: Node, facts: ReconcileFacts) -> Consensus:
-    view = facts.judgement.pools.get(node.pool)
-    return Consensus() if view is None else view.consensus
+    return facts.consensus_of(node.pool).first_logs.get(node.id, 0)
 
 
 def _least(pruned: Mapping[str, int]) -> set[str]:
@@ -236,7 +230,7 @@ def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) ->
 def _has_feature(node: Node, config: LaneConfig, lane: str, facts: ReconcileFacts) -> bool:
     if config.feature in node.declared_features:
         return True
-    if config.feature == ARCHIVE_FEATURE and _consensus(node, facts).ignores_block(node.id):
+    if config.feature == ARCHIVE_FEATURE and facts.consensus_of(node.pool).ignores_block(node.id):
         return False
     observation = facts.observations.get(node.id)
     if observation is None or not isinstance(observation.outcome, Reading):

@@ -30,7 +30,7 @@ def has_wrong_data(node: Node, facts: ReconcileFacts) -> bool:
     health = facts.judgement.verdicts.get(node.id)
     if health is not None and "chain" in health.rules:
         return True
-    mismatches = _consensus(node.pool, facts).mismatches.get(node.id, ())
+    mismatches = facts.consensus_of(node.pool).mismatches.get(node.id, ())
     return any(each.decided and each.check is not Check.FINALITY for each in mismatches)
 
 
@@ -45,7 +45,7 @@ def pool_state(
 ) -> PoolState | None:
     """None until the pool's chain has been identified for the first time. A provider's quota may not allow the probes
     of old logs and state; with `trust_providers`, it counts as having passed those that are missing."""
-    consensus = _consensus(pool, facts)
+    consensus = facts.consensus_of(pool)
     identity = consensus.identity or former_identity
     if not identity:
         return None
@@ -77,11 +77,6 @@ def pool_state(
         sources=sources,
         inactive=frozenset(map(label_of, inactive)),
     )
-
-
-def _consensus(pool: str, facts: ReconcileFacts) -> Consensus:
-    view = facts.judgement.pools.get(pool)
-    return view.consensus if view else Consensus()
 
 
 def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool:
