@@ -1,4 +1,4 @@
-"""Tells HAProxy about a block before the relay shows it to clients, so that their later reads are no older."""
+"""Reports a block to HAProxy before the relay shows it to clients, so that their later reads are no older."""
 
 from __future__ import annotations
 
