@@ -68,7 +68,7 @@ class Lane:
 
     async def size(self) -> int:
         """The number of nodes. Raises RelayRefusal if there is none."""
-        response = await self.send(_BEYOND_ANY_LANE, "GET", "/", free=True)
+        response = await self._exchange(self._decision.without_cost(), _BEYOND_ANY_LANE, "GET", "/")
         if not (size := int(response.headers.get(PICK, 0))):
             raise RelayRefusal("no-node", HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
         return size
@@ -84,10 +84,25 @@ class Lane:
         free: bool = False,
     ) -> HttpResponse:
         """Send a request with the client's and these lower-case `headers` to node `index`, and read the whole response.
-        If that node has just failed, another one may respond: see `RESPONDER`. Raises OverBudget."""
+        If that node has just failed, another one may respond: see `RESPONDER`. If the lane has shrunk and has no such
+        node, the status is 503. Raises OverBudget."""
         decision = self._decision.without_cost() if free else self._decision
         if not free:
             self._decision = decision.without_cost()
+        response = await self._exchange(decision, index, method, target, body, headers)
+        if PICK in response.headers:
+            return error_response(HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
+        return response
+
+    async def _exchange(
+        self,
+        decision: Decision,
+        index: int,
+        method: str,
+        target: str,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> HttpResponse:
         own = {name.lower(): text for name, text in call_headers(self._headers, decision).items()}
         own |= {PICK: f"{self._seed} {index}{self._tier}", **(headers or {})}
         try:

@@ -1,0 +1,41 @@
+"""Requests to the nodes of a lane by their index."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+
+import aiohttp
+from aiohttp import web
+from aiohttp.test_utils import make_mocked_request
+
+from nodegate.haproxy.config.firewall.failover import NO_SUCH_NODE
+from nodegate.haproxy.config.relay.headers import CLIENT, CLIENT_KEY, ID, PICK, ROUTE
+from nodegate.haproxy.guard.decision import Decision, internal_call_line
+from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.requests.validators.lane import NO_NODE, Lane
+
+LOG_FIELDS = '"key":"-","method":"publish","class":"write","lane":"write","cost":1'
+
+
+async def lane_of_one_node(request: web.BaseRequest) -> web.Response:
+    """Responds as HAProxy does."""
+    _, index = request.headers[PICK].split()
+    return web.Response() if index == "0" else web.Response(status=NO_SUCH_NODE, headers={PICK: "1"})
+
+
+async def test_a_request_for_a_node_that_has_left_the_lane_gets_503_and_not_haproxys_404() -> None:
+    decision = Decision.parse(f"{internal_call_line('publish', timeout=1000)}\n\n{LOG_FIELDS}\n192.0.2.1\n")
+    headers = {CLIENT: "192.0.2.1", CLIENT_KEY: "192.0.2.1", ID: "1", ROUTE: "main/0/beacon"}
+    runner = web.ServerRunner(web.Server(lane_of_one_node))
+    await runner.setup()
+    with tempfile.TemporaryDirectory() as directory, MemoryBudget().reserve("client") as reservation:
+        await web.UnixSite(runner, f"{directory}/calls").start()
+        async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(f"{directory}/calls")) as session:
+            lane = Lane(session, make_mocked_request("POST", "/", headers), decision, reservation)
+            size = await lane.size()
+            present = await lane.send(0, "POST", "/")
+            absent = await lane.send(1, "POST", "/")
+        await runner.cleanup()
+    assert (size, present.status, absent.status) == (1, 200, 503)
+    assert json.loads(absent.body)["message"] == NO_NODE
