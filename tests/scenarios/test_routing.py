@@ -119,7 +119,9 @@ async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block(bi
 async def test_an_absurd_receipt_does_not_make_a_late_node_count_as_having_new_blocks() -> None:
     async with Lab(LEVEL) as lab:
         late, good, _ = await lab.start(3, "evm")
-        async with Gateway(lab.nodes, toml=RARELY_PROBED) as gateway:
+        # A spot check would eject the node.
+        unchecked = RARELY_PROBED.replace("[pools.main]", '[pools.main]\nchecks = "none"')
+        async with Gateway(lab.nodes, toml=unchecked) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             await lab.fault(late.id, "absurd")
             assert late.id in await sources(gateway, call("eth_getTransactionReceipt", HASH))
