@@ -9,12 +9,13 @@ from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import aiohttp
 
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.config.relay.headers import CLIENT, NODE, POOL, RESPONDER, SERVER
+from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.jsonrpc import json_field, to_bytes
 
 T = TypeVar("T")
@@ -35,6 +36,9 @@ SURVEY_NUMBERS = 16
 
 SURVEY_TRIES = 4
 """Numbers that one survey tries for each node that it lacks."""
+
+MAX_SOURCES = 64
+"""Blocks whose server is remembered."""
 
 MAX_RESPONSE_BYTES = 32 * 2**20
 """Limit for a block or its logs. A larger response counts as none."""
@@ -60,6 +64,14 @@ async def first_result(
             task.cancel()
 
 
+class _Response(NamedTuple):
+    """`node` is the node's id, and `server` the id and name of its server in HAProxy. All are empty on failure."""
+
+    node: str = ""
+    server: str = ""
+    body: bytes = b""
+
+
 class NodeClient:
     """Calls the nodes of `pool` through HAProxy's UNIX socket at `path`."""
 
@@ -68,6 +80,7 @@ class NodeClient:
         self.node = ""  # id of the node that responded last
         self.best = 1  # number of the node that reported the newest block
         self._servers: dict[int, str] = {}  # HAProxy's server names by node number
+        self._sources: dict[str, str] = {}  # the same by block hash, oldest first
         self.session = aiohttp.ClientSession(
             connector=aiohttp.UnixConnector(str(path)),
             timeout=aiohttp.ClientTimeout(total=5),
@@ -112,13 +125,18 @@ class NodeClient:
         responses = dict(task.result() for task in done)
         return [json_field(response, "result") for node, response in responses.items() if node]
 
-    def server_of(self, number: int) -> str:
-        """The id and name of the server that last responded for this node number; empty if none has."""
-        return self._servers.get(number % NODE_NUMBERS, "")
+    def source_of(self, block_hash: str) -> str:
+        """The id and name of the server that last returned this block to `call`; empty if none has. A node number does not
+        identify it, because a retry or a change of weights takes a number to another node."""
+        return self._sources.get(optional_hash(block_hash) or "", "")
 
     async def send(self, body: bytes, node: int | str) -> tuple[str, bytes]:
         """Send a call to the node with this number, or to exactly the server with this name. Returns its id and
         response, both empty on failure."""
+        response = await self._post(body, node)
+        return response.node, response.body
+
+    async def _post(self, body: bytes, node: int | str) -> _Response:
         headers = self.headers(node) if isinstance(node, int) else {**self.headers(0), SERVER: node}
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with self.session.post(URL, data=body, headers=headers) as response:
@@ -126,17 +144,23 @@ class NodeClient:
                 while len(content) <= MAX_RESPONSE_BYTES and (chunk := await response.content.readany()):
                     content += chunk
             if response.status != HTTPStatus.OK or len(content) > MAX_RESPONSE_BYTES:
-                return "", b""
+                return _Response()
             responder = response.headers.get(RESPONDER, "")
             if isinstance(node, int):
                 self._servers[node % NODE_NUMBERS] = responder
             elif responder.partition(" ")[2] != node:  # HAProxy has failed over
-                return "", b""
-            return response.headers.get(NODE, ""), bytes(content)
-        return "", b""
+                return _Response()
+            return _Response(response.headers.get(NODE, ""), responder, bytes(content))
+        return _Response()
 
     async def _result(self, body: bytes, number: int) -> Any:
         """The call's result; None after an error or without a response."""
-        node, response = await self.send(body, number)
-        self.node = node or self.node
-        return json_field(response, "result")
+        response = await self._post(body, number)
+        self.node = response.node or self.node
+        result = json_field(response.body, "result")
+        if isinstance(result, dict) and (block_hash := optional_hash(result.get("hash"))):
+            self._sources.pop(block_hash, None)
+            self._sources[block_hash] = response.server
+            if len(self._sources) > MAX_SOURCES:
+                del self._sources[next(iter(self._sources))]
+        return result

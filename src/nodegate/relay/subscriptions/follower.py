@@ -169,7 +169,7 @@ class Follower:
                     height=top.number,
                     hashes="".join(each.hashes for each in change.added[::-1]) or hash_prefix(top.hash),
                     clients=self.feed.notified_clients,
-                    server=self.reads.server_of(number),
+                    server=self.reads.source_of(top.hash),
                     is_reorg=bool(change.removed),
                 )
             for block in change.added:
