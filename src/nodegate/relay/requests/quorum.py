@@ -136,20 +136,18 @@ async def _decide(
     picks = [f"{seed} {index}" for index in range(2 * needed - 1 + SPARE_NODES)]
     votes = await _vote(sender, decision, body, needed, picks)
     decision = decision.without_cost()
-    pinned = None
     if votes.winner is None and len(votes.groups) > 1:
         heads = await _heads(sender, decision, votes.picks.values()) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(SECOND_ROUND_DELAY)
         common = newest_common(heads.values(), needed)
         if common is not None and (at_common := at_block(body, common.height)) != body:
-            pinned = common
             body = at_common
             picks = [pick for pick, head in heads.items() if head.height >= common.height]
         votes = await _vote(sender, decision, body, needed, picks)
     if votes.winner is None or not is_evm:
         return votes, None
-    shown = pinned or await block_in_response(sender, votes.winner)
+    shown = await block_in_response(sender, votes.winner)
     if shown is None and at_latest:
         heads = await _heads(sender, decision, [votes.picks[node] for node in votes.majority])
         shown = min(heads.values(), key=lambda head: head.height, default=None)
