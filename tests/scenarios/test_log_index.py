@@ -11,7 +11,7 @@ from nodegate.common.model import Heights
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.relay.subscriptions import block_logs
 from support import until
-from support.dataplane_support import Answer, server
+from support.dataplane_support import Answer, Request, server
 from support.rpc_nodes import ADDRESS, RpcPool, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
@@ -82,3 +82,64 @@ async def test_logs_of_a_new_block_come_only_from_a_node_that_has_indexed_it(
                 return "result" in response
 
             await until(has_result, what="the node with a complete index responds")
+
+
+async def test_a_batch_is_checked_even_if_another_of_its_calls_is_heavier(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    batch = [
+        rpc("eth_getLogs", {"blockHash": hash_of(HEAD - 1)}),
+        rpc("eth_getBlockReceipts", hex(HEAD - 1), call_id=2),
+    ]
+    async with rpc_pool() as pool:
+        await set_heights(pool)
+        pool.reset(node_with(0), node_with(2), node_with(3))
+
+        async def is_refused() -> bool:
+            logs, _ = await call_as_new_client(pool, batch)
+            return "logs of the newest blocks" in logs.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the batch is refused while all nodes are late")
+
+
+async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check() -> None:
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    indexed = node_with(4)
+    has_reorganised = False
+
+    def reorganising(request: Request) -> bytes | None:
+        """The reorg happens just when the client's call arrives."""
+        nonlocal has_reorganised
+        if hex(HEAD - 5).encode() in request.body:
+            has_reorganised = True
+            return node_with(0)(request)
+        response = indexed(request) or b""
+        if has_reorganised:
+            return response.replace(hash_of(HEAD).encode(), hash_of(HEAD + 5000).encode())
+        return response
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(reorganising)
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            nonlocal has_reorganised
+            has_reorganised = False
+            response = await call_as_new_client(pool, by_range)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused")
+
+
+async def test_new_logs_are_refused_rather_than_unchecked_just_after_the_relay_has_died() -> None:
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    other_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD - 1)})
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(node_with(4))
+        for _ in range(3):
+            await call_as_new_client(pool, by_range)
+        await pool.rig.stop_relay()
+        response = await call_as_new_client(pool, other_range)
+        assert "logs of the newest blocks" in response["error"]["message"]

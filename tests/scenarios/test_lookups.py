@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 
 from nodegate.common.model import ChangeKind, Heights, Retention
-from nodegate.common.model.lanes import BLOCKS_LANE, RECEIPTS_LANE
+from nodegate.common.model.lanes import BLOCKS_LANE, HISTORY_LANE, RECEIPTS_LANE
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.tools.lab.transaction import GENESIS, with_fields
 from support.dataplane_support import Request, http, resting, server
@@ -129,6 +129,74 @@ async def test_a_lookup_reaches_the_next_node_that_is_ahead_if_the_highest_has_d
             assert (await pool.call(receipt(number), by=client))["result"] == {"status": "0x1"}
 
 
+async def test_a_lookup_reaches_any_other_node_if_the_only_one_that_is_known_to_be_ahead_has_died() -> None:
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD + 1, HEAD)
+        pool.reset(NULL, NULL, FOUND)
+        await pool.nodes[1].stop()
+        assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
+async def test_an_unconfirmed_result_is_replaced_only_if_a_node_that_is_ahead_has_it_in_a_block() -> None:
+    def in_block(block_hash: str | None, **fields: object) -> dict[str, object]:
+        return {"blockHash": block_hash, "blockNumber": block_hash and hex(HEAD + 1), **fields}
+
+    real_hash, provisional_hash = "0x" + "aa" * 32, "0x" + "bb" * 32
+    cases = (
+        ("eth_getTransactionByHash", in_block(None), in_block(real_hash)),
+        (
+            "eth_getTransactionReceipt",
+            in_block(provisional_hash, cumulativeGasUsed="0x1"),
+            in_block(real_hash, cumulativeGasUsed="0x1"),
+        ),
+    )
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD + 1, HEAD)
+        for number, (method, unconfirmed, confirmed) in enumerate(cases):
+            for offset, ahead in enumerate((None, confirmed)):
+                client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
+                pool.reset(responding({"result": unconfirmed}), responding({"result": ahead}), NULL)
+                response = await pool.call(rpc(method, hash_of(10 * number + offset + 1)), by=client)
+                assert response["result"] == (ahead or unconfirmed), method
+
+
+async def test_a_lookup_reaches_a_node_of_the_same_height_that_has_shown_a_reorg() -> None:
+    def on_branch(digit: str, found: object) -> Callable[[Request], bytes]:
+        head = {"hash": "0x" + digit * 64, "number": hex(HEAD)}
+        return responding(lambda call: {"result": head if "Block" in call["method"] else found})
+
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        pool.reset(on_branch("a", None), on_branch("b", {"status": "0x1"}), on_branch("a", None))
+        latest = rpc("eth_getBlockByNumber", "latest", False)
+        await pool.call(latest)
+        assert (await pool.call(receipt(1)))["result"] is None
+        await pool.call(latest, by=other_client)
+        assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
+async def test_a_lookup_reaches_the_node_that_has_shown_a_new_block_in_a_batch() -> None:
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        pool.reset(NULL, responding({"result": hex(HEAD + 1)}), NULL)
+        nonce = rpc("eth_getTransactionCount", ADDRESS, "latest", call_id=2)
+        await pool.call([rpc("eth_blockNumber"), nonce], by=other_client)
+        pool.reset(NULL, FOUND, NULL)
+        assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
+async def test_a_reload_keeps_which_node_has_returned_an_item() -> None:
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        pool.reset(NULL, FOUND, NULL)
+        await pool.call(receipt(1), by=other_client)
+        assert await pool.rig.reload() == ()
+        assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
 async def test_a_lookup_by_hash_reaches_a_pruned_node_that_is_ahead() -> None:
     async with rpc_pool() as pool:
 
@@ -160,6 +228,12 @@ async def test_a_lookup_by_hash_reaches_a_pruned_node_that_is_ahead() -> None:
         for _ in range(5):
             assert (await call_as_new_client(receipt(5)))["result"] is None
         assert sum(hash_of(5).encode() in each.body for each in pruned.requests) == 1
+
+        # The persistent cache may have this hash. Its decision names no lane, which must not matter.
+        pool.reset(NULL, NULL, FOUND)
+        heights = Heights(head=HEAD, blocks=kept, receipts=kept, final=0, cacheable=0)
+        await pool.rig.driver.set_heights({"main": heights})
+        assert (await call_as_new_client(receipt(7)))["result"] == {"status": "0x1"}
 
         pool.reset(NULL, NULL, responding({"result": {"logs": ["0x" + "ab" * 10_000]}}))
         assert "try again soon" in (await call_as_new_client(receipt(6)))["error"]["message"]
@@ -355,8 +429,10 @@ APIS = {
 }
 
 
-@pytest.mark.parametrize("kind", APIS)
-async def test_a_client_whose_lookup_was_retried_reads_no_older_head_afterwards(kind: str) -> None:
+@pytest.mark.parametrize(("kind", "reason"), [*((kind, "ahead") for kind in APIS), ("hornet", "history")])
+async def test_a_client_whose_lookup_was_retried_reads_no_older_head_afterwards(
+    kind: str, reason: str
+) -> None:
     api = APIS[kind]
 
     def arguments(request: bytes | str) -> dict[str, Any]:
@@ -375,7 +451,13 @@ async def test_a_client_whose_lookup_was_retried_reads_no_older_head_afterwards(
         return respond
 
     async with pool_of(kind, **arguments(api.plain)) as pool:
-        await set_heights(pool, HEAD, HEAD, HEAD + 1)
+        await set_heights(pool, HEAD, HEAD, HEAD + 1 if reason == "ahead" else HEAD)
+        pruned = [
+            resting(each)
+            for each in pool.rig.wanted.values()
+            if each.name != pool.nodes[2].name and each.backend.endswith(HISTORY_LANE)
+        ]
+        await pool.rig.do(ChangeKind.SET_STATE, *pruned)
         pool.reset(node_at(HEAD), node_at(HEAD), node_at(HEAD + 1))
         for request in (api.lookup, api.head, api.head):
             response = await pool.rig.ask(**arguments(request))

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import ChangeKind, Instant, PoolView
+from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from support import until
@@ -49,6 +49,9 @@ class Chain:
         if method == "eth_getBlockByNumber":
             height = self.height if params[0] == "latest" else int(params[0], 16)
             return {"hash": self.hash(height), "number": hex(height)} if height <= self.height else None
+        if method == "eth_getBlockByHash":
+            heights = [each for each in range(self.height + 1) if self.hash(each) == params[0]]
+            return {"hash": params[0], "number": hex(heights[0])} if heights else None
         if method == "eth_getTransactionReceipt":
             height = self.height + self.preconfirms
             return {"blockHash": self.hash(height), "blockNumber": hex(height), "transactionHash": params[0]}
@@ -73,13 +76,12 @@ class Pool:
     own_node: Node
     other_node: Node
 
-    async def probe(self, *more: tuple[Chain, Node]) -> None:
+    async def probe(self, *more: tuple[Chain, Node], with_hashes: bool = True) -> None:
         """Report the nodes' heads, as a reconciliation does."""
         nodes = []
         for chain, node in ((self.own, self.own_node), (self.other, self.other_node), *more):
-            head = ProbedHead(
-                height=chain.height, hash=chain.hash(chain.height), started=Instant(time.time())
-            )
+            block_hash = chain.hash(chain.height) if with_hashes else ""
+            head = ProbedHead(height=chain.height, hash=block_hash, started=Instant(time.time()))
             nodes.append(NodeHeight(server=server(node), height=chain.height, preferred=True, head=head))
         height = min(self.own.height, self.other.height)
         await self.rig.driver.running()
@@ -233,3 +235,67 @@ async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a
 
         await until(is_served, what="the client is served again")
         assert time.monotonic() - before > 4.9  # a slow machine only makes this longer
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_a_reload_keeps_what_a_client_has_seen(binding: str) -> None:
+    async with two_nodes(binding) as pool:
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6a"
+        assert await pool.rig.reload() == ()
+        await pool.move_client()
+        response = await pool.send(*NONCE)
+        assert response.json.get("result") == "6a" or rule(response) == "block-unavailable"
+
+
+async def test_a_reload_works_if_the_file_with_the_shared_memorys_id_is_damaged() -> None:
+    async with two_nodes() as pool:
+        (file,) = pool.rig.driver.paths.directory.glob("*.shm")
+        segment, _ = file.read_text().split()
+        for text in (f"{segment} 1\n", "\x00 no id"):
+            file.write_text(text)
+            assert await pool.rig.reload() == ()
+            assert await pool.read(*NONCE) == "5a"
+            assert file.read_text() != text
+
+
+async def test_a_node_of_the_same_height_needs_the_hash_of_the_block_that_a_client_has_seen() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        await pool.probe(with_hashes=False)
+        await pool.read(*LATEST)
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "6b"
+
+
+async def test_a_preconfirmed_receipt_does_not_let_its_node_serve_a_client_that_has_seen_the_block() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        pool.other.preconfirms = True
+        await pool.move_client()
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        await pool.read(*RECEIPT)
+        assert await pool.read(*NONCE) == "6a"
+
+
+async def test_after_a_rewind_the_probed_height_of_another_node_does_not_count() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 3
+        pool.other.height = 2
+        assert await pool.read("eth_blockNumber") == "0x3"
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "3a"
+
+
+async def test_a_block_that_a_client_has_seen_is_not_null_by_its_hash_after_its_node_has_died() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = 6
+        seen_before = time.monotonic()
+        block = await pool.read(*LATEST)
+        await pool.own_node.stop()
+        response = await pool.send("eth_getBlockByHash", block["hash"], False)
+        is_held = time.monotonic() - seen_before < 4.9  # on a slow machine the floor may expire
+        assert rule(response) == "block-unavailable" or not is_held

@@ -186,10 +186,10 @@ class Server:
         return self._followers[pool]
 
     async def _log_index(self, request: web.BaseRequest) -> web.Response:
-        """A line `STATE HEIGHT SERVER` for each server that HAProxy asks about."""
+        """A line `STATE HEIGHT HASH SERVER` for each server that HAProxy asks about."""
         block, *servers = request.headers[LOG_INDEX].split(" ")
         states = await self._follower(request.headers[POOL]).log_index.states(block, servers)
-        lines = (f"{index.state} {index.height} {server}\n" for server, index in states.items())
+        lines = (f"{index.state} {index.height} {index.hash} {server}\n" for server, index in states.items())
         return web.Response(text="".join(lines))
 
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:

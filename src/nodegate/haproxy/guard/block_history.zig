@@ -44,14 +44,21 @@ pub const Evidence = enum {
 /// The node has had `block` at least `since` then. It was still the head at `head_at`, which is 0 if that is unknown.
 const Record = struct { block: Block, since: Stamp, head_at: Stamp };
 const max_records = 8;
+const no_ceiling = std.math.maxInt(u64);
 
 pub const History = struct {
     slots: [max_records]Record = undefined,
     count: usize = 0,
     /// When the node was last found to have dropped blocks, by a reorg or a rewind.
     reorg_at: Stamp = 0,
-    /// Its highest block before that.
+    /// Its highest block before that, and the height that it was then known to have.
     dropped_height: u64 = 0,
+    kept_height: u64 = 0,
+    /// When its head was last found to be lower than before.
+    rewound_at: Stamp = 0,
+    /// Another node went back at `doubted_at`. So blocks above `ceiling` do not count until this one shows them again.
+    ceiling: u64 = no_ceiling,
+    doubted_at: Stamp = 0,
 
     fn records(self: *const History) []const Record {
         return self.slots[0..self.count];
@@ -60,10 +67,13 @@ pub const History = struct {
     /// Add what a request has shown that `started` then and has `ended`. True if the node has dropped blocks.
     pub fn add(self: *History, block: Block, is_head: bool, started: Stamp, ended: Stamp) bool {
         if (started < self.reorg_at) return false; // it may show the old branch
-        const is_reorg = for (self.records()) |record| {
-            if (record.block.conflictsWith(block)) break true;
-            if (is_head and record.block.height > block.height and record.since < started) break true;
-        } else false;
+        if (started > self.doubted_at) self.ceiling = if (is_head) no_ceiling else @max(self.ceiling, block.height);
+        var is_reorg = false;
+        for (self.records()) |record| {
+            const is_above_head = is_head and record.block.height > block.height and record.since < started;
+            if (is_above_head) self.rewound_at = ended;
+            if (is_above_head or record.block.conflictsWith(block)) is_reorg = true;
+        }
         if (is_reorg) self.dropFrom(block.height, ended);
         const head_at = if (is_head) started else 0;
         for (self.slots[0..self.count]) |*record| if (std.meta.eql(record.block, block)) {
@@ -81,14 +91,25 @@ pub const History = struct {
 
     /// Forget the blocks from `height` on, which a reorg has replaced.
     pub fn dropFrom(self: *History, height: u64, at: Stamp) void {
-        self.dropped_height = self.highest(at).height;
+        self.dropped_height = self.top();
         var kept: usize = 0;
         for (self.records()) |record| if (record.block.height < height) {
             self.slots[kept] = record;
             kept += 1;
         };
         self.count = kept;
+        self.kept_height = height;
         self.reorg_at = at;
+    }
+
+    /// The node may have dropped its blocks above `height`, as another one has.
+    pub fn doubtAbove(self: *History, height: u64, at: Stamp) void {
+        self.ceiling = @min(self.ceiling, height);
+        self.doubted_at = at;
+    }
+
+    pub fn isDoubted(self: *const History) bool {
+        return self.ceiling != no_ceiling;
     }
 
     /// True if the node has had a block of this height, and dropped blocks after `at`. A node that is behind goes through
@@ -109,11 +130,19 @@ pub const History = struct {
         return .{ .block = found.block, .at = found.head_at };
     }
 
+    /// The greatest height on record, regardless of the ceiling.
+    pub fn top(self: *const History) u64 {
+        var height: u64 = 0;
+        for (self.records()) |record| height = @max(height, record.block.height);
+        return height;
+    }
+
     /// The highest block that the node is known to have had at `at`.
     pub fn highest(self: *const History, at: Stamp) Block {
         var found: Block = .{};
         for (self.records()) |record| {
-            if (record.since <= at and record.block.height >= found.height) found = record.block;
+            if (record.since > at or record.block.height > self.ceiling) continue;
+            if (record.block.height >= found.height) found = record.block;
         }
         return found;
     }
@@ -124,8 +153,9 @@ pub const History = struct {
         return false;
     }
 
-    pub fn conflictsWith(self: *const History, block: Block) bool {
-        for (self.records()) |record| if (record.block.conflictsWith(block)) return true;
-        return false;
+    /// The node's block at this height. Its hash is 0 if that is unknown.
+    pub fn blockAt(self: *const History, height: u64) Block {
+        for (self.records()) |record| if (record.block.height == height and record.block.hash != 0) return record.block;
+        return .{ .height = height };
     }
 };

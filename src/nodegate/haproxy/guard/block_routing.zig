@@ -11,6 +11,7 @@ const floors = @import("floors.zig");
 const guard = @import("guard.zig");
 const haproxy = @import("haproxy.zig");
 const node_heights = @import("node_heights.zig");
+const writes = @import("writes.zig");
 const Lua = api.Lua;
 const eql = std.mem.eql;
 
@@ -31,16 +32,20 @@ fn serverWith(request: Request, at: i64) []const u8 {
     const height = if (is_named) request.newest % blocks.required else seenHeight(request, is_sticky, at);
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return "";
-    if (is_required) return if (pool.height != null and height > pool.common) undecided else "";
-    if (height <= pool.level) return "";
+    const has_rewound = pool.hasUnprobedRewind();
+    if (is_required) return if (pool.height != null and (height > pool.common or has_rewound)) undecided else "";
+    // As in `seenHeight`, a batch's lookups may not be retried.
+    const needs_branch = request.is_batch and request.newest != 0 and pool.isForked(at);
+    if (height == 0 or (height <= pool.level and !has_rewound and !needs_branch)) return "";
     var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
     var count: usize = 0;
     const own = if (request.last_server != 0) request.last_server else homeOf(pool, request.pool, request.client, at);
     for (pool.nodes()) |*node| {
+        if (needs_branch and !pool.isOnNewestBranch(node, pool.last_stamp)) continue;
         const is_own = is_sticky and node.id == own;
         const has_reported = node.recent(at) >= height;
         // A probe alone diverts only calls that name the block: the client's own node may just not have been probed yet.
-        if (!has_reported and !(node.probed >= height and (is_own or (is_named and node.preferred)))) continue;
+        if (!has_reported and !(node.probedHeight() >= height and (is_own or (is_named and node.preferred)))) continue;
         if (is_own) return copy(node.name());
         found[count] = node;
         count += 1;
@@ -51,16 +56,16 @@ fn serverWith(request: Request, at: i64) []const u8 {
 
 /// The id of the server that load balancing last chose for a client, trusted ones included; 0 if unknown.
 fn homeOf(pool: *node_heights.Pool, name: []const u8, address: []const u8, at: i64) u64 {
-    return (node_heights.client(pool, floors.keyOf(name, address), at) orelse return 0).home;
+    return node_heights.client(pool, floors.keyOf(name, address), at).home;
 }
 
 /// The newest block that the client may have seen.
 fn seenHeight(request: Request, is_sticky: bool, at: i64) u64 {
+    // A writer stays with its own node, which knows its transactions before they are in a block.
+    const is_writer = writes.isWriter(request.pool, request.client, at);
+    if (request.newest == 0 and is_writer) return 0;
     const store = cache.lock();
     defer cache.unlock();
-    // A writer stays with its own node, which knows its transactions before they are in a block.
-    const is_writer = store.isWriter(request.pool, request.client, at);
-    if (request.newest == 0 and is_writer) return 0;
     const pool = store.pools.getPtr(request.pool) orelse return 0;
     // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
     const needs_head = request.is_batch and request.newest != 0 and !is_writer;
@@ -95,9 +100,7 @@ fn needsOwnNode(input: []const u8) bool {
     const is_cheap = eql(u8, class, "read");
     if (eql(u8, class, "write") or (newest == blocks.pending and is_cheap)) return true;
     if (newest != blocks.pending and !(newest == decisions.any_block and is_cheap)) return false;
-    const store = cache.lock();
-    defer cache.unlock();
-    return store.isWriter(pool, decisions.extract(decision, .client), clock.monotonic());
+    return writes.isWriter(pool, decisions.extract(decision, .client), clock.monotonic());
 }
 
 // ---- Native converters

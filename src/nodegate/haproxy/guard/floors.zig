@@ -4,7 +4,7 @@
 //! not name their block, each bounded by the next head that is observed at its node). A response, cached or not, reaches
 //! it only if, for each of these, its request started later at the same node, or at a node known to have that block.
 //!
-//! Everything here needs the lock of `node_heights.zig`. See docs/decisions/monotonic-reads.md.
+//! Everything here needs the lock of `shared.zig`. See docs/decisions/monotonic-reads.md.
 
 const std = @import("std");
 const history = @import("block_history.zig");
@@ -24,40 +24,68 @@ pub const Floor = struct {
     node: u64 = 0,
     at: Stamp = 0,
 
-    /// Move up to `other`. Also move down to it if that `replaces` the floor: after a reorg, clients follow their node.
-    pub fn advance(self: *Floor, other: Floor, replaces: bool) void {
-        if (!replaces and other.block.height < self.block.height) return;
-        if (!replaces and other.block.height == self.block.height) {
-            if (other.at < self.at and self.block.hash != 0) return;
-            if (other.node == 0 and !other.block.conflictsWith(self.block)) return;
-            if (other.block.hash == 0 and self.block.hash != 0 and other.node != self.node) return;
-        }
+    /// Move to `other` if that is newer.
+    pub fn advance(self: *Floor, pool: *const Pool, other: Floor) void {
+        if (self.isOlderThan(pool, other)) self.moveTo(other);
+    }
+
+    fn moveTo(self: *Floor, other: Floor) void {
         const hash = if (other.block.hash == 0 and other.block.height == self.block.height) self.block.hash else other.block.hash;
         self.* = .{ .block = .{ .height = other.block.height, .hash = hash }, .node = other.node, .at = other.at };
     }
 
+    fn isOlderThan(self: Floor, pool: *const Pool, other: Floor) bool {
+        if (other.block.height != self.block.height) return other.block.height > self.block.height;
+        if (other.block.conflictsWith(self.block)) {
+            const is_orphan = pool.branches.isOrphan(self.block);
+            if (is_orphan != pool.branches.isOrphan(other.block)) return is_orphan;
+            return other.at >= self.at;
+        }
+        if (self.block.hash == 0) return other.node != 0 or other.block.hash != 0;
+        return other.at >= self.at and other.node != 0 and (other.block.hash != 0 or other.node == self.node);
+    }
+
     /// True if the node with this id has dropped blocks of the floor's height since the floor was shown.
-    pub fn isDroppedBy(self: Floor, pool: *Pool, id: u64) bool {
+    fn isDroppedBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         return node.history.hasDropped(self.block.height, self.at);
     }
 
     /// Advance to `head`, which `read`'s node had at `observed_at` and which bounds what `read` has shown.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
+        const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
+        // After a reorg, clients follow their node, even to a lower height.
         const replaces = observed_at > self.at and (read.node == self.node or self.isDroppedBy(pool, read.node));
-        self.advance(.{ .block = head, .node = read.node, .at = read.ended }, replaces);
+        if (replaces) self.moveTo(other) else self.advance(pool, other);
+    }
+
+    /// Advance to a block that `read` has only claimed. Its node may be one block short of a preconfirmed block.
+    fn advanceToClaim(self: *Floor, pool: *Pool, read: Read, block: Block) void {
+        if (pool.branches.isOrphan(block)) {
+            // It was found by its hash. After a rewind, no node has its height.
+            const is_replaced = pool.branches.winnerAt(block.height).hash != 0;
+            if (is_replaced) self.advance(pool, .{ .block = .{ .height = block.height }, .at = read.ended });
+            return;
+        }
+        var other: Floor = .{ .block = block, .node = read.node, .at = read.ended };
+        if (!pool.branches.isWinner(block)) {
+            const node = pool.byId(read.node) orelse return;
+            if (block.height == self.block.height or !pool.isOnNewestBranch(node, read.ended)) return;
+            other.block.hash = 0; // so that any node that proves this height takes the floor over
+        }
+        self.advance(pool, other);
     }
 
     /// Advance over an open read. False if its node has yet to be asked for its head. If that is impossible, the best
     /// guess is the highest block of any node: the lost node may have had it since its last known one.
     pub fn close(self: *Floor, pool: *Pool, read: Read, now: i64) bool {
         const node = pool.byId(read.node) orelse return pool.height != null;
-        if (node.history.headAfter(read.ended, pool.has_hashes)) |head| {
+        if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
             self.advanceToHead(pool, read, head.block, head.at);
             return true;
         }
         if (now >= node.no_head_until) return false;
-        self.advance(.{ .block = node.history.highest(read.ended), .node = read.node, .at = read.ended }, false);
+        self.advance(pool, .{ .block = node.history.highest(read.ended), .node = read.node, .at = read.ended });
         const at = pool.stamp(now);
         for (pool.nodes()) |*other| {
             const block = other.history.highest(at);
@@ -77,16 +105,34 @@ pub const Floor = struct {
         if (needs_hash) return false;
         const known = node.history.highest(read.started);
         if (known.height != self.block.height) return known.height > self.block.height;
-        // The floor's own node may have replaced a block that was only known by its number.
-        return self.block.hash == 0 or read.node != self.node;
+        if (self.block.hash == 0) return true;
+        // The node may have another block of that height. The floor's own node may have replaced it.
+        return read.node != self.node and !(pool.branches.isWinner(self.block) and self.hasLiveSource(pool, now));
+    }
+
+    /// True if the node of `read` was on the pool's newest branch, and had a higher block or the one that replaced the floor.
+    /// That is weaker than `allows`, because the newest branch is a guess.
+    pub fn isPassedBy(self: Floor, pool: *Pool, read: Read) bool {
+        const node = pool.byId(read.node) orelse return false;
+        if (!pool.isOnNewestBranch(node, read.started)) return false;
+        const known = node.history.highest(read.started);
+        if (known.height != self.block.height) return known.height > self.block.height;
+        return pool.branches.isOrphan(self.block) and pool.branches.isWinner(known);
     }
 
     /// While nodes are on different branches, a height proves nothing. But if the floor's node is gone, and its block is not
     /// known to be the result of a reorg, no node may ever have that hash.
     pub fn needsHash(self: Floor, pool: *Pool, now: i64) bool {
         if (self.block.hash == 0 or !pool.isForked(now)) return false;
+        if (self.hasLiveSource(pool, now)) return true;
+        const source = pool.byId(self.node) orelse return false;
+        return source.history.reorg_at > 0 and source.history.reorg_at >= pool.reorg_at;
+    }
+
+    /// False if the node that showed the block is gone.
+    fn hasLiveSource(self: Floor, pool: *Pool, now: i64) bool {
         const source = pool.byId(self.node) orelse return self.node == 0;
-        return (source.listed and source.isReachable(now)) or (source.history.reorg_at > 0 and source.history.reorg_at >= pool.fence);
+        return source.listed and source.isReachable(now);
     }
 };
 
@@ -105,15 +151,28 @@ pub const Client = struct {
     /// The last announcement to all clients that the floor includes.
     announced_at: Stamp = 0,
 
+    /// `home` or `partial_lane_home`.
+    pub fn homeIn(self: *Client, is_partial_lane: bool) *u64 {
+        return if (is_partial_lane) &self.partial_lane_home else &self.home;
+    }
+
     /// Bring the floor up to date with the pool's announcements and its nodes' heads.
     pub fn update(self: *Client, pool: *Pool, now: i64) void {
+        if (self.floor.at < pool.rewound_at and self.floor.block.height > pool.rewound_to) self.reopenFloor(pool);
         if (self.announced_at != pool.announced.at and now < pool.announced_until) {
+            self.recordAnnounced(pool, pool.announced, pool.announced_reorg_at > self.announced_at);
             self.announced_at = pool.announced.at;
-            self.floor.advance(pool.announced, pool.announced_reorg_at > self.floor.at);
         }
         for (&self.open) |*read| {
             if (read.node != 0 and self.floor.close(pool, read.*, now)) read.* = .{};
         }
+    }
+
+    /// Some node has gone back below the floor. Whether the floor still exists is up to the next head of its own node.
+    fn reopenFloor(self: *Client, pool: *Pool) void {
+        const node = pool.byId(self.floor.node) orelse pool.highestNode() orelse return;
+        self.floor = .{};
+        self.addOpenRead(pool, .{ .node = node.id, .ended = pool.rewound_at });
     }
 
     /// True if the client may get the response to `read`, which may be an earlier one from the cache.
@@ -131,10 +190,18 @@ pub const Client = struct {
             if (named.evidence == .head) {
                 self.floor.advanceToHead(pool, read, named.block, read.started);
             } else {
-                self.floor.advance(.{ .block = named.block, .node = read.node, .at = read.ended }, false);
+                self.floor.advanceToClaim(pool, read, named.block);
             }
         }
         if (may_be_newer and read.node != 0) self.addOpenRead(pool, read);
+    }
+
+    /// Record that the client gets a notification. Its node may be late with a reorg that the client has already seen, so only
+    /// that node's next head decides whether the floor goes down.
+    pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
+        const is_lower = announced.block.height < self.floor.block.height;
+        if (is_reorg and is_lower and announced.node != 0) self.addOpenRead(pool, .{ .node = announced.node, .ended = announced.at });
+        self.floor.advance(pool, announced);
     }
 
     fn addOpenRead(self: *Client, pool: *Pool, read: Read) void {
@@ -148,40 +215,8 @@ pub const Client = struct {
             }
             if (open.ended < oldest.ended) oldest = open;
         }
-        if (pool.byId(oldest.node)) |node| self.floor.advance(.{ .block = node.history.highest(oldest.ended), .node = node.id, .at = oldest.ended }, false);
+        if (pool.byId(oldest.node)) |node| self.floor.advance(pool, .{ .block = node.history.highest(oldest.ended), .node = node.id, .at = oldest.ended });
         oldest.* = read;
-    }
-};
-
-/// Per generation. A client is forgotten once between this and twice this many others have made a request.
-const max_clients = 100_000;
-
-/// The clients of all pools, by `keyOf`.
-pub const Clients = struct {
-    current: Map = .empty,
-    previous: Map = .empty,
-
-    const Map = std.HashMapUnmanaged(u64, Client, IdentityHash, std.hash_map.default_max_load_percentage);
-    const IdentityHash = struct {
-        pub fn hash(_: IdentityHash, key: u64) u64 {
-            return key;
-        }
-
-        pub fn eql(_: IdentityHash, one: u64, other: u64) bool {
-            return one == other;
-        }
-    };
-
-    /// Valid until the next call. Null if out of memory.
-    pub fn get(self: *Clients, allocator: std.mem.Allocator, key: u64) ?*Client {
-        if (self.current.getPtr(key)) |client| return client;
-        const client = self.previous.get(key) orelse Client{};
-        if (self.current.count() >= max_clients) {
-            std.mem.swap(Map, &self.current, &self.previous);
-            self.current.clearRetainingCapacity();
-        }
-        const entry = self.current.getOrPutValue(allocator, key, client) catch return null;
-        return entry.value_ptr;
     }
 };
 

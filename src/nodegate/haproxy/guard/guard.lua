@@ -110,7 +110,26 @@ core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
   end
 end)
 
-core.register_init(function() activate_all(1) end)
+-- Takes over the previous worker's state (shared.zig). The library's name has its digest, so both have the same layout.
+local function share_state()
+  local path, previous = LIBRARY .. ".shm", ""
+  local file = io.open(path)
+  if file then
+    previous = file:read("l") or ""
+    file:close()
+  end
+  local handle = guard.share(previous)
+  if handle == nil then return guard.restore_heights() end
+  file = handle and io.open(path, "w")
+  if not file then return core.Warning("nodegate guard: no shared memory, so a reload forgets what clients have seen and sent") end
+  file:write(handle, "\n")
+  file:close()
+end
+
+core.register_init(function()
+  share_state()
+  activate_all(1)
+end)
 
 local POLL_MS = 100
 

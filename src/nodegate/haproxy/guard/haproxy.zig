@@ -17,6 +17,8 @@ const validation = @import("validator.zig");
 const policies = @import("policy.zig");
 const pools = @import("pools.zig");
 const decisions = @import("decision.zig");
+const log_index = @import("log_index.zig");
+const shared = @import("shared.zig");
 const Lua = api.Lua;
 const allocator = std.heap.page_allocator;
 
@@ -67,7 +69,7 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
-    inline for (functions ++ api_keys.functions ++ failover.functions ++ lookups.functions ++ pools.functions ++ block_routing.functions ++ monotonic.functions ++ cache_binding.functions) |each| api.addFunction(lua, each[0], each[1]);
+    inline for (functions ++ api_keys.functions ++ failover.functions ++ lookups.functions ++ pools.functions ++ block_routing.functions ++ monotonic.functions ++ cache_binding.functions ++ shared.functions ++ log_index.functions) |each| api.addFunction(lua, each[0], each[1]);
     latency.addFunctions(lua);
     return 1;
 }

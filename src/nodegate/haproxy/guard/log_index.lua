@@ -6,6 +6,8 @@
 --   lua.nodegate_await_logs RELAY READS   an action after those that choose a node; the arguments are sockets. While some node
 --                                         is late, it sets txn.ahead to one that is not, or to "?", and lists the others in
 --                                         txn.unindexed
+--   lua.nodegate_recheck_logs READS       an action on the response, if txn.indexed has the blocks that were checked. Adds the
+--                                         node to txn.unindexed if a reorg has replaced its block since
 
 do
   local RECENT_BLOCKS, RECENT_FINAL_BLOCKS = 128, 16 -- older blocks count as indexed
@@ -13,34 +15,39 @@ do
   local RETRY_DELAYS_MS = { 100, 100, 200, 200, 400, 500, 500, 500 }
   local DEADLINE_MS, CHECK_TIMEOUT_MS = 2500, 2000
   local REUSE_MS = 100 -- of a check's result, per thread, unless a late node was seen
-  local LATE_MS = 600 * 1000 -- after a late node was seen, requests fail rather than go unchecked for this long
   local NOT_INDEXED = '{"code":-32603,"message":"the logs of the newest blocks are not available yet, try again soon"}'
 
-  local last_check, late_until = {}, {} -- by pool
+  local last_check = {} -- by pool
 
   local function is_batch(txn) return guard.cut(txn:get_var("txn.line"), "id") == "[" end
 
-  -- The block whose logs the request needs last, as a parameter for nodes; nil if it is old.
+  -- The block whose logs the request needs last, as a parameter for nodes, and whether it is final; nil if it is old.
   local function last_block(txn, pool)
     local block = guard.required_block(txn:get_var("txn.line"))
-    if not block then return "latest" end
+    if not block then return "latest", false end
     local batch = is_batch(txn) and txn.f:req_body() or ""
-    if string.find(batch, '"blockHash"', 1, true) or string.find(batch, '"toBlock"%s*:%s*"latest"') then return "latest" end
+    if string.find(batch, '"blockHash"', 1, true) or string.find(batch, '"toBlock"%s*:%s*"latest"') then return "latest", false end
     local head, final = match(guard.get_heights(pool), "^(%-?%d+)|.*|(%-?%d+)|%-?%d+$")
-    local recent = block <= tonumber(final) and RECENT_FINAL_BLOCKS or RECENT_BLOCKS
-    return block > tonumber(head) - recent and string.format("0x%x", block) or nil
+    local is_final = block <= tonumber(final)
+    if block <= tonumber(head) - (is_final and RECENT_FINAL_BLOCKS or RECENT_BLOCKS) then return nil end
+    return string.format("0x%x", block), is_final
   end
 
-  local function has_late_nodes(pool) return now_ms() < (late_until[pool] or 0) end
+  -- The hash of the only block that the request reads, if it names one.
+  local function block_hash(txn)
+    return not is_batch(txn) and match(txn.f:req_body() or "", '"blockHash"%s*:%s*"(0x%x+)"')
+  end
+
+  local function has_late_nodes(pool) return (guard.log_checks(pool)) end
 
   -- True if a node is known to have a newer block than any in the relay's lines.
   local function has_new_head(pool, lines)
     local newest = 0
-    for height in string.gmatch(lines, "%a+ (%d+) [^\n]+") do newest = math.max(newest, tonumber(height)) end
+    for height in string.gmatch(lines, "%a+ (%d+) %S+ [^\n]+") do newest = math.max(newest, tonumber(height)) end
     return string.find("\n" .. guard.nodes_by_block(pool, newest + 1), "\n%d+ %d 1 ") ~= nil
   end
 
-  -- The relay's lines `STATE HEIGHT SERVER` for these nodes; nil if it does not respond.
+  -- The relay's lines `STATE HEIGHT HASH SERVER` for these nodes; nil if it does not respond.
   local function check(socket, pool, block, nodes)
     local servers = {}
     for index = 1, math.min(#nodes, MAX_NODES) do servers[index] = nodes[index].server end
@@ -54,14 +61,14 @@ do
     if not response or response.status ~= 200 then return nil end
     local lines = response.body or ""
     last_check[pool] = { query = query, at = now_ms(), lines = lines }
-    if string.find("\n" .. lines, "\nlate ") then late_until[pool] = now_ms() + LATE_MS end
+    guard.record_log_check(pool, string.find("\n" .. lines, "\nlate ") ~= nil)
     return lines
   end
 
   -- `others` are the servers that must not get the request. `late_height` is that of the newest block that a late one has.
   local function parse_states(txn, lines)
     local states = { indexed = {}, others = {} }
-    for state, height, server in string.gmatch(lines, "(%a+) (%d+) ([^\n]+)") do
+    for state, height, server in string.gmatch(lines, "(%a+) (%d+) %S+ ([^\n]+)") do
       if state ~= "indexed" and state ~= "unknown" then table.insert(states.others, server) end
       if state == "indexed" and has_block(txn, server) then table.insert(states.indexed, server) end
       if state == "late" then states.late_height = math.max(states.late_height or 0, tonumber(height)) end
@@ -70,14 +77,14 @@ do
     return states
   end
 
-  local function prepare_error(txn, pool)
+  local function not_indexed_error(txn, pool)
     local calls, as_array = calls_of(txn, pool)
     local errors = concat(errors_for(calls, NOT_INDEXED), ",")
-    txn:set_var("txn.no_block", as_array and "[" .. errors .. "]" or errors)
+    return as_array and "[" .. errors .. "]" or errors
   end
 
   local function divert(txn, pool, indexed, others)
-    if not txn:get_var("txn.no_block") then prepare_error(txn, pool) end
+    if not txn:get_var("txn.no_block") then txn:set_var("txn.no_block", not_indexed_error(txn, pool)) end
     txn:set_var("txn.unindexed", " " .. concat(others, " ") .. " ")
     for _, server in ipairs(indexed) do
       if server == txn:get_var("txn.ahead") then return end
@@ -90,10 +97,13 @@ do
     local nodes = lane_nodes(txn, pool, 0)
     if #nodes == 0 then return true end
     local lines = check(sockets.relay, pool, block, nodes)
-    if not lines then return not has_late_nodes(pool), block end
-    local may_name_hash = block == "latest" and has_late_nodes(pool) and not is_batch(txn)
-    local hash = may_name_hash and match(txn.f:req_body() or "", '"blockHash"%s*:%s*"(0x%x+)"')
+    if not lines then -- the relay is down
+      local has_late, was_checked = guard.log_checks(pool)
+      return not (has_late or was_checked), block
+    end
+    local hash = block == "latest" and has_late_nodes(pool) and block_hash(txn)
     if hash then return route(txn, sockets, pool, hash) end
+    txn:set_var("txn.indexed", lines)
     local states = parse_states(txn, lines)
     if #states.others == 0 then return true end
     local usable = with_floor(txn, sockets.reads, states.indexed)
@@ -107,15 +117,37 @@ do
 
   core.register_action("nodegate_await_logs", { "http-req" }, function(txn, relay, reads)
     local pool, deadline = txn:get_var("txn.pool"), now_ms() + DEADLINE_MS
-    local block, is_routed = last_block(txn, pool), false
+    local block, is_final = last_block(txn, pool)
     if not block then return end
     for _, delay in ipairs(RETRY_DELAYS_MS) do
+      local is_routed
       is_routed, block = route(txn, { relay = relay, reads = reads }, pool, block)
-      if is_routed then return end
+      if is_routed then
+        if is_final or block_hash(txn) then return txn:unset_var("txn.indexed") end -- no reorg can change the result
+        return txn:set_var("txn.not_indexed", not_indexed_error(txn, pool)) -- the body is gone once a node responds
+      end
       if now_ms() + delay > deadline then break end
       core.msleep(delay)
     end
-    prepare_error(txn, pool)
+    txn:set_var("txn.no_block", not_indexed_error(txn, pool))
     txn:set_var("txn.ahead", "?")
   end, 2)
+
+  -- The height and hash of the block up to which the server had indexed the logs.
+  local function indexed_block(lines, server)
+    for state, height, hash, name in string.gmatch(lines, "(%a+) (%d+) (%S+) ([^\n]+)") do
+      if name == server and state == "indexed" and hash ~= "-" then return tonumber(height), hash end
+    end
+  end
+
+  core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)
+    local pool, node = txn:get_var("txn.pool"), { id = txn.f:srv_id(), server = txn.f:srv_name() }
+    local height, hash = indexed_block(txn:get_var("txn.indexed"), node.server)
+    if not height then return end
+    local response = call_node(reads, pool, node, block_requests(pool, height)[1], CHECK_TIMEOUT_MS)
+    if not response and not has_late_nodes(pool) then return end
+    if response and string.find(string.lower(response.body or ""), string.lower(hash), 1, true) then return end
+    txn:set_var("txn.no_block", txn:get_var("txn.not_indexed"))
+    txn:set_var("txn.unindexed", " " .. node.server .. " ")
+  end, 1)
 end

@@ -8,11 +8,10 @@
 --                                            has the floor, or else txn.no_floor to an error response
 --   lua.nodegate_resend SOCKET MAX           an action for such a response. Replaces it with that of a node that has the floor,
 --                                            if it has at most MAX bytes, or with an error
---   lua.nodegate_lookup_outside SOCKET MAX   an action for a lookup that no node of its lane has found. Replaces the
---                                            response with that of the node in txn.outside, if that has found everything
+--   lua.nodegate_side_lookup SOCKET MAX      an action for a lookup that HAProxy cannot retry. Replaces the response with that
+--                                            of a node in txn.side_lookup, if that has found more
 --   lua.nodegate_floor_for_relay             a converter from POOL|DECISION to the height of the client's floor
---   nodegate heads POOL REPORT               commands on the runtime socket
---   nodegate floor POOL HEIGHT
+--   nodegate heads POOL REPORT               a command on the runtime socket
 
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
 
@@ -48,11 +47,6 @@ do
   core.register_cli({ "nodegate", "heads" }, "nodegate heads POOL REPORT: set the heads that probes have found", function(applet, ...)
     local words = { ... }
     if not guard.set_heads(words[#words - 1], words[#words]) then applet:send("invalid heads\n") end
-  end)
-
-  core.register_cli({ "nodegate", "floor" }, "nodegate floor POOL HEIGHT: assume that all clients have seen this block", function(_, ...)
-    local words = { ... }
-    guard.announce(words[#words - 1], words[#words], "", "", "", false, "")
   end)
 
   -- The client's floor as of now: a ticket, the height, whether it is still held, the nodes with open reads, and the usable
@@ -188,19 +182,35 @@ do
     if not is_balanced then txn:set_var("txn.ahead", node.server) end
   end, 1)
 
+  -- True if the client may get this response, which `node` sent after `ticket` was issued. It then counts as seen.
+  local function is_new_enough(node, ticket, text, is_lookup)
+    return not guard.floor_check(node.id .. (is_lookup and "|=behind|" or "|resent|") .. ticket, node.server, text or "")
+  end
+
+  -- A lookup's node may have been chosen because it is ahead of the client's own, which would not find the item. If so, this
+  -- asks for its head, and returns it and the state.
+  local function recheck_responder(txn, socket)
+    local is_retried = string.find(txn:get_var("txn.tried") or "", "=behind$")
+    if not (txn:get_var("txn.lookups") and (is_retried or txn:get_var("txn.ahead") == txn.f:srv_name())) then return end
+    local responder = { id = txn.f:srv_id(), server = txn.f:srv_name() }
+    ask_for_block(socket, txn:get_var("txn.pool"), responder)
+    return responder, read_state(txn)
+  end
+
   -- The response of a node that has the floor, if there is one, and the floor's height.
   local function resend(txn, socket, body, max_bytes)
     local request = { body = body ~= "" and body or nil, target = txn:get_var("txn.target"), accept = txn:get_var("txn.accept") }
-    local height
-    for _ = 1, MAX_RESENDS do
-      local node, state = await_floor(txn, socket)
-      height = state.height
+    local node, state = recheck_responder(txn, socket)
+    local is_lookup = node ~= nil
+    for _ = node and 0 or 1, MAX_RESENDS do
+      if not node then node, state = await_floor(txn, socket) end
       if not (node and body) then break end
       local response = call_node(socket, txn:get_var("txn.pool"), node, request, RESEND_TIMEOUT_MS)
       if response and #(response.body or "") > max_bytes then break end
-      if response and not guard.floor_check(node.id .. "|resent|" .. state.ticket, node.server, response.body or "") then return response end
+      if response and is_new_enough(node, state.ticket, response.body, is_lookup) then return response end
+      node, is_lookup = nil, false
     end
-    return nil, height
+    return nil, state.height
   end
 
   local function error_reply(txn, body, text)
@@ -243,38 +253,68 @@ do
     replace_response(txn, error_reply(txn, body, string.format(NO_FLOOR, height)))
   end, 2)
 
-  -- A pruned node may return an empty list for what it lacks.
-  local function has_all_results(text)
-    for _, pattern in ipairs({ '"result"%s*:%s*null', '"result"%s*:%s*%[%s*%]', '"error"%s*:%s*{' }) do
-      if string.find(text, pattern) then return false end
+  -- The grade of each of the request's lookups in this response of the server. Records what that node has and lacks, so that
+  -- polls for a pending transaction ask it only once per block.
+  local function grades_of(txn, id, text)
+    local _, _, grades = guard.alternatives(txn.f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), tonumber(id), 200, text, false)
+    return grades or ""
+  end
+
+  local function count_in(text, pattern) return select(2, string.gsub(text, pattern, "")) end
+
+  -- True if `text` lacks nothing that the current response has, and has something more or `may_be_equal`.
+  local function is_better(txn, id, text, may_be_equal)
+    local own_text = txn.f:res_body() or ""
+    local own, other = grades_of(txn, txn.f:srv_id(), own_text), grades_of(txn, id, text)
+    -- A pruned node may return an empty list for what it lacks.
+    for _, pattern in ipairs({ '"result"%s*:%s*%[%s*%]', '"error"%s*:%s*{' }) do
+      if count_in(text, pattern) > count_in(own_text, pattern) then return false end
     end
-    return true
+    for index = 1, #own do
+      if string.sub(other, index, index) < string.sub(own, index, index) then return false end
+    end
+    return own ~= other or (may_be_equal and not string.find(own, "[01]"))
   end
 
   -- True if any node can serve each call, or it is a lookup by hash that may be about a new block.
   local function may_leave_lane(pool, body)
     for _, call in ipairs((calls_in(pool, body))) do
-      local lane = guard.cut(call.decision, "lane") or "read"
+      local lane = match(call.decision, '"lane":"([^"]*)"') -- `guard.cut` has none for a call that the relay may serve
       local is_by_hash = #(match(call.text, '"params"%s*:%s*%[%s*"(0x%x+)"') or "") == HASH_LENGTH
       if not (LANES_OF_ALL_NODES[lane] or (is_by_hash and LANES_OF_OLD_BLOCKS[lane])) then return false end
     end
     return true
   end
 
-  core.register_action("nodegate_lookup_outside", { "http-res" }, function(txn, socket, max_bytes)
-    local responder, id, server = match(txn:get_var("txn.outside"), "^(%S+) (%d+) (.+)$")
-    local pool = txn:get_var("txn.pool")
-    local body = txn:get_var("txn.resend")
-    if responder ~= txn.f:srv_name() or not body or not may_leave_lane(pool, body) then return end
-    local response = call_node(socket, pool, { id = id, server = server }, { body = body }, RESEND_TIMEOUT_MS)
+  -- The ticket for a call to `node` that starts now; nil if the request needs none.
+  local function ticket_for(txn, socket, node)
+    if not txn:get_var("txn.floor") then return end
+    if guard.cut(txn:get_var("txn.line"), "id") == "[" then -- a batch also has calls that need the floor
+      close_reads(socket, txn:get_var("txn.pool"), read_state(txn), node)
+      ask_for_block(socket, txn:get_var("txn.pool"), node)
+    end
+    return read_state(txn).ticket
+  end
+
+  -- The reply with which `node` improves on the current response, if it does.
+  local function better_reply(txn, socket, node, max_bytes, is_unconfirmed)
+    local pool, body = txn:get_var("txn.pool"), txn:get_var("txn.resend")
+    if not is_up(txn, node.server) and not may_leave_lane(pool, body) then return end
+    local ticket = ticket_for(txn, socket, node)
+    local response = call_node(socket, pool, node, { body = body }, RESEND_TIMEOUT_MS)
     local text = response and response.body
-    if not text then return end
-    -- This records what the node lacks, so that polls for a pending transaction ask it only once per block.
-    guard.alternatives(txn.f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), tonumber(id), response.status, text, false)
-    if not has_all_results(text) then return end
-    if #text > tonumber(max_bytes) then return replace_response(txn, error_reply(txn, body, ONLY_OUTSIDE)) end
-    local ticket = txn:get_var("txn.floor")
-    if ticket and guard.floor_check(id .. "|resent|" .. ticket, server, text) then return end
-    replace_response(txn, node_reply(txn, response))
+    -- A preconfirmed receipt may have the same grade as the real one.
+    if not (text and is_better(txn, node.id, text, is_unconfirmed)) then return end
+    if #text > max_bytes then return not is_unconfirmed and error_reply(txn, body, ONLY_OUTSIDE) end
+    if not ticket or is_new_enough(node, ticket, text, true) then return node_reply(txn, response) end
+  end
+
+  core.register_action("nodegate_side_lookup", { "http-res" }, function(txn, socket, max_bytes)
+    local reason, responder, nodes = match(txn:get_var("txn.side_lookup"), "^(%a+) (%S+)(.*)$")
+    if responder ~= txn.f:srv_name() or not txn:get_var("txn.resend") then return end
+    for id, server in string.gmatch(nodes, " (%d+) (%S+)") do
+      local reply = better_reply(txn, socket, { id = id, server = server }, tonumber(max_bytes), reason == "unconfirmed")
+      if reply then return replace_response(txn, reply) end
+    end
   end, 2)
 end

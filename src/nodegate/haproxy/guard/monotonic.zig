@@ -17,7 +17,9 @@ const node_heights = @import("node_heights.zig");
 const policies = @import("policy.zig");
 const pools = @import("pools.zig");
 const shown_block = @import("shown_block.zig");
+const writes = @import("writes.zig");
 const Lua = api.Lua;
+const Store = @import("cache/store.zig").Store;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
 
@@ -27,10 +29,11 @@ const hold_ms = 5000;
 const ask_interval_ms = 100;
 /// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by then.
 const write_hold_ms = 10_000;
-/// Two epochs of a beacon chain, after which no reorg is expected.
-const reorg_blocks = 64;
+const reorg_blocks = node_heights.reorg_blocks;
 /// A longer response is not searched for a null result, which shows nothing.
 const max_null_bytes = 256;
+/// A number in a batch's response that leads its node's known height by more is not taken for a height.
+const max_batch_lead = 16;
 
 /// What HAProxy keeps in txn.floor from a request to its response. The rules read the first two fields.
 const Ticket = struct {
@@ -70,7 +73,7 @@ const Ticket = struct {
         self.node = client.floor.node;
         self.at = client.floor.at;
         self.open_node = 0;
-        if (!self.options().is_sticky) return 0;
+        if (!self.options().follows_open_reads) return 0;
         var count: usize = 0;
         for (client.open) |read| if (read.node != 0) {
             self.open_node = read.node;
@@ -88,12 +91,14 @@ const Ticket = struct {
     }
 };
 
-const OptionBits = u11;
+const OptionBits = u14;
 const Options = packed struct(OptionBits) {
     /// The request goes to a node that has the floor.
     is_routed: bool = false,
     /// The response of any other node is replaced.
     is_checked: bool = false,
+    /// Only if its result is null: what it looks up is the same on all nodes that have it.
+    checks_null_only: bool = false,
     /// Load balancing keeps the client at one node. If not, tracking open reads would cost a call per request.
     is_sticky: bool = false,
     is_pinned: bool = false,
@@ -109,6 +114,9 @@ const Options = packed struct(OptionBits) {
     is_lookup: bool = false,
     /// Its lane may lack some nodes, so load balancing may choose another node than in the other lanes.
     in_partial_lane: bool = false,
+    is_batch: bool = false,
+    /// Its node must have what the client's open reads may have shown.
+    follows_open_reads: bool = false,
 };
 
 threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
@@ -128,19 +136,24 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
         .names_head = is_single and shown_block.evidenceOf(method, decisions.isCacheable(decision)) == .head,
         .reads_named_only = is_single and method.range == null and newest > 0 and newest < decisions.any_block,
         .requires_named = newest >= blocks.required,
-        .needs_branch_only = is_pinned or (is_single and is_old_range),
+        .needs_branch_only = is_single and is_old_range,
+        .is_batch = !is_single,
         .is_lookup = is_single and newest == decisions.any_block,
     };
     const lane = decisions.extract(decision, .lane);
     const is_old = newest == 0 and method.range == null and isHistoryLane(policy, lane);
     if (is_old and is_single) return null;
     options.in_partial_lane = isHistoryLane(policy, lane) or std.mem.findScalar(u8, lane, '.') != null;
-    if (is_old or !is_volatile or decisions.extract(decision, .repeatable).len == 0) return options;
+    const is_read = is_pinned or decisions.extract(decision, .repeatable).len > 0; // a quorum's calls are never retried
+    if (is_old or !is_read) return options;
+    if (!is_volatile) {
+        options.checks_null_only = options.is_lookup and method.idem and !is_pinned;
+        options.is_checked = options.checks_null_only;
+        return options;
+    }
     if (newest == blocks.pending or (is_single and newest == decisions.any_block)) {
         // Read-your-writes: only its own node is sure to know a client's pending transaction.
-        const store = cache.lock();
-        defer cache.unlock();
-        if (store.isWriter(pool, decisions.extract(decision, .client), now)) return options;
+        if (writes.isWriter(pool, decisions.extract(decision, .client), now)) return options;
     }
     options.is_routed = true;
     options.is_checked = !is_pinned;
@@ -178,7 +191,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const request = lines.parseFields(Input, input) orelse return;
     const decision = request.decision;
     const address = decisions.extract(decision, .client);
-    if (address.len == 0 or decisions.isFinalized(decision)) return;
+    if (address.len == 0) return;
     const policy = &(pools.policyOf(request.pool) orelse return).policy;
     const method = policy.by_name.get(decisions.extract(decision, .method)) orelse &(policy.unlisted orelse return);
     const is_pinned = request.pinned.len > 0;
@@ -200,6 +213,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
         options.is_routed = false;
         options.is_checked = false;
     }
+    options.follows_open_reads = options.is_sticky or is_pinned or pool.isForked(now);
     const routed = pool.stamp(now);
     var ticket: Ticket = .{
         .flags = @as(OptionBits, @bitCast(options)),
@@ -210,18 +224,24 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
         .fields = if (has_fields) fields else "",
         .pool = request.pool,
     };
-    if (options.is_routed) chooseRoute(&ticket, pool, node_heights.client(pool, ticket.client, now) orelse return, now);
+    if (options.checks_null_only) _ = ticket.copyFrom(node_heights.client(pool, ticket.client, now));
+    if (options.is_routed) chooseRoute(&ticket, pool, node_heights.client(pool, ticket.client, now), request.pinned, now);
     try lines.writeFields(out, &ticket);
 }
 
-fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *const floors.Client, now: i64) void {
+fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client, pinned: []const u8, now: i64) void {
     const open_reads = ticket.copyFrom(client);
     const at = ticket.routed;
     if (ticket.options().is_pinned) {
-        if (ticket.floor().needsHash(pool, now)) ticket.route = "ask";
+        // The relay has required the floor's height as far as the call needs it, but knows neither its branch nor open reads.
+        const node = pool.find(pinned) orelse return;
+        const is_open_elsewhere = open_reads > 1 or (open_reads == 1 and ticket.open_node != node.id);
+        const may_differ = pool.isForked(now) or node.history.highest(at).height == ticket.height;
+        const has_floor = ticket.floor().allows(pool, .{ .node = node.id, .started = at }, null, now);
+        if (is_open_elsewhere or (may_differ and !has_floor)) ticket.route = "ask";
         return;
     }
-    const home_id = if (ticket.options().in_partial_lane) client.partial_lane_home else client.home;
+    const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
     if (is_home_known and ticket.allows(ticket.floor(), pool, .{ .node = home_id, .started = at }, null, now)) {
@@ -270,33 +290,58 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (shown) |named| {
         const store = cache.lock();
         defer cache.unlock();
-        _ = store.learn(ticket.pool, .{ .id = response.node, .server = response.server }, named, ticket.started, now);
+        const is_trusted = store.learn(ticket.pool, .{ .id = response.node, .server = response.server }, named, ticket.started, now);
+        if (is_trusted and named.evidence == .head and named.block.hash != 0) markAsNew(store, ticket.pool, response.body) catch {};
     }
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return true;
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
-    const client = node_heights.client(pool, ticket.client, now) orelse return true;
+    if (options.is_batch) learnFromBatch(pool, node, response.body, ticket.started, now);
+    const client = node_heights.client(pool, ticket.client, now);
     // Load balancing follows a write, too (config/backend/writers.py).
-    if ((response.is_home or options.is_write) and options.is_sticky) {
-        if (options.in_partial_lane) client.partial_lane_home = id else client.home = id;
-    }
+    if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
     if (options.is_write) client.writing_until = now +| write_hold_ms;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
-    if (options.is_checked and !(options.is_lookup and response.is_retried_lookup and !is_null)) {
+    const may_be_orphan = shown != null and pool.isForked(now) and !pool.isOnNewestBranch(node, read.ended);
+    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and !is_null and !may_be_orphan;
+    const is_same_everywhere = options.checks_null_only and !is_null;
+    if (options.is_checked and !is_found_elsewhere and !is_same_everywhere) {
         var floor = ticket.floor();
         const is_open_elsewhere = ticket.open_node != 0 and ticket.open_node != id;
         if (is_open_elsewhere and !floor.close(pool, .{ .node = ticket.open_node, .ended = ticket.open_ended }, now)) return false;
-        if (!ticket.allows(floor, pool, .{ .node = id, .started = ticket.routed }, head, now)) return false;
+        const routed: floors.Read = .{ .node = id, .started = ticket.routed };
+        // Only a lookup has a reason to leave the client's branch before its own node does.
+        const is_on_newer_branch = response.is_retried_lookup and floor.isPassedBy(pool, routed);
+        if (!is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
     }
     if (is_null) return true;
     if (ticket.named > client.floor.block.height and node.height(now) >= ticket.named) {
-        client.floor.advance(.{ .block = .{ .height = ticket.named }, .node = id, .at = read.ended }, false);
+        client.floor.advance(pool, .{ .block = .{ .height = ticket.named }, .node = id, .at = read.ended });
     }
     client.record(pool, read, shown, options.is_sticky and !pool.identifies(head, now));
     return true;
+}
+
+/// Shared: lookups of a head block and its transactions must not go to a lane that lacks the node which has shown it.
+fn markAsNew(store: *Store, pool: []const u8, body: []const u8) !void {
+    const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
+    if (!std.mem.startsWith(u8, block_hash, "\"0x") or store.isNew(pool, block_hash[1..])) return;
+    try store.addNewHashes(pool, block_hash[3..][0..history.hash_digits]);
+    const list = shown_block.valueAt(classify.decompressed(body, .all), "transactions") orelse return;
+    var items = std.mem.tokenizeAny(u8, std.mem.sliceTo(list, ']'), "[, \t\r\n");
+    while (items.next()) |item| {
+        if (!std.mem.startsWith(u8, item, "\"0x") or item.len < 3 + history.hash_digits) return;
+        try store.addNewHashes(pool, item[3..][0..history.hash_digits]);
+    }
+}
+
+/// Shared: any call of a batch may have shown a new block, although the ticket has only one method's fields.
+fn learnFromBatch(pool: *node_heights.Pool, node: *node_heights.Node, body: []const u8, started: history.Stamp, now: i64) void {
+    const height = shown_block.highestInBatch(classify.decompressed(body, .all), node.mayHave(now) +| max_batch_lead);
+    pool.learn(node, .{ .block = .{ .height = height }, .evidence = .claim }, started, now);
 }
 
 /// Run `work` under panic protection, and return its output; empty after a panic.
@@ -375,7 +420,7 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return;
-    const client = node_heights.client(pool, ticket.client, now) orelse return;
+    const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor = .{};
     _ = ticket.copyFrom(client);
     ticket.route = "any";
@@ -383,10 +428,10 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     try lines.writeFields(out, &ticket);
     try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(ticket.at > history.stampAt(now -| hold_ms)), @intFromBool(now < client.writing_until) });
     const is_sticky = ticket.options().is_sticky;
-    const home_id = if (ticket.options().in_partial_lane) client.partial_lane_home else client.home;
+    const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     for (pool.nodes()) |*node| {
         const is_open = for (client.open) |read| {
-            if (read.node == node.id) break is_sticky;
+            if (read.node == node.id) break ticket.options().follows_open_reads;
         } else false;
         const has_floor = ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = ticket.routed }, null, now);
         try out.print("{d} ", .{node.id});
@@ -408,13 +453,13 @@ fn handOver(input: []const u8, now: i64, out: *Writer) !void {
     const request = lines.parseFields(Input, input) orelse return;
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return;
-    const client = node_heights.client(pool, floors.keyOf(request.pool, decisions.extract(request.decision, .client)), now) orelse return;
+    const client = node_heights.client(pool, floors.keyOf(request.pool, decisions.extract(request.decision, .client)), now);
     const newest = decisions.newestOf(request.decision);
     if (newest > 0 and decisions.isFinalized(request.decision)) {
         // No lane sees a hit of the persistent cache. With instant finality, some nodes may still lack its block.
         const cacheable = std.math.cast(u64, pools.cacheableOf(request.pool)) orelse 0;
         const named = if (newest == decisions.any_block) cacheable else newest % blocks.required;
-        client.floor.advance(.{ .block = .{ .height = @min(named, cacheable) }, .at = pool.stamp(now) }, false);
+        client.floor.advance(pool, .{ .block = .{ .height = @min(named, cacheable) }, .at = pool.stamp(now) });
     }
     var height = client.floor.block.height;
     for (client.open) |read| if (pool.byId(read.node)) |node| {

@@ -1,10 +1,15 @@
-//! Node heights: which node of a pool has which block, according to the daemon's probes and to recent responses. All
-//! threads share this state. Times are in ms. Heights are untrusted, so all arithmetic saturates.
+//! Node heights: which node of a pool has which block, according to the daemon's probes and to recent responses.
+//! This state is in `shared.zig`. Times are in ms. Heights are untrusted, so all arithmetic saturates.
 
 const std = @import("std");
 const floors = @import("floors.zig");
 const block_history = @import("block_history.zig");
+const log_index = @import("log_index.zig");
+const pools = @import("pools.zig");
+const shared = @import("shared.zig");
 const Block = block_history.Block;
+const Branches = @import("branches.zig").Branches;
+const Heights = @import("blocks.zig").Heights;
 const Stamp = block_history.Stamp;
 
 /// Nodes tracked per pool. The daemon lists fewer, which leaves space for those known only from responses.
@@ -17,6 +22,8 @@ const report_ttl_ms = 10_000;
 const min_lead_blocks = 16;
 const lead_grace_ms = 30_000;
 const default_block_ms = 100;
+/// Two epochs of a beacon chain, after which no reorg is expected.
+pub const reorg_blocks = 64;
 /// How long nodes may be on different branches after the last sign of a reorg.
 const fork_ms = 15_000;
 /// How long a node that has not responded to the gateway's own call is not asked again.
@@ -38,7 +45,11 @@ pub const Node = struct {
     claimed: u64 = 0,
     claimed_at: i64 = 0,
     history: block_history.History = .{},
+    /// Its blocks have been seen with their hashes.
+    has_hashes: bool = false,
+    /// When the last probe started: in ms since the epoch, which identifies it, and as a stamp.
     probe_started: i64 = 0,
+    probe_stamp: Stamp = 0,
     unreachable_until: i64 = 0,
     /// Until then it is not asked for its head to close a read. A node may serve clients and yet report no usable head.
     no_head_until: i64 = 0,
@@ -49,16 +60,29 @@ pub const Node = struct {
 
     /// The height from a recent response; 0 without one.
     pub fn recent(self: *const Node, now: i64) u64 {
-        return if (now -| self.reported_at > report_ttl_ms) 0 else self.reported;
+        if (now -| self.reported_at > report_ttl_ms) return 0;
+        return @min(self.reported, self.history.ceiling);
+    }
+
+    /// The height from the last probe. The daemon repeats that even if the node has gone back since.
+    pub fn probedHeight(self: *const Node) u64 {
+        const limited = @min(self.probed, self.history.ceiling);
+        return if (self.probe_stamp < self.history.reorg_at) @min(limited, self.history.kept_height) else limited;
     }
 
     pub fn height(self: *const Node, now: i64) u64 {
-        return @max(self.probed, self.recent(now));
+        return @max(self.probedHeight(), self.recent(now));
+    }
+
+    /// The newest block that a recent response has named, which a client may have seen.
+    pub fn shownHeight(self: *const Node, now: i64) u64 {
+        const claimed = if (now -| self.claimed_at > report_ttl_ms) 0 else self.claimed;
+        return @max(claimed, @min(self.reported, self.height(now)));
     }
 
     /// Like `height`, with the blocks that the node has only claimed.
     pub fn mayHave(self: *const Node, now: i64) u64 {
-        return @max(self.height(now), if (now -| self.claimed_at > report_ttl_ms) 0 else self.claimed);
+        return @max(self.height(now), self.shownHeight(now));
     }
 
     pub fn isReachable(self: *const Node, now: i64) bool {
@@ -78,7 +102,14 @@ pub const Pool = struct {
     count: usize = 0,
     /// The daemon has listed all nodes.
     is_complete: bool = false,
-    has_hashes: bool = false,
+    /// The daemon's last report. `pools.zig` has a copy that needs no lock.
+    heights: Heights = .{},
+    log_checks: log_index.Checks = .{},
+    branches: Branches = .{},
+    /// When a node was last found to have dropped blocks, and when to have gone back to the lower height `rewound_to`.
+    reorg_at: Stamp = 0,
+    rewound_at: Stamp = 0,
+    rewound_to: u64 = 0,
     last_stamp: Stamp = 0,
     /// Cached responses to requests that started earlier are invalid, unless they are final.
     fence: Stamp = 0,
@@ -106,38 +137,106 @@ pub const Pool = struct {
         return (head orelse return false).hash != 0 or !self.isForked(now);
     }
 
+    /// True if `level` and `common` may be too high, because the probes have yet to see a rewind.
+    pub fn hasUnprobedRewind(self: *Pool) bool {
+        if (self.rewound_at == 0) return false;
+        for (self.nodes()) |*node| if (node.listed and node.probe_stamp < self.rewound_at) return true;
+        return false;
+    }
+
+    /// `heights`, but until the daemon has noticed a rewind, no block near it counts as final.
+    pub fn usableHeights(self: *Pool, now: i64) Heights {
+        var usable = self.heights;
+        const is_recent = self.rewound_at > block_history.stampAt(now -| fork_ms);
+        if (!is_recent and !self.hasUnprobedRewind()) return usable;
+        const stable = std.math.lossyCast(i64, self.rewound_to -| reorg_blocks);
+        usable.final = @min(usable.final, stable);
+        usable.cacheable = @min(usable.cacheable, stable);
+        return usable;
+    }
+
+    /// True if the node is known to have gone through the pool's last reorg by `at`, or there was none.
+    pub fn isOnNewestBranch(self: *const Pool, node: *const Node, at: Stamp) bool {
+        const fork = self.branches.winnerAt(self.branches.fork_height);
+        if (fork.hash == 0 or node.history.contained(fork, at)) return true;
+        const highest = node.history.highest(at);
+        return highest.height > fork.height and !self.branches.isOrphan(highest);
+    }
+
     /// Record what a response of `node` proves, whose request `started` then.
     pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
         const block = shown.block;
         if (shown.evidence == .claim) {
-            if (block.height < node.mayHave(now)) return;
-            node.claimed = block.height;
+            // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
+            const has_had_height = block.height <= node.history.highest(started).height;
+            if (has_had_height and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
+            // Nodes that have the other block of this height may be behind, too.
+            const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
+            if (claimed < node.mayHave(now) or self.branches.isOrphan(block)) return;
+            node.claimed = claimed;
             node.claimed_at = now;
             return;
         }
         if (shown.evidence == .head) node.no_head_until = 0;
+        if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
         const is_new = block.hash != 0 and !node.history.contained(block, ended);
+        const was_doubted = node.history.isDoubted();
+        if (started >= @max(self.rewound_at, node.history.reorg_at)) self.branches.add(block, node.history.blockAt(block.height).hash);
         if (node.history.add(block, shown.evidence == .head, started, ended)) self.afterReorg(node, block.height, ended, now);
+        // If the node was doubted, it has only followed another.
+        if (node.history.rewound_at == ended and !was_doubted) {
+            self.branches.rewind(block.height);
+            self.doubtOthers(node, block.height, ended);
+        }
         if (is_new) for (self.nodes()) |*other| {
-            if (other.history.conflictsWith(block)) self.forked_until = now +| fork_ms;
+            if (other.history.blockAt(block.height).conflictsWith(block)) self.forked_until = now +| fork_ms;
         };
-        if (block.hash != 0) self.has_hashes = true;
+    }
+
+    /// `node` has replaced its blocks from the height of `block` on. Its head is unknown.
+    pub fn learnReorg(self: *Pool, node: *Node, block: Block, now: i64) void {
+        const at = self.stamp(now);
+        const previous = node.history.blockAt(block.height);
+        if (node.history.highest(at).height > block.height) self.doubtOthers(node, block.height, at);
+        node.history.dropFrom(block.height, at);
+        self.afterReorg(node, block.height, at, now);
+        self.branches.add(block, previous.hash);
+        _ = node.history.add(block, false, at, at);
     }
 
     /// `node` has dropped the blocks above `height`, and perhaps replaced that one.
-    pub fn afterReorg(self: *Pool, node: ?*Node, height: u64, at: Stamp, now: i64) void {
+    fn afterReorg(self: *Pool, node: *Node, height: u64, at: Stamp, now: i64) void {
         self.fence = at;
+        self.reorg_at = at;
         self.forked_until = now +| fork_ms;
-        const known = node orelse return;
-        known.probed = @min(known.probed, height);
-        known.reported = @min(known.reported, height);
-        known.claimed = 0;
+        node.reported = @min(node.reported, height);
+        node.claimed = 0;
+    }
+
+    /// `node` has gone back to `height`. The other nodes probably have as well.
+    fn doubtOthers(self: *Pool, node: *const Node, height: u64, at: Stamp) void {
+        self.rewound_at = at;
+        self.rewound_to = height;
+        for (self.nodes()) |*other| {
+            if (other == node) continue;
+            other.history.doubtAbove(height, at);
+            other.claimed = 0;
+        }
     }
 
     pub fn byId(self: *Pool, id: u64) ?*Node {
         for (self.nodes()) |*node| if (node.id == id) return node;
         return null;
+    }
+
+    /// The listed node with the highest block, even if that is doubted.
+    pub fn highestNode(self: *Pool) ?*Node {
+        var highest: ?*Node = null;
+        for (self.nodes()) |*node| {
+            if (node.listed and (highest == null or node.history.top() > highest.?.history.top())) highest = node;
+        }
+        return highest;
     }
 
     pub fn nodes(self: *Pool) []Node {
@@ -183,45 +282,21 @@ pub const Pool = struct {
     }
 };
 
-var mutex: std.c.pthread_mutex_t = .{};
-var pools: std.StringHashMapUnmanaged(*Pool) = .empty;
-var clients: floors.Clients = .{};
-threadlocal var locked = false;
-const allocator = std.heap.c_allocator;
+threadlocal var locked_state: *shared.State = undefined;
 
-/// Lock the state and return a pool's; null if out of memory. Call `unlock` in both cases. The cache's lock may be held
-/// before this one, but must not be taken after it.
+/// Lock the shared state and return a pool's; null if out of memory. Call `unlock` in both cases.
 pub fn lock(name: []const u8) ?*Pool {
-    _ = std.c.pthread_mutex_lock(&mutex);
-    locked = true;
-    return pools.get(name) orelse add(name) catch null;
+    locked_state = shared.lock() orelse return null;
+    return locked_state.pool(name);
 }
 
-pub fn unlock() void {
-    locked = false;
-    _ = std.c.pthread_mutex_unlock(&mutex);
-}
-
-/// Release the lock after a panic.
-pub fn recover() void {
-    if (locked) unlock();
-}
+pub const unlock = shared.unlock;
 
 /// What the client with this key (`floors.keyOf`) has seen of the locked `pool`. Valid until the next call.
-pub fn client(pool: *Pool, key: u64, now: i64) ?*floors.Client {
-    const found = clients.get(allocator, key) orelse return null;
+pub fn client(pool: *Pool, key: u64, now: i64) *floors.Client {
+    const found = locked_state.clients.getOrAdd(key, now);
     found.update(pool, now);
     return found;
-}
-
-fn add(name: []const u8) !*Pool {
-    const pool = try allocator.create(Pool);
-    errdefer allocator.destroy(pool);
-    pool.* = .{};
-    const key = try allocator.dupe(u8, name);
-    errdefer allocator.free(key);
-    try pools.put(allocator, key, pool);
-    return pool;
 }
 
 /// Record that a response of this server names a block. Its request `started` then, or else just now. False if the
@@ -235,10 +310,14 @@ pub fn report(name: []const u8, id: []const u8, server: []const u8, shown: floor
         return false;
     }
     const node = pool.findOrAdd(std.fmt.parseInt(u64, id, 10) catch return true, server) orelse return true;
-    pool.learn(node, shown, started orelse pool.stamp(now), now);
+    const before = node.height(now);
+    const request_started = started orelse pool.stamp(now);
+    pool.learn(node, shown, request_started, now);
+    if (pool.rewound_at > request_started) pools.setHeights(name, pool.usableHeights(now));
+    const is_outdated = request_started < node.history.reorg_at and height > node.history.kept_height;
     // A lower height does not renew a higher one, so a wrong one expires.
-    if (shown.evidence == .claim or height < node.recent(now)) return true;
-    if (height > node.height(now)) node.changed_at = now;
+    if (shown.evidence == .claim or is_outdated or height < node.recent(now)) return true;
+    if (height > before) node.changed_at = now;
     node.reported = height;
     node.reported_at = now;
     return true;
@@ -291,9 +370,11 @@ pub fn updateHeads(name: []const u8, text: []const u8, offset: i64, now: i64) er
         // A probe from the future means that the system's clock has been set back.
         if (started == node.probe_started or started +| offset > now or !pool.isPlausible(height, now)) continue;
         node.probe_started = started;
+        node.probe_stamp = block_history.stampAt(started +| offset);
         const block: Block = .{ .height = height, .hash = block_history.parseHash(fields.rest()) };
-        pool.learn(node, .{ .block = block, .evidence = .head }, block_history.stampAt(started +| offset), now);
+        pool.learn(node, .{ .block = block, .evidence = .head }, node.probe_stamp, now);
     }
+    if (pool.rewound_at > 0) pools.setHeights(name, pool.usableHeights(now));
 }
 
 /// Subscribers are about to receive `block` from the server with this id. `addresses` are theirs, separated by spaces;
@@ -302,13 +383,13 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     defer unlock();
     const pool = lock(name) orelse return;
     if (!pool.isPlausible(block.height, now)) return;
+    if (id == 0 and pool.branches.isNewRival(block)) { // a quorum has seen a reorg first
+        pool.branches.add(block, 0);
+        pool.forked_until = now +| fork_ms;
+    }
     const floor: floors.Floor = .{ .block = block, .node = id, .at = pool.stamp(now) };
     var each = std.mem.tokenizeScalar(u8, addresses orelse "", ' ');
-    while (each.next()) |address| {
-        const seen = &(client(pool, floors.keyOf(name, address), now) orelse return).floor;
-        // A relay that has started after a rewind does not know that its blocks replace higher ones.
-        seen.advance(floor, is_reorg or seen.isDroppedBy(pool, seen.node));
-    }
+    while (each.next()) |address| client(pool, floors.keyOf(name, address), now).recordAnnounced(pool, floor, is_reorg);
     if (addresses != null) return;
     if (!is_reorg and block.height < pool.announced.block.height and now < pool.announced_until) return;
     pool.announced_until = now +| report_ttl_ms;
@@ -317,14 +398,19 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     pool.announced = floor;
 }
 
-/// The server with this id has replaced the blocks from `height` on.
-pub fn reportReorg(name: []const u8, id: u64, height: u64, now: i64) void {
+/// The server with this id has replaced its blocks from `block` on.
+pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
     defer unlock();
     const pool = lock(name) orelse return;
-    const at = pool.stamp(now);
-    const node = pool.byId(id);
-    if (node) |known| known.history.dropFrom(height, at);
-    pool.afterReorg(node, height, at, now);
+    const node = pool.byId(id) orelse {
+        pool.fence = pool.stamp(now);
+        pool.forked_until = now +| fork_ms;
+        return;
+    };
+    // The relay may be later than a response.
+    const is_known = block.hash != 0 and node.history.reorg_at > 0 and node.history.contained(block, pool.last_stamp);
+    if (!is_known) pool.learnReorg(node, block, now);
+    pools.setHeights(name, pool.usableHeights(now));
 }
 
 fn numbers(comptime count: usize, fields: *std.mem.SplitIterator(u8, .scalar)) error{Invalid}![count]u64 {

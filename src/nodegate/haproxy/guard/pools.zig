@@ -3,8 +3,11 @@
 const std = @import("std");
 const cache_binding = @import("cache/binding.zig");
 const api = @import("lua.zig");
+const clock = @import("clock.zig");
 const finalized = @import("finalized.zig");
 const guard = @import("guard.zig");
+const node_heights = @import("node_heights.zig");
+const writes = @import("writes.zig");
 const validation = @import("validator.zig");
 const Lua = api.Lua;
 const allocator = std.heap.page_allocator;
@@ -12,7 +15,7 @@ const allocator = std.heap.page_allocator;
 pub const max_decision_bytes = 16_384;
 threadlocal var decision_buffer: [max_decision_bytes]u8 = undefined;
 
-/// Pool state shared by all threads. `heights` is protected by a seqlock, with one writer at a time.
+/// Pool state shared by all threads. `heights` is protected by a seqlock, whose writer holds the lock of `shared.zig`.
 const Pool = struct {
     policy: u32,
     heights: validation.Heights = .{},
@@ -20,9 +23,9 @@ const Pool = struct {
 
     fn readHeights(self: *Pool) validation.Heights {
         while (true) {
-            const miss_line = self.sequence.load(.acquire);
+            const sequence = self.sequence.load(.acquire);
             const found = @as(*volatile validation.Heights, &self.heights).*;
-            if (miss_line % 2 == 0 and self.sequence.load(.acquire) == miss_line) return found;
+            if (sequence % 2 == 0 and self.sequence.load(.acquire) == sequence) return found;
             std.atomic.spinLoopHint();
         }
     }
@@ -34,7 +37,6 @@ var names: std.StringArrayHashMapUnmanaged(void) = .empty;
 /// The policies loaded at startup, by index in `names`. A thread uses them until it loads a newer version.
 var initial: [max_policies]?*guard.LoadedPolicy = @splat(null);
 threadlocal var per_thread: [max_policies]?*guard.LoadedPolicy = @splat(null);
-var write_lock: std.atomic.Value(bool) = .init(false);
 
 const no_policy = guard.policyRefusal("the gateway has no valid policy for this kind of node");
 
@@ -53,6 +55,14 @@ pub fn cacheableOf(pool: []const u8) i64 {
     return (pools.getPtr(pool) orelse return -1).readHeights().cacheable;
 }
 
+/// Needs the lock of `shared.zig`.
+pub fn setHeights(name: []const u8, heights: validation.Heights) void {
+    const pool = pools.getPtr(name) orelse return;
+    _ = pool.sequence.fetchAdd(1, .acq_rel);
+    @as(*volatile validation.Heights, &pool.heights).* = heights;
+    _ = pool.sequence.fetchAdd(1, .acq_rel);
+}
+
 fn activePolicy(pool: *const Pool) ?*const guard.LoadedPolicy {
     return per_thread[pool.policy] orelse initial[pool.policy];
 }
@@ -63,9 +73,13 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     var request = base;
     request.pool = pool;
     request.is_new = cache_binding.isNew;
-    request.on_write = cache_binding.addWriter;
+    request.on_write = addWriter;
     request.is_repeated = @import("cache/admission.zig").isRepeated;
     return guard.validate(loaded, found.readHeights(), request, &decision_buffer);
+}
+
+fn addWriter(pool: []const u8, client: []const u8) void {
+    writes.addWriter(pool, client, clock.monotonic());
 }
 
 /// pools("POOL=POLICY,…"): register the pools; false if the list is invalid. Only the first call has an effect.
@@ -101,13 +115,12 @@ fn luaLoad(lua: *Lua) callconv(.c) c_int {
 
 /// set_heights(POOL, HEIGHTS): false for an unknown pool. HEIGHTS is the fields of `Heights`, separated by `|`.
 fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
-    const pool = pools.getPtr(api.toString(lua, 1)) orelse return api.pushBoolean(lua, false);
+    const name = api.toString(lua, 1);
+    if (!pools.contains(name)) return api.pushBoolean(lua, false);
     var numbers: [9]i64 = .{ -1, 0, 0, 0, 0, 0, 0, -1, -1 };
     var fields = std.mem.splitScalar(u8, api.toString(lua, 2), '|');
     for (&numbers) |*each| each.* = std.fmt.parseInt(i64, fields.next() orelse break, 10) catch return api.pushBoolean(lua, false);
-    while (write_lock.swap(true, .acquire)) std.atomic.spinLoopHint();
-    _ = pool.sequence.fetchAdd(1, .acq_rel);
-    @as(*volatile validation.Heights, &pool.heights).* = .{
+    const heights: validation.Heights = .{
         .head = numbers[0],
         .state = .{ .old = numbers[1], .first = numbers[2] },
         .blocks = .{ .old = numbers[3], .first = numbers[4] },
@@ -115,9 +128,24 @@ fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
         .final = numbers[7],
         .cacheable = numbers[8],
     };
-    _ = pool.sequence.fetchAdd(1, .acq_rel);
-    write_lock.store(false, .release);
+    if (node_heights.lock(name)) |shared| {
+        shared.heights = heights;
+        setHeights(name, shared.usableHeights(clock.monotonic()));
+    }
+    node_heights.unlock();
     return api.pushBoolean(lua, true);
+}
+
+/// restore_heights(): use the previous worker's heights until the daemon reports them.
+fn luaRestoreHeights(_: *Lua) callconv(.c) c_int {
+    var names_of_pools = pools.keyIterator();
+    while (names_of_pools.next()) |name| {
+        defer node_heights.unlock();
+        const shared = node_heights.lock(name.*) orelse continue;
+        shared.heights.cacheable = -1; // the reload may have turned the persistent cache off
+        setHeights(name.*, shared.heights);
+    }
+    return 0;
 }
 
 /// form(POOL): the request format of its policy, or nil without a policy.
@@ -172,4 +200,15 @@ fn luaCalls(lua: *Lua) callconv(.c) c_int {
 }
 
 /// The Lua functions that depend on a pool.
-pub const functions = .{ .{ "pools", luaPools }, .{ "load", luaLoad }, .{ "set_heights", luaSetHeights }, .{ "get_heights", luaGetHeights }, .{ "form", luaForm }, .{ "head", luaHead }, .{ "validate", luaValidate }, .{ "calls", luaCalls }, .{ "unfinalized", finalized.luaUnfinalized } };
+pub const functions = .{
+    .{ "pools", luaPools },
+    .{ "load", luaLoad },
+    .{ "set_heights", luaSetHeights },
+    .{ "restore_heights", luaRestoreHeights },
+    .{ "get_heights", luaGetHeights },
+    .{ "form", luaForm },
+    .{ "head", luaHead },
+    .{ "validate", luaValidate },
+    .{ "calls", luaCalls },
+    .{ "unfinalized", finalized.luaUnfinalized },
+};

@@ -6,7 +6,11 @@ const history = @import("block_history.zig");
 const Method = @import("policy.zig").Method;
 const Shown = @import("floors.zig").Shown;
 const find = @import("headers.zig").find;
+const endsWith = std.mem.endsWith;
 const startsWith = std.mem.startsWith;
+
+/// A height with its quotes and the colon before it.
+const max_number_bytes = 24;
 
 /// What a method's height proves. `at_latest`: the call does not name another block.
 pub fn evidenceOf(method: *const Method, at_latest: bool) history.Evidence {
@@ -38,9 +42,27 @@ pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?S
         }
         const hash = valueAt(text, "blockHash") orelse "";
         if (startsWith(u8, hash, "null") or startsWith(u8, hash, "\"0x00000000000000000000000000000000")) return null; // preconfirmed
-        return .{ .block = .{ .height = height, .hash = if (is_single) parseHash(hash) else 0 }, .evidence = evidence };
+        var block: history.Block = .{ .height = height };
+        // In a batch, the hash may belong to another result than the height.
+        if (is_single and !startsWith(u8, text, "[")) block.hash = if (hash.len > 0) parseHash(hash) else hashOfBlock(text);
+        return .{ .block = block, .evidence = evidence };
     }
     return null;
+}
+
+/// The greatest height up to `limit` in the response to a batch of EVM calls. Which call a result belongs to is unknown,
+/// so any number counts.
+pub fn highestInBatch(text: []const u8, limit: u64) u64 {
+    var highest: u64 = 0;
+    var at: usize = 0;
+    while (find(text, at, ':')) |colon| : (at = colon + 1) {
+        const key = text[0..colon];
+        if (!endsWith(u8, key, "\"result\"") and !endsWith(u8, key, "\"number\"") and !endsWith(u8, key, "\"blockNumber\"")) continue;
+        const value = std.mem.trimStart(u8, text[colon + 1 .. @min(text.len, colon + max_number_bytes)], " ");
+        const height = number(value) orelse continue;
+        if (height <= limit) highest = @max(highest, height);
+    }
+    return highest;
 }
 
 fn hashOfBlock(text: []const u8) u64 {
@@ -63,7 +85,7 @@ fn number(value: []const u8) ?u64 {
 }
 
 /// The text from the value of the first field with this path on.
-fn valueAt(text: []const u8, path: []const u8) ?[]const u8 {
+pub fn valueAt(text: []const u8, path: []const u8) ?[]const u8 {
     var rest = text;
     var names = std.mem.splitScalar(u8, path, '.');
     while (names.next()) |name| rest = fieldValue(rest, name) orelse return null;

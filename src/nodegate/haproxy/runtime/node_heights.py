@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterator, Mapping
 
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
@@ -16,9 +15,6 @@ MAX_LISTED_NODES = 48
 
 CLOCK_MARGIN = 0.05
 """Seconds by which a probe may have started earlier than its record says: another gateway may have shared it."""
-
-RELOAD_PROBE_TIME = 3.0
-"""Seconds after a reload within which every node is probed again."""
 
 _HASH_DIGITS = re.compile(r"0x([0-9a-fA-F]{12})")
 """The start of a block's hash, by which the guard tells blocks apart."""
@@ -60,14 +56,10 @@ def _best_nodes(pool: PoolHeights) -> list[NodeHeight]:
     return sorted(pool.nodes, key=lambda node: (not node.preferred, -node.height))[:MAX_LISTED_NODES]
 
 
-def _commands(name: str, pool: PoolHeights, *, is_reloaded: bool) -> Iterator[str]:
+def _commands(name: str, pool: PoolHeights) -> Iterator[str]:
     yield f"nodegate nodes {command_word(name)} {encode(pool)}"
     if heads := encode_heads(pool):
         yield f"nodegate heads {command_word(name)} {heads}"
-    if is_reloaded:
-        # The new process does not know what clients have seen, which may be any node's head.
-        highest = max((node.height for node in pool.nodes if node.preferred), default=0)
-        yield f"nodegate floor {command_word(name)} {highest}"
 
 
 class NodeHeights:
@@ -75,19 +67,15 @@ class NodeHeights:
         self._runtime = runtime
         self._process: int | None = None
         self._sent: Mapping[str, PoolHeights] = {}
-        self._reloaded_until = 0.0
 
     async def update(self, process: int | None, pools: Mapping[str, PoolHeights]) -> None:
         """Send the pools that changed to HAProxy's `process`. Raises Refused, Unavailable."""
         sent = self._sent if process == self._process else {}
-        if self._sent and process != self._process:
-            self._reloaded_until = time.monotonic() + RELOAD_PROBE_TIME
-        is_reloaded = time.monotonic() < self._reloaded_until
         commands = [
             command
             for name, pool in pools.items()
             if pool != sent.get(name)
-            for command in _commands(name, pool, is_reloaded=is_reloaded)
+            for command in _commands(name, pool)
         ]
         for reply in await self._runtime.send(commands) if commands else ():
             check_reply(reply)

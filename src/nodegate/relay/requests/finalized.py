@@ -44,7 +44,7 @@ from nodegate.relay.requests.cache_access import (
 from nodegate.relay.requests.cached_batches import CachedBatch
 from nodegate.relay.requests.cached_logs import LogSender, read_logs
 from nodegate.relay.requests.responses import BodyWriter, HttpResponse, read_ahead, receive
-from nodegate.relay.requests.sender import Sender, call_headers
+from nodegate.relay.requests.sender import Sender, call_headers, heights_of
 
 LIGHT_CLIENT_UNITS = 200
 """A call waits for an identical one only if that one's client has used at most this many units more than twice its own."""
@@ -88,7 +88,7 @@ class FinalizedRequests:
         if request.method == "GET":
             return await self._document(sender, cache, decision)
         await sender.reservation.grow(parsed_size(body))
-        calls = parse_calls(body, cache.state.methods, cache.finalized) if cache else None
+        calls = parse_calls(body, cache.state.methods, _cacheable_height(request, cache)) if cache else None
         if cache and calls and decision.is_batch:
             return await CachedBatch(sender, self._access(cache), validate).serve(calls)
         if cache and calls and logs.parse_query(calls[0]):
@@ -218,6 +218,11 @@ def _must_bypass(request: web.BaseRequest, decision: Decision) -> bool:
     )
     no_cache = "no-cache" in request.headers.get("cache-control", "").lower()
     return uncounted or no_cache or any(name in request.headers for name in _BYPASS_HEADERS)
+
+
+def _cacheable_height(request: web.BaseRequest, cache: PoolCache) -> int:
+    """The guard may have seen a rewind before the cache."""
+    return min(cache.finalized, heights_of(request).cacheable or 0)
 
 
 def _is_by_hash(calls: Sequence[Call] | None) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.subscriptions.block_logs import HASH_LENGTH, BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import Block
 
@@ -33,10 +33,11 @@ _USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
 
 
 class NodeIndex(NamedTuple):
-    """A node's state, and the height of the block to which it applies; 0 if unknown."""
+    """A node's state, and the block to which it applies, if that is known."""
 
     state: IndexState
     height: int = 0
+    hash: str = "-"
 
 
 _SLOW = NodeIndex(IndexState.SLOW)
@@ -87,7 +88,7 @@ class LogIndex:
         if key not in self._checks:
             self._checks[key] = asyncio.create_task(self._check(server, block))
             self._checks[key].add_done_callback(lambda _: self._checks.pop(key))
-        return NodeIndex(await self._checks[key], block.number)
+        return NodeIndex(await self._checks[key], block.number, optional_hash(block.hash) or "-")
 
     async def _before_null_round(self, server: str, name: str) -> Block | None:
         """The block before the height `name`, if the node's chain has skipped that height."""

@@ -104,17 +104,27 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
 def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """A call for the logs of new blocks waits briefly for a node that has indexed them. Must follow the other rules that
     set `Var.AHEAD`."""
-    is_enabled = gateway.pool(pool).check_log_index
-    if is_enabled is None:
-        is_enabled = not gateway.traffic_of(pool).metered
-    if not is_enabled or not routes_by_height(gateway, pool):
+    if not _checks_log_index(gateway, pool):
         return ()
     sockets = (gateway.paths.subscriptions_socket, gateway.paths.reads_socket)
     for_logs = cond(from_guard("method"), "-m", "str", "eth_getLogs")
+    # A batch has the name of its heaviest method.
+    in_batch = (
+        *if_guard("newest"),
+        *cond(from_guard("count"), "gt", 1),
+        *cond("req.body", "-m", "sub", "eth_getLogs"),
+    )
     return (
-        words("http-request", "lua.nodegate_await_logs", *sockets, "if", *for_logs),
+        words("http-request", "lua.nodegate_await_logs", *sockets, "if", *for_logs, "or", *in_batch),
         words("http-request", *block_unavailable(Var.NO_BLOCK), "if", *if_equals(Var.AHEAD, _UNDECIDED)),
     )
+
+
+def _checks_log_index(gateway: GatewaySpec, pool: str) -> bool:
+    is_enabled = gateway.pool(pool).check_log_index
+    if is_enabled is None:
+        is_enabled = not gateway.traffic_of(pool).metered
+    return is_enabled and routes_by_height(gateway, pool)
 
 
 def routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
@@ -133,12 +143,16 @@ def _method_lines(pool: str) -> tuple[Words, ...]:
 
 
 def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
-    """Replace the response to a range with an error if a retry has taken it to a node that may lack its last block. Must
-    precede the rules that cache responses."""
+    """Replace the response to a range with an error if its node may lack its last block or that block's logs, after a retry
+    or a reorg. Must precede the rules that cache responses."""
     if not routes_by_height(gateway, pool):
         return ()
     lacks_block = (*if_found(Var.NO_BLOCK), *cond("status", 200), *cond("lua.nodegate_lacks_block", "eq", 1))
-    return (words("http-response", *block_unavailable(Var.NO_BLOCK), "if", *lacks_block),)
+    refuse = words("http-response", *block_unavailable(Var.NO_BLOCK), "if", *lacks_block)
+    if not _checks_log_index(gateway, pool):
+        return (refuse,)
+    recheck = ("lua.nodegate_recheck_logs", gateway.paths.reads_socket)
+    return (words("http-response", *recheck, "if", *if_found(Var.INDEXED), *cond("status", 200)), refuse)
 
 
 def block_unavailable(error: Var, status: int = 200) -> Words:

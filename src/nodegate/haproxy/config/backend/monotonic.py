@@ -65,7 +65,7 @@ def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     wait = words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "at-least", BODY_START_BYTES)
     if routes_by_height(gateway, pool):  # the failover has waited for the body
         first = words(
-            "http-response", "lua.nodegate_lookup_outside", *arguments, "if", *if_found(Var.OUTSIDE)
+            "http-response", "lua.nodegate_side_lookup", *arguments, "if", *if_found(Var.SIDE_LOOKUP)
         )
     else:
         first = (*wait, "if", *has_result)

@@ -188,42 +188,55 @@ do
     return guard.lookups(f:be_name(), txn:get_var("txn.line") or "", f:pathq() or "", f:req_body() or "")
   end)
 
-  -- The ids of the servers that may have what the current response has not found, separated by spaces.
+  -- The ids of the servers that may have what the current response has not found, separated by spaces; and whether its
+  -- results are usable, such as a pending transaction.
   local function alternatives(txn)
     local f = txn.f
     for poll = 0, BODY_POLLS do
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
-      local ids = guard.alternatives(f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), f:srv_id(), f:status(), f:res_body() or "", is_partial)
-      if ids then return ids end
+      local ids, is_usable = guard.alternatives(f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), f:srv_id(), f:status(), f:res_body() or "", is_partial)
+      if ids then return ids, is_usable end
       core.msleep(BODY_POLL_MS)
     end
   end
 
-  -- A lookup by hash goes to the lane of the least-pruned nodes, but a new block may reach a pruned node first. HAProxy
-  -- retries only within a lane, so this leaves the first such node of `ids` in txn.outside, for monotonic.lua.
-  local function choose_outside_lane(txn, ids)
-    local main = "pool_" .. txn:get_var("txn.pool")
-    if txn.f:be_name() == main then return end
+  -- HAProxy's retry discards the current response, and stays within the lane. But a usable response must be kept unless
+  -- another is better. And a lookup by hash goes to the lane of the least-pruned nodes, while a new block may reach a pruned
+  -- node first. For both, this leaves the best nodes of `ids` in txn.side_lookup, which monotonic.lua then asks.
+  local function choose_side_lookup(txn, ids, is_usable)
+    local nodes = {}
     for id in string.gmatch(ids, "%d+") do
-      for _, server in ipairs(servers_of(main)) do
-        local is_usable = server.id == tonumber(id) and not server.is_backup and can_serve(txn, server.name)
-        if is_usable and not is_up(txn, server.name) then
-          return txn:set_var("txn.outside", txn.f:srv_name() .. " " .. id .. " " .. server.name)
+      for _, server in ipairs(servers_of("pool_" .. txn:get_var("txn.pool"))) do
+        local is_candidate = server.id == tonumber(id) and not server.is_backup and can_serve(txn, server.name)
+        if is_candidate and #nodes < MAX_NODES.behind - 1 and (is_usable or not is_up(txn, server.name)) then
+          table.insert(nodes, id .. " " .. server.name)
         end
       end
     end
+    if #nodes == 0 then return end
+    local reason = is_usable and "unconfirmed" or "missing"
+    txn:set_var("txn.side_lookup", reason .. " " .. txn.f:srv_name() .. " " .. table.concat(nodes, " "))
   end
 
   core.register_action("nodegate_retry_lookup", { "tcp-res" }, function(txn)
-    local ids = alternatives(txn)
+    local ids, is_usable = alternatives(txn)
     if txn:get_var("txn.pinned") then return end -- the relay wants this node's own response
+    if is_usable then return choose_side_lookup(txn, ids, true) end
+    local function is_able(server) return can_serve(txn, server.name) end
+    local dead_id
     for id in string.gmatch(ids, "%d+") do
+      local function accepts(server) return server.id == tonumber(id) and is_able(server) end
       -- If an earlier retry was meant for this node and has ended elsewhere, it has just died.
-      local is_dead = txn:get_var("txn.tried") and txn:get_var("txn.home") == hash_key_for(tonumber(id))
-      local function accepts(server) return server.id == tonumber(id) and not is_dead and can_serve(txn, server.name) end
-      if retry_elsewhere(txn, "behind", accepts) then return end
+      if txn:get_var("txn.tried") and txn:get_var("txn.home") == hash_key_for(tonumber(id)) then
+        dead_id = tonumber(id)
+      elseif retry_elsewhere(txn, "behind", accepts) then
+        return
+      end
     end
-    choose_outside_lane(txn, ids)
+    -- Any other node may have got the dead one's block since it was last seen.
+    local function is_alive(server) return server.id ~= dead_id and is_able(server) end
+    if dead_id and retry_elsewhere(txn, "behind", is_alive) then return end
+    choose_side_lookup(txn, ids, false)
   end)
 
   core.register_action("nodegate_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)

@@ -52,6 +52,14 @@ local function too_large(own)
   return '{"error":"' .. TOO_LARGE .. '"}', 502
 end
 
+-- Monotonic reads: the node may have had the item because it is ahead, not because it has more history.
+local function record_as_seen(txn, response, text)
+  local ticket, responder = txn:get_var("txn.floor"), response.headers["x-nodegate-answered"]
+  response.headers["x-nodegate-answered"] = nil
+  local id, server = string.match(responder and responder[0] or "", "^(%d+) (.+)$")
+  if ticket and id and response.status == 200 then guard.floor_check(id .. "|=behind|" .. ticket, server, text) end
+end
+
 core.register_action("nodegate_history", { "http-res" }, function(txn, socket, pool, max_bytes)
   local own, body = txn.f:res_body() or "", txn:get_var("txn.asked")
   local request = {
@@ -81,6 +89,7 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
     reply:add_header("content-type", "application/json")
     reply:set_body(problem)
   else
+    record_as_seen(txn, found, text)
     if txn.f:fe_name() ~= "calls" then found.headers["x-nodegate-source"] = nil end -- only for the relay
     for name, values in pairs(found.headers) do
       for _, value in pairs(DROPPED_HEADERS[name] and {} or values) do reply:add_header(name, value) end

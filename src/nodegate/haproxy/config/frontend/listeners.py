@@ -19,7 +19,7 @@ from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.paths import certificate_name
 from nodegate.haproxy.config.relay import finalized, grpc, handover
-from nodegate.haproxy.config.relay.headers import DECISION, SERVER, STREAM
+from nodegate.haproxy.config.relay.headers import DECISION, RESPONDER, SERVER, STREAM
 
 RESERVED_CONNECTIONS = 50
 """Connections on top of `gateway.maxconn`, so that a full gateway can still be measured."""
@@ -114,6 +114,7 @@ def history_reads(gateway: GatewaySpec) -> Frontend:
             *history.not_found_lines(),
             *finalized.source_lines(gateway),
             words("http-response", "set-status", 404, "if", *if_found(Var.NOT_FOUND)),
+            words("http-after-response", "set-header", RESPONDER, "%[srv_id] %[srv_name]"),
             words("use_backend", f"pool_%[var({Var.POOL})]:{HISTORY_LANE}"),
         ),
     )

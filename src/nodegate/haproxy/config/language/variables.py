@@ -102,6 +102,8 @@ class Var(StrEnum):
     HASH_KEY = "txn.home"  # the value hashed to pick a node: the client's key, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
+    INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs
+    NOT_INDEXED = "txn.not_indexed"  # the error response if a reorg replaces such a block
     UNINDEXED = "txn.unindexed"  # the servers that may not have indexed the logs that the request reads
     NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
@@ -110,7 +112,9 @@ class Var(StrEnum):
         "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/monotonic.zig`)
     )
     NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that
-    OUTSIDE = "txn.outside"  # the responding server, and a node outside the lane that may have what it has not found
+    SIDE_LOOKUP = (
+        "txn.side_lookup"  # nodes that may have what a response lacks, if HAProxy cannot retry there
+    )
     RESEND = "txn.resend"  # the request's body, in case the response is older than that
     TARGET = "txn.target"  # for REST, also its path and query
     ACCEPT = "txn.accept"  # and its Accept header

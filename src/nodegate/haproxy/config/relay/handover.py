@@ -91,8 +91,8 @@ def client_lines() -> tuple[Words, ...]:
 
 
 def _stopping_lines() -> tuple[Words, ...]:
-    """After a reload, the old worker refuses WebSocket calls on kept-alive connections, because it no longer learns which
-    blocks their clients have seen. The relay repeats them on a new connection."""
+    """After a reload, the old worker refuses WebSocket calls on kept-alive connections, because its head cache no longer
+    learns of new blocks. The relay repeats them on a new connection."""
     is_stale = (
         *cond("stopping"),
         *cond(f"var({Var.CONNECTION})", "-m", "len", "1:"),

@@ -118,11 +118,6 @@ fn lookupRequest(kind: Mode, input: []const u8, last_server: i64, target: []cons
     };
 }
 
-/// Record a client that sends a transaction.
-pub fn addWriter(pool: []const u8, client: []const u8) void {
-    _ = executeShort(.{ .add_writer = .{ .pool = pool, .client = client } });
-}
-
 /// Converter: ACTION and DECISION, concatenated, to the decision for the access log, where cached responses cost nothing.
 fn logged(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     haproxy.setString(sample, withoutCost(copySample(sample) orelse return 0));

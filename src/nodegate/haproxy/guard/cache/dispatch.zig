@@ -5,6 +5,7 @@ const storage = @import("store.zig");
 const cache = @import("lookup.zig");
 const guard = @import("../guard.zig");
 const policies = @import("../policy.zig");
+const writes = @import("../writes.zig");
 const parseFields = @import("miss.zig").parseFields;
 const Writer = std.Io.Writer;
 
@@ -20,7 +21,6 @@ pub const Operation = struct {
         update_pool: struct { pool: []const u8, state: storage.PoolState },
         set_trust: struct { pool: []const u8, chain: u64, distrusted: []const u8 },
         read: u64,
-        add_writer: struct { pool: []const u8, client: []const u8 },
         announce: struct { pool: []const u8, block: storage.Announcement },
         purge: struct { method: []const u8, text: []const u8 },
         list,
@@ -48,7 +48,6 @@ pub const Operation = struct {
                 switch (self.kind) {
                     .update_pool => |args| try store.updatePool(args.pool, args.state, self.now),
                     .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
-                    .add_writer => |args| try store.addWriter(args.pool, args.client, self.now),
                     .announce => |args| {
                         store.announce(args.pool, args.block, self.now);
                         try store.addNewHashes(args.pool, args.block.hashes);
@@ -99,8 +98,7 @@ export fn answers_divide(loaded: *const guard.LoadedPolicy, requester: guard.Str
 }
 
 export fn answers_write(pool: guard.String, client: guard.String, now: i64) void {
-    var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .add_writer = .{ .pool = pool.slice(), .client = client.slice() } });
+    writes.addWriter(pool.slice(), client.slice(), now);
 }
 
 export fn answers_again(loaded: *const guard.LoadedPolicy, miss_line: guard.String, leader_gone: bool, now: i64, out: [*]u8, capacity: usize) usize {

@@ -16,6 +16,7 @@ const policies = @import("../policy.zig");
 const floors = @import("../floors.zig");
 const node_heights = @import("../node_heights.zig");
 const shown_block = @import("../shown_block.zig");
+const writes = @import("../writes.zig");
 const rawText = @import("../compare.zig").rawText;
 const blobs = @import("blob.zig");
 const gzip = @import("gzip.zig");
@@ -103,7 +104,7 @@ pub fn unlock() void {
 /// After a panic under the lock, discard the possibly inconsistent store. Nothing is served from the cache until the
 /// daemon reports the pools again.
 pub fn recover() void {
-    node_heights.recover();
+    node_heights.unlock();
     if (!locked) return;
     shared = .{ .allocator = std.heap.c_allocator };
     unlock();
@@ -170,7 +171,7 @@ pub const Cache = struct {
             for (request.calls) |call| {
                 if (call.method.height != null) break;
             } else return;
-        } else if (request.isFinal() or !store.isWriter(requester.pool, requester.client, self.now)) {
+        } else if (request.isFinal() or !writes.isWriter(requester.pool, requester.client, self.now)) {
             var served = self.serve(store, &miss, request, "hit--", out);
             if (!served and request.calls.len == 1) {
                 coalesce(store, &miss, null);
@@ -203,7 +204,7 @@ pub const Cache = struct {
         const store = lock();
         defer unlock();
         const pool = store.pools.getPtr(requester.pool) orelse return;
-        if (!pool.state.paid or store.isWriter(requester.pool, requester.client, self.now)) return;
+        if (!pool.state.paid or writes.isWriter(requester.pool, requester.client, self.now)) return;
         const miss = missOf(&requester, pool, store.generationOf(pool), "", self.now);
         var calls = keys.Calls.of(self.policy, self.scratch, body, &buffers.call_keys) orelse return;
         var found: usize = 0;
@@ -282,12 +283,15 @@ pub const Cache = struct {
         if (miss.client == 0) return true;
         defer node_heights.unlock();
         const pool = node_heights.lock(miss.pool) orelse return false;
-        const client = node_heights.client(pool, miss.client, self.now) orelse return false;
+        const client = node_heights.client(pool, miss.client, self.now);
         for (request.calls, entries) |call, entry| {
             if (!call.method.final and !client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
         }
         for (request.calls, entries) |call, entry| {
-            client.record(pool, entry.read, entry.shown, !call.method.final and !pool.identifies(headOf(entry.shown), self.now));
+            // A block that is found by its hash may be the client's first of a new branch.
+            const may_show_reorg = pool.isForked(self.now) and entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
+            const may_be_newer = if (call.method.final) may_show_reorg else !pool.identifies(headOf(entry.shown), self.now);
+            client.record(pool, entry.read, entry.shown, may_be_newer);
         }
         return true;
     }
@@ -297,7 +301,7 @@ pub const Cache = struct {
         if (miss.client == 0) return;
         defer node_heights.unlock();
         const pool = node_heights.lock(miss.pool) orelse return;
-        const client = node_heights.client(pool, miss.client, self.now) orelse return;
+        const client = node_heights.client(pool, miss.client, self.now);
         client.record(pool, response, shown, !call.method.final and !pool.identifies(headOf(shown), self.now));
     }
 
@@ -359,7 +363,8 @@ pub const Cache = struct {
         const height = if (shown) |named| named.block.height else null;
         const blob = value orelse return;
         if (pool.distrusted.contains(node.number())) return;
-        if (call.method.state != null and !self.hadHead(pool, miss, node)) return;
+        const may_be_preconfirmed = !call.method.final and shown != null and shown.?.evidence == .claim;
+        if ((call.method.state != null or may_be_preconfirmed) and !self.hadHead(pool, miss, node)) return;
         const limits: storage.Limits = .{ .name = self.policy.name, .entries = @intCast(self.policy.answers), .bytes = @intCast(self.policy.answer_bytes) };
         var ttl_ms = call.method.cache * 1000;
         var validity: storage.Validity = .{ .read = source, .shown = shown, .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0 };

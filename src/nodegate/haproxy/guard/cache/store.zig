@@ -1,5 +1,5 @@
 //! The cache store: LRU entries per policy, and the per-pool state that decides whether an entry is still valid. It
-//! also tracks new hashes, and which clients recently sent a transaction.
+//! also tracks new hashes.
 //!
 //! All threads share one store under the mutex in `lookup.zig`. Times are in ms.
 
@@ -11,12 +11,10 @@ const floors = @import("../floors.zig");
 const block_history = @import("../block_history.zig");
 const node_heights = @import("../node_heights.zig");
 
-const max_writers = 50_000;
-/// Read-your-writes: after sending a transaction, a client bypasses head-dependent entries for this long, because its
-/// receipt may be newer than they are.
-const writer_bypass_ms = 60_000;
 const max_shapes = 10_000;
 const max_new_hashes = 50_000;
+/// A hash counts as new for between this and twice this long.
+const new_hash_ms = 120_000;
 const hash_prefix_digits = block_history.hash_digits;
 /// The `head` of final entries, which are valid at any head.
 pub const any_head: u64 = std.math.maxInt(u64);
@@ -102,9 +100,9 @@ pub const Store = struct {
     deliveries: Deliveries = .{},
     /// By shape of call: whether its last result exceeded HAProxy's buffer.
     large_shapes: std.AutoHashMapUnmanaged(u64, bool) = .empty,
-    writers: std.AutoHashMapUnmanaged(u64, i64) = .empty,
     /// Hashes of recent blocks and transactions: the current set and the previous one.
     new_hashes: [2]std.AutoHashMapUnmanaged(u64, void) = @splat(.empty),
+    rotated_at: i64 = 0,
     full_purges: u64 = 0,
     swept_at: i64 = 0,
 
@@ -173,7 +171,7 @@ pub const Store = struct {
         const node = announcement.node;
         const height = announcement.height;
         const block: block_history.Block = .{ .height = height, .hash = block_history.parseHash(announcement.hashes) };
-        if (announcement.is_reorg) node_heights.reportReorg(name, node.number(), height, now);
+        if (announcement.is_reorg) node_heights.reportReorg(name, node.number(), block, now);
         if (!node_heights.report(name, node.id, node.server, .{ .block = block, .evidence = .present }, null, now)) return;
         node_heights.announce(name, node.number(), block, announcement.is_reorg, announcement.addresses, now);
         const pool = self.pools.getPtr(name) orelse return;
@@ -190,12 +188,15 @@ pub const Store = struct {
     pub fn addNewHashes(self: *Store, pool: []const u8, hashes: []const u8) !void {
         var rest = hashes;
         while (rest.len >= hash_prefix_digits) : (rest = rest[hash_prefix_digits..]) {
-            if (self.new_hashes[0].count() >= max_new_hashes) {
-                std.mem.swap(std.AutoHashMapUnmanaged(u64, void), &self.new_hashes[0], &self.new_hashes[1]);
-                self.new_hashes[0].clearRetainingCapacity();
-            }
+            if (self.new_hashes[0].count() >= max_new_hashes) self.rotateNewHashes();
             try self.new_hashes[0].put(self.allocator, hashOf(pool, rest[0..hash_prefix_digits]), {});
         }
+    }
+
+    fn rotateNewHashes(self: *Store) void {
+        std.mem.swap(std.AutoHashMapUnmanaged(u64, void), &self.new_hashes[0], &self.new_hashes[1]);
+        self.new_hashes[0].clearRetainingCapacity();
+        self.rotated_at = self.swept_at;
     }
 
     /// True if the pool has just received the block or transaction with this hash (`0x…`).
@@ -269,6 +270,7 @@ pub const Store = struct {
     /// Remove expired and invalidated entries.
     fn sweep(self: *Store, now: i64) void {
         self.swept_at = now;
+        if (now -| self.rotated_at >= new_hash_ms) self.rotateNewHashes();
         var each = self.iterator();
         while (each.next()) |entry| {
             const pool = self.pools.getPtr(entry.pool()).?;
@@ -311,17 +313,6 @@ pub const Store = struct {
         // Also invalidate responses in flight.
         if (method.len == 0 and text.len == 0) self.full_purges += 1;
         return count;
-    }
-
-    // ---- Read-your-writes
-
-    pub fn addWriter(self: *Store, pool: []const u8, client: []const u8, now: i64) !void {
-        if (self.writers.count() >= max_writers) self.writers.clearRetainingCapacity();
-        try self.writers.put(self.allocator, hashOf(pool, client), now + writer_bypass_ms);
-    }
-
-    pub fn isWriter(self: *const Store, pool: []const u8, client: []const u8, now: i64) bool {
-        return (self.writers.get(hashOf(pool, client)) orelse return false) > now;
     }
 
     fn hashOf(pool: []const u8, name: []const u8) u64 {

@@ -15,6 +15,7 @@ const haproxy = @import("../haproxy.zig");
 const lookups = @import("lookups.zig");
 const node_heights = @import("../node_heights.zig");
 const pools = @import("../pools.zig");
+const shared = @import("../shared.zig");
 const sightings = @import("sightings.zig");
 const Lua = api.Lua;
 const Sample = haproxy.Sample;
@@ -61,17 +62,23 @@ const ResponseReader = struct {
     /// More of the body may arrive.
     is_partial: bool,
     needs_more: bool = false,
+    /// See `sightings.Response.hasUsableResults`.
+    has_usable_results: bool = false,
 
     /// Record what the node has, and return the nodes to retry on; null if more of the body is needed first.
     fn alternatives(self: *ResponseReader) ?[]const u64 {
         if (!guard.protected(run, self)) return &.{};
         if (self.needs_more) return null;
         const own_results = results[0..request.count];
-        const is_missing = std.mem.findAny(lookups.Result, own_results, &.{ .not_found, .no_block }) != null;
-        const is_paid = is_missing and isPaid(self.context.pool);
-        defer node_heights.unlock();
+        const may_be_behind = for (own_results) |result| {
+            if (result != .found and result != .unknown) break true;
+        } else false;
+        const is_paid = may_be_behind and isPaid(self.context.pool);
+        defer shared.unlock();
+        const state = shared.lock() orelse return &.{};
         const response: sightings.Response = .{
-            .pool = node_heights.lock(self.context.pool) orelse return &.{},
+            .state = state,
+            .pool = state.pool(self.context.pool),
             .server = std.math.cast(u32, self.server) orelse return &.{},
             .request = &request,
             .results = own_results,
@@ -81,7 +88,9 @@ const ResponseReader = struct {
         response.record();
         // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
-        return if (is_missing and !reads_pending) response.alternatives(&server_ids) else &.{};
+        if (!may_be_behind or reads_pending) return &.{};
+        self.has_usable_results = response.hasUsableResults();
+        return response.alternatives(&server_ids);
     }
 
     fn run(pointer: *anyopaque) callconv(.c) void {
@@ -172,7 +181,7 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 }
 
 /// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL): the server ids to retry on, best first
-/// and separated by spaces; nil if more of the body is needed.
+/// and separated by spaces; `has_usable_results`; and the `Result.grade` of each lookup. Nil if more of the body is needed.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     if (!request.restore(toString(lua, 3))) return api.pushString(lua, "");
@@ -180,7 +189,9 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var buffer: [node_heights.max_nodes * 21]u8 = undefined;
     var words: std.Io.Writer = .fixed(&buffer);
     for (reader.alternatives() orelse return 0) |id| words.print("{d} ", .{id}) catch break;
-    return api.pushString(lua, words.buffered());
+    var grades: [lookups.max_items]u8 = undefined;
+    for (grades[0..request.count], results[0..request.count]) |*grade, result| grade.* = result.grade();
+    return api.pushString(lua, words.buffered()) + api.pushBoolean(lua, reader.has_usable_results) + api.pushString(lua, grades[0..request.count]);
 }
 
 pub const functions = .{ .{ "lookups", luaLookups }, .{ "alternatives", luaAlternatives } };

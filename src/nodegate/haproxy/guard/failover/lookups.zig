@@ -7,6 +7,8 @@ const classify = @import("classify.zig");
 const decisions = @import("../decision.zig");
 const json = @import("../json.zig");
 const policies = @import("../policy.zig");
+const shown_block = @import("../shown_block.zig");
+const Block = @import("../block_history.zig").Block;
 const Document = @import("../cache/keys.zig").Document;
 const find = @import("../headers.zig").find;
 const rawText = @import("../compare.zig").rawText;
@@ -188,19 +190,34 @@ fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) 
 // ---- Responses
 
 /// What a response says about an item.
-pub const Result = enum {
+pub const Result = union(enum) {
     /// It is another error, or the item lies beyond the response's beginning.
     unknown,
     found,
+    /// A transaction's receipt in this block. Some nodes give a preconfirmed one a block hash that looks real.
+    receipt: Block,
+    /// A transaction that is in none of the node's blocks.
+    pending,
     not_found,
     /// The node lacks the item's block, but only a node that is ahead explains why: the result is preconfirmed, or an error
     /// such as `header not found` may also be the node's fault.
     no_block,
+
+    /// A digit that is greater for a more complete result. One that was not read is assumed to be complete.
+    pub fn grade(self: Result) u8 {
+        if (self.isMissing()) return '0';
+        return if (self == .pending) '1' else '2';
+    }
+
+    pub fn isMissing(self: Result) bool {
+        return self == .not_found or self == .no_block;
+    }
 };
 
-/// A preconfirmed receipt has this within its first bytes.
-const preconfirmed = "\"blockHash\":\"0x00000000000000000000000000000000";
-const preconfirmed_search_bytes = 2048;
+/// The block hash of a preconfirmed receipt, on most nodes.
+const zero_hash = "\"0x00000000000000000000000000000000";
+/// How much of a result is searched for its block.
+const block_search_bytes = 2048;
 
 /// Whether more of the body could change the results. `body` is decompressed.
 pub fn needsMore(context: Context, request: *const Request, body: []const u8) bool {
@@ -250,8 +267,14 @@ fn resultOfRpc(response: []const u8) Result {
     if (reading.is_null) return .not_found;
     if (reading.says_not_found) return if (reading.outcome.isFault()) .no_block else .not_found;
     if (reading.outcome != .ok or reading.needs_more) return .unknown;
-    const start = response[0..@min(response.len, preconfirmed_search_bytes)];
-    return if (std.mem.find(u8, start, preconfirmed) == null) .found else .no_block;
+    const result = shown_block.valueAt(response[0..@min(response.len, block_search_bytes)], "result") orelse return .found;
+    const hash = shown_block.valueAt(result, "blockHash") orelse return .found;
+    if (std.mem.startsWith(u8, hash, zero_hash)) return .no_block;
+    if (!std.mem.startsWith(u8, result, "{")) return .found;
+    if (std.mem.startsWith(u8, hash, "null")) return .pending;
+    if (shown_block.valueAt(result, "cumulativeGasUsed") == null) return .found;
+    const shown = shown_block.read(result, "blockNumber", .claim) orelse return .found;
+    return .{ .receipt = shown.block };
 }
 
 /// The source of a response's own `id`, which may follow its result.

@@ -4,6 +4,8 @@
 const std = @import("std");
 const lookups = @import("lookups.zig");
 const node_heights = @import("../node_heights.zig");
+const block_history = @import("../block_history.zig");
+const shared = @import("../shared.zig");
 const Node = node_heights.Node;
 
 /// After this long, gossip has spread an item, or the probes show which nodes are behind.
@@ -12,36 +14,21 @@ const ttl_ms = 60_000;
 const max_probe_gap_ms = 5_000;
 
 /// What is known about an item. Nodes are server ids, and 0 is none.
-const Sighting = struct {
-    key: u64 = 0,
+pub const Sighting = struct {
     at: i64 = 0,
     /// The node that last returned the item.
     found_on: u32 = 0,
     /// The node that a client has sent it to, and when.
     written_to: u32 = 0,
     written_at: i64 = 0,
-    /// A node of this height did not have it.
+    /// A node of this height did not have it, on the branch after the pool's reorg at `absent_since`.
     absent_at: u64 = 0,
+    absent_since: block_history.Stamp = 0,
 };
 
-/// All threads share the table under the lock of `node_heights`. An item replaces the older of two others.
-var table: [1 << 15][2]Sighting = @splat(@splat(.{}));
-
-fn get(key: u64, now: i64) ?*Sighting {
-    for (&table[key % table.len]) |*each| if (each.key == key and now - each.at < ttl_ms) return each;
-    return null;
-}
-
-fn getOrAdd(key: u64, now: i64) *Sighting {
-    if (get(key, now)) |known| return known;
-    const pair = &table[key % table.len];
-    const older = &pair[@intFromBool(pair[1].at < pair[0].at)];
-    older.* = .{ .key = key, .at = now };
-    return older;
-}
-
-/// A node's response to a request. `is_paid`: calls in this pool cost money or quota.
+/// A node's response to a request. `state` is locked. `is_paid`: calls in this pool cost money or quota.
 pub const Response = struct {
+    state: *shared.State,
     pool: *node_heights.Pool,
     server: u32,
     request: *const lookups.Request,
@@ -49,14 +36,33 @@ pub const Response = struct {
     is_paid: bool,
     now: i64,
 
+    fn sightingOf(self: Response, item: lookups.Item) Sighting {
+        var sighting = (self.state.sightings.get(item.key) orelse return .{}).*;
+        if (self.now - sighting.at >= ttl_ms) return .{};
+        if (sighting.absent_since != self.pool.reorg_at) sighting.absent_at = 0;
+        return sighting;
+    }
+
     /// Remember what the node has and what it lacks. Repeating this changes nothing.
     pub fn record(self: Response) void {
-        for (self.request.all(), self.results) |item, result| switch (result) {
-            .found => self.recordFound(getOrAdd(item.key, self.now)),
+        for (self.request.all(), self.results) |item, result| {
             // The response to a list does not say which of its items are missing.
-            .not_found, .no_block => if (self.request.shape != .list) self.recordAbsent(getOrAdd(item.key, self.now)),
-            .unknown => {},
-        };
+            if (result == .unknown or (result.isMissing() and self.request.shape == .list)) continue;
+            var sighting = self.sightingOf(item);
+            if (sighting.at == 0) sighting.at = self.now;
+            if (result.isMissing()) {
+                // The node may have got the item while this response was on its way.
+                if (sighting.found_on == self.server and sighting.at < self.request.at) sighting.found_on = 0;
+                self.recordAbsent(&sighting);
+            } else if (result == .pending) {
+                if (sighting.found_on == 0) sighting.found_on = self.server;
+                self.recordAbsent(&sighting);
+            } else {
+                if (result == .receipt) self.detectReorg(sighting, result.receipt);
+                self.recordFound(&sighting);
+            }
+            self.state.sightings.getOrAdd(item.key, self.now).* = sighting;
+        }
     }
 
     fn recordFound(self: Response, sighting: *Sighting) void {
@@ -68,22 +74,44 @@ pub const Response = struct {
         sighting.written_at = self.now;
     }
 
+    /// A new transaction can get into a block at a height that lacked it only by a reorg.
+    fn detectReorg(self: Response, sighting: Sighting, block: block_history.Block) void {
+        if (sighting.written_to == 0 or block.height > sighting.absent_at or self.pool.branches.isWinner(block)) return;
+        self.pool.learnReorg(self.pool.byId(self.server) orelse return, block, self.now);
+    }
+
     fn recordAbsent(self: Response, sighting: *Sighting) void {
-        // The node may have got the item while this response was on its way.
-        if (sighting.found_on == self.server and sighting.at < self.request.at) sighting.found_on = 0;
         const own = self.ownNode() orelse return;
-        if (!self.hasAdvanced(own)) sighting.absent_at = @max(sighting.absent_at, own.height(self.now));
+        if (self.hasAdvanced(own) or !self.wasOnNewestBranch(own)) return;
+        sighting.absent_at = @max(sighting.absent_at, own.height(self.now));
+        sighting.absent_since = self.pool.reorg_at;
+    }
+
+    /// True if the client can use the result, although a node that is ahead may have it in a block.
+    fn isUnconfirmed(self: Response, result: lookups.Result) bool {
+        if (result != .receipt) return result == .pending;
+        const own = self.ownNode() orelse return false;
+        const was_below = result.receipt.height > own.history.highest(block_history.stampAt(self.request.at)).height;
+        return was_below and !self.pool.branches.isWinner(result.receipt);
+    }
+
+    /// True if another node's response must replace this one only if it is better. That node may not know a pending
+    /// transaction at all.
+    pub fn hasUsableResults(self: Response) bool {
+        for (self.results) |result| if (result.isMissing()) return self.hasFreshWrite();
+        return true;
     }
 
     /// Write the server ids of the nodes to retry on, best first, and return them.
     pub fn alternatives(self: Response, out: *[node_heights.max_nodes]u64) []const u64 {
         var ids: std.ArrayList(u64) = .initBuffer(out);
-        if (self.hasFreshWrite()) return ids.items;
+        if (self.request.shape == .list and self.hasFreshWrite()) return ids.items;
         var absent_at: ?u64 = null;
         for (self.request.all(), self.results) |item, result| {
-            if (result != .not_found and result != .no_block) continue;
-            const sighting = if (get(item.key, self.now)) |known| known.* else Sighting{};
-            absent_at = @min(absent_at orelse sighting.absent_at, sighting.absent_at);
+            if (!result.isMissing() and !self.isUnconfirmed(result)) continue;
+            const sighting = self.sightingOf(item);
+            const lacking = if (result == .receipt) result.receipt.height -| 1 else sighting.absent_at;
+            absent_at = @min(absent_at orelse lacking, lacking);
             // A node that is not behind has no excuse for a fault, which the failover then counts and retries.
             if (result == .not_found and self.isUsable(sighting.found_on)) appendNew(&ids, sighting.found_on);
         }
@@ -91,20 +119,25 @@ pub const Response = struct {
         const own = self.ownNode() orelse return ids.items;
         var ahead: [node_heights.max_nodes]*const Node = undefined;
         var count: usize = 0;
-        for (self.pool.nodes()) |*node| if (node != own and node.mayHave(self.now) > floor and self.isAhead(node, own)) {
+        for (self.pool.nodes()) |*node| {
+            const is_untried = node.mayHave(self.now) > floor or !self.wasOnNewestBranch(own);
+            if (node == own or !is_untried or !self.isAhead(node, own)) continue;
             ahead[count] = node;
             count += 1;
-        };
+        }
         std.sort.insertion(*const Node, ahead[0..count], self.now, isHigher);
         for (ahead[0..count]) |node| appendNew(&ids, node.id);
+        // A node that has missed the last reorg may only return an orphan, so it comes last.
+        std.sort.insertion(u64, ids.items, self, isOnNewerBranch);
         return ids.items;
     }
 
     /// Read-your-writes: a batch or list is retried as a whole, and another node may lack what was just sent to this one.
     fn hasFreshWrite(self: Response) bool {
         if (self.request.count == 1) return false;
-        for (self.request.all()) |item| {
-            const sighting = get(item.key, self.now) orelse continue;
+        for (self.request.all(), self.results) |item, result| {
+            if (self.request.shape == .batch and result.isMissing()) continue;
+            const sighting = self.sightingOf(item);
             if (sighting.written_to == self.server and self.now - sighting.written_at < ttl_ms) return true;
         }
         return false;
@@ -119,11 +152,26 @@ pub const Response = struct {
 
     /// Whether `node` is known to have a block that `other` may have lacked when it got the request.
     fn isAhead(self: Response, node: *const Node, other: *const Node) bool {
+        if (self.isOnNewestBranch(node) and !self.wasOnNewestBranch(other)) return true;
         const height = node.height(self.now);
         const others_height = other.height(self.now) -| @intFromBool(self.hasAdvanced(other));
-        const shown = @min(@max(node.reported, node.claimed), node.mayHave(self.now));
-        if (shown > others_height) return true; // a client has seen that block
+        if (node.shownHeight(self.now) > others_height) return true;
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
+    }
+
+    fn isOnNewestBranch(self: Response, node: *const Node) bool {
+        return self.pool.isOnNewestBranch(node, self.pool.last_stamp);
+    }
+
+    /// Whether the node was known to be there when it got the request.
+    fn wasOnNewestBranch(self: Response, node: *const Node) bool {
+        return self.pool.isOnNewestBranch(node, block_history.stampAt(self.request.at));
+    }
+
+    fn isOnNewerBranch(self: Response, id: u64, other_id: u64) bool {
+        const node = self.nodeWithId(id) orelse return false;
+        const other = self.nodeWithId(other_id) orelse return false;
+        return self.isOnNewestBranch(node) and !self.isOnNewestBranch(other);
     }
 
     /// The blocks that a node gains between two probes.

@@ -9,6 +9,7 @@ const decisions = @import("../decision.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const pools = @import("../pools.zig");
+const writes = @import("../writes.zig");
 const Store = @import("../cache/store.zig").Store;
 const Kind = @import("tracker.zig").Kind;
 const Tracker = @import("tracker.zig").Tracker;
@@ -50,8 +51,8 @@ const Request = struct {
     }
 
     /// Only its own node is sure to know a client's recent transaction.
-    fn isFromWriter(self: Request, store: *const Store) bool {
-        return store.isWriter(self.kind.pool, decisions.extract(self.decision, .client), clock.monotonic());
+    fn isFromWriter(self: Request) bool {
+        return writes.isWriter(self.kind.pool, decisions.extract(self.decision, .client), clock.monotonic());
     }
 
     /// True if the response may show that one node is a block behind or ahead of another.
@@ -82,9 +83,9 @@ fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
 }
 
 /// 1 if the request is to be hedged now, which is charged to the budget and counts as a slow response of its node.
-fn startHedge(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
+fn startHedge(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
     const delay = tracker.hedgeDelay(request.kind) orelse return null;
-    if (request.elapsed < delay or request.isFromWriter(store)) return null;
+    if (request.elapsed < delay or request.isFromWriter()) return null;
     timers_left.store(timers_per_stall, .monotonic);
     if (!try tracker.spend(request.kind)) return null;
     _ = try request.record();
@@ -130,18 +131,14 @@ fn hasTimers(_: []const u8) []const u8 {
 /// The input is `SERVER_ID|CLIENT|POOL`.
 fn recordWrite(input: []const u8) []const u8 {
     var fields = std.mem.splitScalar(u8, input, '|');
-    const server = std.fmt.parseInt(i64, fields.first(), 10) catch return "";
-    _ = cache.lock();
-    defer cache.unlock();
-    tracker.recordWrite(fields.rest(), server, clock.monotonic()) catch {};
+    const server = std.fmt.parseInt(u64, fields.first(), 10) catch return "";
+    writes.setServer(fields.rest(), server, clock.monotonic());
     return "";
 }
 
 /// From `CLIENT|POOL` to the id of the server that has just taken its transaction.
 fn lastWrite(input: []const u8) []const u8 {
-    _ = cache.lock();
-    defer cache.unlock();
-    return std.fmt.bufPrint(&digits, "{d}", .{tracker.lastWrite(input, clock.monotonic()) orelse return ""}) catch "";
+    return std.fmt.bufPrint(&digits, "{d}", .{writes.serverOf(input, clock.monotonic()) orelse return ""}) catch "";
 }
 
 const converters = .{

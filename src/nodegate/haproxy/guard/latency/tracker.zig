@@ -19,8 +19,6 @@ const slow_factor = 3;
 const slow_margin_ms = 30;
 /// How long a client counts for its node after a response.
 const client_ttl_ms = 30_000;
-/// How long a client stays with the node that took its transaction, even if weights change. By then the others know it.
-const write_ttl_ms = 15_000;
 /// Limit on each table. A full table starts again.
 const max_entries = 10_000;
 
@@ -91,7 +89,6 @@ pub const Tracker = struct {
     allocator: std.mem.Allocator,
     histograms: std.AutoHashMapUnmanaged(u64, Histogram) = .empty,
     nodes: std.StringHashMapUnmanaged(Votes) = .empty,
-    writes: std.AutoHashMapUnmanaged(u64, struct { server: i64, at: i64 }) = .empty,
     budgets: std.AutoHashMapUnmanaged(u64, i64) = .empty,
 
     /// Record that `node` took `ms` for a request of `client`. Returns true if that was a stall.
@@ -125,17 +122,6 @@ pub const Tracker = struct {
         if (budget.* < 100) return false;
         budget.* -= 100 * @as(i64, kind.calls);
         return true;
-    }
-
-    pub fn recordWrite(self: *Tracker, client: []const u8, server: i64, now: i64) !void {
-        if (self.writes.count() >= max_entries) self.writes.clearRetainingCapacity();
-        try self.writes.put(self.allocator, std.hash.Wyhash.hash(0, client), .{ .server = server, .at = now });
-    }
-
-    /// The id of the server that has just taken a transaction from this client.
-    pub fn lastWrite(self: *const Tracker, client: []const u8, now: i64) ?i64 {
-        const write = self.writes.get(std.hash.Wyhash.hash(0, client)) orelse return null;
-        return if (now - write.at <= write_ttl_ms) write.server else null;
     }
 
     /// Write `NODE SLOW ALL` for each node with recent clients: how many of them find it slow, and how many there are.

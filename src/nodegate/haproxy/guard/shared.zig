@@ -1,0 +1,160 @@
+//! The state behind the consistency guarantees: what nodes have, and what clients have seen and written.
+//!
+//! All threads share it, and so do the old and the new worker of a reload, because both serve clients for a while. It is
+//! a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until then
+//! Linux lets further processes attach it by its id. Nothing in it may be a pointer.
+
+const std = @import("std");
+const api = @import("lua.zig");
+const clock = @import("clock.zig");
+const floors = @import("floors.zig");
+const node_heights = @import("node_heights.zig");
+const sightings = @import("failover/sightings.zig");
+const writes = @import("writes.zig");
+const Lua = api.Lua;
+const Mutex = std.c.pthread_mutex_t;
+const Table = @import("table.zig").Table;
+
+/// With more pools, they displace each other's state.
+const max_pools = 1024;
+
+/// Zeroed memory is the initial state. Pages take up memory only once they are used.
+pub const State = struct {
+    clients: Table(floors.Client, 1 << 17),
+    sightings: Table(sightings.Sighting, 1 << 16),
+    writes: Table(writes.Write, 1 << 16),
+    /// The hash of each pool's name, or 0.
+    pool_keys: [max_pools]u64,
+    pools: [max_pools]node_heights.Pool,
+
+    /// The pool with this name, which is added if it is new.
+    pub fn pool(self: *State, name: []const u8) *node_heights.Pool {
+        const key = std.hash.Wyhash.hash(0, name) | 1;
+        const first = (key >> 1) % max_pools;
+        const index = for (0..max_pools) |offset| {
+            const slot = (first + offset) % max_pools;
+            if (self.pool_keys[slot] == key) return &self.pools[slot];
+            if (self.pool_keys[slot] == 0) break slot;
+        } else first;
+        self.pool_keys[index] = key;
+        self.pools[index] = .{};
+        return &self.pools[index];
+    }
+};
+
+const Segment = extern struct {
+    /// Distinguishes this segment from another program's that has the same id, for example after a reboot.
+    token: u64,
+    mutex: Mutex,
+    state: [@sizeOf(State)]u8 align(@alignOf(State)),
+};
+
+var current: ?*Segment = null;
+threadlocal var locked = false;
+
+/// Lock the state and return it; null if out of memory. Call `unlock` in both cases. The cache's lock may be held before
+/// this one, but must not be taken after it.
+pub fn lock() ?*State {
+    if (current == null) current = createPrivate(); // HAProxy's threads start after `luaShare`
+    const segment = current orelse return null;
+    // A worker that is killed may leave an update unfinished. That costs one node's or client's record at most.
+    if (std.c.pthread_mutex_lock(&segment.mutex) == .OWNERDEAD) _ = pthread_mutex_consistent(&segment.mutex);
+    locked = true;
+    return @ptrCast(&segment.state);
+}
+
+/// Release the lock if this thread holds it, which it may also do after a panic.
+pub fn unlock() void {
+    if (!locked) return;
+    locked = false;
+    _ = std.c.pthread_mutex_unlock(&current.?.mutex);
+}
+
+// ---- The memory
+
+const ipc_private = 0;
+const ipc_create = 0o1000;
+const ipc_remove = 0;
+const shm_no_reserve = 0o10000;
+const process_shared = 1;
+const robust = 1;
+const MutexAttributes = extern struct { opaque_value: u64 = 0 };
+
+extern "c" fn shmget(key: c_int, size: usize, flags: c_int) c_int;
+extern "c" fn shmat(id: c_int, address: ?*anyopaque, flags: c_int) usize;
+extern "c" fn shmdt(address: *anyopaque) c_int;
+extern "c" fn shmctl(id: c_int, command: c_int, buffer: ?*anyopaque) c_int;
+extern "c" fn pthread_mutexattr_init(attributes: *MutexAttributes) c_int;
+extern "c" fn pthread_mutexattr_setpshared(attributes: *MutexAttributes, value: c_int) c_int;
+extern "c" fn pthread_mutexattr_setrobust(attributes: *MutexAttributes, value: c_int) c_int;
+extern "c" fn pthread_mutex_init(mutex: *Mutex, attributes: *const MutexAttributes) c_int;
+extern "c" fn pthread_mutex_consistent(mutex: *Mutex) c_int;
+
+/// What another process needs to attach a segment.
+const Handle = struct {
+    id: c_int,
+    token: u64,
+
+    fn parse(text: []const u8) ?Handle {
+        const id, const token = std.mem.cutScalar(u8, text, ' ') orelse return null;
+        return .{
+            .id = std.fmt.parseInt(c_int, id, 10) catch return null,
+            .token = std.fmt.parseInt(u64, token, 10) catch return null,
+        };
+    }
+};
+
+fn createPrivate() ?*Segment {
+    const memory = std.heap.page_allocator.rawAlloc(@sizeOf(Segment), .of(Segment), @returnAddress());
+    const segment: *Segment = @ptrCast(@alignCast(memory orelse return null));
+    segment.mutex = .{};
+    return segment;
+}
+
+fn map(id: c_int) ?*Segment {
+    const address = shmat(id, null, 0);
+    return if (address == std.math.maxInt(usize)) null else @ptrFromInt(address);
+}
+
+fn attach(handle: Handle) bool {
+    const segment = map(handle.id) orelse return false;
+    if (segment.token != handle.token) {
+        _ = shmdt(segment);
+        return false;
+    }
+    current = segment;
+    return true;
+}
+
+fn create() ?Handle {
+    const id = shmget(ipc_private, @sizeOf(Segment), ipc_create | shm_no_reserve | 0o600);
+    if (id < 0) return null;
+    defer _ = shmctl(id, ipc_remove, null);
+    const segment = map(id) orelse return null;
+    var attributes: MutexAttributes = .{};
+    _ = pthread_mutexattr_init(&attributes);
+    _ = pthread_mutexattr_setpshared(&attributes, process_shared);
+    _ = pthread_mutexattr_setrobust(&attributes, robust);
+    if (pthread_mutex_init(&segment.mutex, &attributes) != 0) {
+        _ = shmdt(segment);
+        return null;
+    }
+    segment.token = std.hash.Wyhash.hash(@bitCast(clock.sinceEpoch()), std.mem.asBytes(&std.c.getpid()));
+    current = segment;
+    return .{ .id = id, .token = segment.token };
+}
+
+/// share(HANDLE): attach the previous worker's state, or else create a new one. Returns the handle of a new one, false
+/// if the system has no shared memory, and otherwise nil. Only the first call has an effect.
+fn luaShare(lua: *Lua) callconv(.c) c_int {
+    if (current != null) return 0;
+    if (Handle.parse(api.toString(lua, 1))) |previous| if (attach(previous)) return 0;
+    const handle = create() orelse {
+        current = createPrivate();
+        return api.pushBoolean(lua, false);
+    };
+    var buffer: [64]u8 = undefined;
+    return api.pushString(lua, std.fmt.bufPrint(&buffer, "{d} {d}", .{ handle.id, handle.token }) catch unreachable);
+}
+
+pub const functions = .{.{ "share", luaShare }};

@@ -1,0 +1,46 @@
+//! Read-your-writes: which clients have recently sent a transaction, and to which node. Times are in ms. Each function
+//! takes the lock of `shared.zig`.
+
+const std = @import("std");
+const floors = @import("floors.zig");
+const shared = @import("shared.zig");
+
+/// How long a client bypasses the head cache and hedging after a transaction, because its receipt may be newer.
+const writer_ttl_ms = 60_000;
+/// How long a client stays with the node that took its transaction, even if weights change. By then the others know it.
+const server_ttl_ms = 15_000;
+
+pub const Write = struct { at: i64 = 0, server: u64 = 0 };
+
+/// Record that the client with this address is sending a transaction.
+pub fn addWriter(pool: []const u8, address: []const u8, now: i64) void {
+    put(floors.keyOf(pool, address), .{ .at = now });
+}
+
+pub fn isWriter(pool: []const u8, address: []const u8, now: i64) bool {
+    const write = get(floors.keyOf(pool, address)) orelse return false;
+    return now -| write.at < writer_ttl_ms;
+}
+
+/// Record that the server with this id has taken a transaction. `affinity` is what load balancing knows the client by.
+pub fn setServer(affinity: []const u8, server: u64, now: i64) void {
+    put(std.hash.Wyhash.hash(0, affinity), .{ .at = now, .server = server });
+}
+
+/// The id of the server that has just taken a transaction from this client.
+pub fn serverOf(affinity: []const u8, now: i64) ?u64 {
+    const write = get(std.hash.Wyhash.hash(0, affinity)) orelse return null;
+    return if (now -| write.at <= server_ttl_ms) write.server else null;
+}
+
+fn put(key: u64, write: Write) void {
+    defer shared.unlock();
+    const state = shared.lock() orelse return;
+    state.writes.getOrAdd(key, write.at).* = write;
+}
+
+fn get(key: u64) ?Write {
+    defer shared.unlock();
+    const state = shared.lock() orelse return null;
+    return (state.writes.get(key) orelse return null).*;
+}
