@@ -29,8 +29,11 @@ class Limits:
     stream_delay: float = 10.0
     """How long an open subscription may withhold what all nodes have."""
     detection: float = 15.0
-    """How long after the end of a fault its node may still be taken out for it."""
+    """How long after the end of a fault its node may still be taken out for it, or be out of service."""
 
+
+UNOBSERVED_SECONDS = 1.0
+"""How long a gateway may take to see a node's new head."""
 
 NO_TIME_LIMITS = Limits(max_age=math.inf, ejection=math.inf, stream_delay=math.inf, detection=math.inf)
 
@@ -58,27 +61,35 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
             shown = _version(earlier, 0, truth)
             if shown > by_anyone.version and not earlier.is_state:
                 by_anyone = _Seen(shown, earlier)
-        own = by_client[operation.client] = _remembered(by_client[operation.client], operation, truth)
-        by_anyone = _remembered(by_anyone, operation, truth)
+        own = by_client[operation.client]
         if violation := _check_operation(operation, own, by_anyone, truth, limits):
             yield violation
+        elif _is_lost_state(operation, truth):
+            continue
         elif operation.names_block and (operation.block is not None or operation.height is not None):
             heapq.heappush(in_flight, (operation.completed, index, _version(operation, own.version, truth)))
 
 
 def count_exempt(history: Sequence[Operation], truth: Truth, limits: Limits) -> int:
-    """How many further violations `check_reads` would find if reloads and failed nodes were no excuse."""
+    """How many further violations `check_reads` would find if failed nodes were no excuse."""
     strict = copy.copy(truth)
-    strict.reloads = []
     strict.faults = []
     return len(list(check_reads(history, strict, limits))) - len(list(check_reads(history, truth, limits)))
 
 
-def _remembered(seen: _Seen, operation: Operation, truth: Truth) -> _Seen:
-    """What still binds an operation: nothing that was shown before a reload."""
-    if seen.by is not None and truth.has_reload(seen.by.invoked, operation.completed):
-        return _Seen()
-    return seen
+def _is_lost_state(operation: Operation, truth: Truth) -> bool:
+    """True for state of a new block whose node died just then. The response names no block, and nobody can ask for it."""
+    if not operation.is_state or operation.block is None:
+        return False
+    before = truth.node_versions(operation.invoked - UNOBSERVED_SECONDS)
+    after = truth.node_versions(operation.completed)
+    return any(
+        fault.node in after
+        and operation.invoked <= fault.start <= operation.completed + UNOBSERVED_SECONDS
+        and truth.heads[after[fault.node]].id == operation.block
+        and before[fault.node] != after[fault.node]
+        for fault in truth.faults
+    )
 
 
 def _check_operation(
@@ -147,33 +158,38 @@ def _check_missing(
         return _violation(Guarantee.VALID, "null for what all nodes have", truth, operation)
     if truth.is_canonical(operation.missing, own.version, newest):
         return _violation(Guarantee.MONOTONIC, "null for a seen block", truth, own.by, operation)
-    if truth.is_canonical(operation.missing, anyone.version, newest) and _is_held(operation, anyone, truth):
+    if truth.is_canonical(operation.missing, anyone.version, newest) and _is_held(
+        operation, anyone, truth, limits
+    ):
         return _violation(Guarantee.SHARED, "null for what another client saw", truth, anyone.by, operation)
     return None
 
 
-def _is_held(operation: Operation, seen: _Seen, truth: Truth) -> bool:
-    """False if only nodes that have failed since the block was shown had it when the lookup began."""
+def _is_held(operation: Operation, seen: _Seen, truth: Truth, limits: Limits) -> bool:
+    """False if a node has failed since the block was shown, and the only others that had it when the lookup began were
+    still returning to service."""
     assert operation.missing is not None
     shown = seen.by.invoked if seen.by is not None else 0.0
-    failed = {each.node for each in truth.faults if each.start <= operation.completed and shown <= each.end}
+    faults = [each for each in truth.faults if each.start <= operation.completed]
+    failed = {each.node for each in faults if shown <= each.end}
+    returning = {each.node for each in faults if shown <= each.end + limits.detection}
     holders = {
         node
         for node, version in truth.node_versions(operation.invoked).items()
         if truth.is_canonical(operation.missing, version, version)
     }
     # Heads are recorded a little late, so a failed node may be the holder although none is known.
-    return not failed or not holders <= failed
+    return not failed or not holders <= returning
 
 
 def _may_be_lost(operation: Operation, truth: Truth) -> bool:
-    """True after a reload, or if the node that accepted the write has been unavailable since. No other node may have
+    """True if the node that accepted the write has been unavailable since. No other node may have
     the write yet."""
     assert operation.missing_write is not None
     if operation.missing_write not in truth.writes:
         return False
     node, accepted = truth.writes[operation.missing_write]
-    return truth.has_reload(accepted, operation.completed) or any(
+    return any(
         fault.node == node and fault.start <= operation.completed and accepted <= fault.end
         for fault in truth.faults
     )

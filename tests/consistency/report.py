@@ -69,6 +69,6 @@ def _totals(results: Sequence[Result]) -> Iterator[str]:
         yield f"{'':>13}{count:,} x {error}"
     yield f"{sum(result.has_too_many_errors for result in results):>11,}  seeds with too many errors"
     yield f"{len(ejections):>11,}  ejections, {sum(each.for_wrong_data for each in ejections)} for wrong data"
-    yield f"{sum(result.exempt for result in results):>11,}  responses exempt after a reload or a node's failure"
+    yield f"{sum(result.exempt for result in results):>11,}  responses exempt after a node's failure"
     for guarantee, count in count_violations(results).items():
         yield f"{count:>11,}  violations of {guarantee}"

@@ -47,7 +47,7 @@ class Result:
     ejections: Sequence[Ejection]
     violations: Sequence[Violation]
     exempt: int = 0
-    """Responses that one node would not give, but that the guarantees allow after a reload or a node's failure."""
+    """Responses that one node would not give, but that the guarantees allow after a node's failure."""
 
     @property
     def has_too_many_errors(self) -> bool:

@@ -36,9 +36,6 @@ from support.starting import Started, start
 START_TIMEOUT = 180.0
 """Seconds for a gateway to become ready."""
 
-HANDOVER_SECONDS = 1.0
-"""After a reload, each open connection sends one more request to the old worker."""
-
 _WRONG_DATA = re.compile(r"fork|wrong (?!chain)|missing|incomplete")
 """Matches the reasons for which comparisons eject a node."""
 
@@ -211,7 +208,6 @@ class Nodegate(Target):
             assert self._daemon is not None
             self._reloads += 1
             self._write_settings()
-            began = self.run.now()
             old = await until(self._worker_pid, what="HAProxy responds", every=0.1)
             self._daemon.send_signal(signal.SIGHUP)
 
@@ -219,7 +215,6 @@ class Nodegate(Target):
                 return await self._worker_pid() not in (None, old)
 
             await until(is_replaced, what="HAProxy has reloaded", every=0.1)
-            self.run.truth.reloads.append((began, self.run.now() + HANDOVER_SECONDS))
         yield
 
     async def _worker_pid(self) -> int | None:

@@ -92,11 +92,19 @@ def test_a_block_inside_a_reorg_may_be_the_head_unless_it_is_lower_than_a_seen_o
     assert broken(truth, head(4, "3"), head(12, "b2")) == [Guarantee.MONOTONIC]
 
 
-def test_a_regression_across_a_reload_is_counted_as_exempt(truth: Truth) -> None:
-    truth.reloads.append((4.5, 4.6))
-    history = (head(4, "3"), head(5, "2"), head(6, "1"))
-    assert broken(truth, *history) == [Guarantee.MONOTONIC]
-    assert count_exempt(history, truth, LIMITS) == 1
+def test_state_of_a_new_block_does_not_bind_if_its_node_dies_just_then(truth: Truth) -> None:
+    new_state = (head(3.2, "3", is_state=True), head(4, "2"))
+    new_block = (head(3.2, "3"), head(4, "2"))
+    assert broken(truth, *new_state) == [Guarantee.MONOTONIC]
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 3.5))
+    assert broken(truth, *new_state) == []
+    assert count_exempt(new_state, truth, LIMITS) == 1
+    assert broken(truth, *new_block) == [Guarantee.MONOTONIC]
+
+
+def test_state_of_an_older_block_binds_even_if_its_node_dies(truth: Truth) -> None:
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 6.5))
+    assert broken(truth, head(6.2, "3", is_state=True), head(7, "2")) == [Guarantee.MONOTONIC]
 
 
 def test_a_height_alone_does_not_show_a_reorg(truth: Truth) -> None:
@@ -193,18 +201,20 @@ def test_a_wrong_node_must_be_out_within_ten_seconds(
     assert ejection_rules(truth, *ejections) == expected
 
 
-def test_what_was_shown_before_a_reload_binds_nobody_after_it(truth: Truth) -> None:
-    truth.reloads.append((5, 6))
-    assert broken(truth, head(4, "3"), head(7, "2"), call(7, "bob", missing="3")) == []
-    assert broken(truth, head(4, "3"), head(4.5, "2")) == [Guarantee.MONOTONIC]
-    assert broken(truth, head(4, "3"), head(7, "3"), head(8, "2")) == [Guarantee.MONOTONIC]
-
-
 def test_a_block_that_only_a_failed_node_has_need_not_be_shared(truth: Truth) -> None:
     history = (head(4, "3"), call(6, "bob", missing="3"))
     truth.faults.append(NodeFault("slow", "dead", Condition.UNAVAILABLE, 5))
     assert broken(truth, *history) == [Guarantee.SHARED]
     truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 5))
+    assert broken(truth, *history) == []
+
+
+def test_a_block_need_not_be_shared_if_its_node_fails_while_the_other_is_returning(truth: Truth) -> None:
+    history = (head(4, "3"), call(6, "bob", missing="3"))
+    truth.move_node("slow", 2, 3)
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 5))
+    assert broken(truth, *history) == [Guarantee.SHARED]
+    truth.faults.append(NodeFault("slow", "dead", Condition.UNAVAILABLE, 1, 2))
     assert broken(truth, *history) == []
 
 

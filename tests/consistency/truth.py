@@ -57,8 +57,6 @@ class Truth:
         self.faults: list[NodeFault] = []
         self.writes: dict[str, tuple[str, float]] = {}
         """The node that first accepted each write, and when."""
-        self.reloads: list[tuple[float, float]] = []
-        """When each reload of HAProxy began and ended. The gateway forgets what it has shown before."""
         self.finalized_height = -1
         """Blocks up to this height were final on all nodes when the run began."""
         self._canonical: dict[str, list[range]] = defaultdict(list)
@@ -102,9 +100,6 @@ class Truth:
     def has_wrong_response(self, block: str, start: float, end: float) -> bool:
         times = self._wrong_responses.get(block, [])
         return bisect_left(times, start) < bisect_right(times, end)
-
-    def has_reload(self, start: float, end: float) -> bool:
-        return any(began <= end and start <= ended for began, ended in self.reloads)
 
     def node_versions(self, at: float) -> dict[str, int]:
         return {
