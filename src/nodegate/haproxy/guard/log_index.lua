@@ -33,9 +33,11 @@ do
     return string.format("0x%x", block), is_final
   end
 
-  -- The hash of the only block that the request reads, if it names one.
+  -- The hash of the only block whose logs the request reads, if it names one.
   local function block_hash(txn)
-    return not is_batch(txn) and match(txn.f:req_body() or "", '"blockHash"%s*:%s*"(0x%x+)"')
+    local body = txn.f:req_body() or ""
+    if is_batch(txn) and select(2, string.gsub(body, '"eth_getLogs"', "")) > 1 then return end
+    return match(body, '"eth_getLogs"[^}]-"blockHash"%s*:%s*"(0x%x+)"') or (not is_batch(txn) and match(body, '"blockHash"%s*:%s*"(0x%x+)"'))
   end
 
   local function has_late_nodes(pool) return (guard.log_checks(pool)) end
@@ -140,13 +142,18 @@ do
     end
   end
 
-  core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)
-    local pool, node = txn:get_var("txn.pool"), { id = txn.f:srv_id(), server = txn.f:srv_name() }
-    local height, hash = indexed_block(txn:get_var("txn.indexed"), node.server)
-    if not height then return end
+  function has_complete_logs(txn, reads, node)
+    local pool, lines = txn:get_var("txn.pool"), txn:get_var("txn.indexed")
+    local height, hash = indexed_block(lines or "", node.server)
+    if not height then return not is_unindexed(txn, node.server) end
     local response = call_node(reads, pool, node, block_requests(pool, height)[1], CHECK_TIMEOUT_MS)
-    if not response and not has_late_nodes(pool) then return end
-    if response and string.find(string.lower(response.body or ""), string.lower(hash), 1, true) then return end
+    if not response then return not has_late_nodes(pool) end
+    return string.find(string.lower(response.body or ""), string.lower(hash), 1, true) ~= nil
+  end
+
+  core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)
+    local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
+    if has_complete_logs(txn, reads, node) then return end
     txn:set_var("txn.no_block", txn:get_var("txn.not_indexed"))
     txn:set_var("txn.unindexed", " " .. node.server .. " ")
   end, 1)

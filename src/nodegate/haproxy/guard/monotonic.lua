@@ -14,6 +14,7 @@
 --   nodegate heads POOL REPORT               a command on the runtime socket
 
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
+local has_complete_logs -- (txn, socket, node): false if the node's last response may have lacked logs (log_index.lua)
 
 do
   local MAX_ASKS = 3 -- nodes per look
@@ -207,6 +208,7 @@ do
       if not (node and body) then break end
       local response = call_node(socket, txn:get_var("txn.pool"), node, request, RESEND_TIMEOUT_MS)
       if response and #(response.body or "") > max_bytes then break end
+      if response and not has_complete_logs(txn, socket, node) then break end
       if response and is_new_enough(node, state.ticket, response.body, is_lookup) then return response end
       node, is_lookup = nil, false
     end
@@ -304,7 +306,7 @@ do
     local response = call_node(socket, pool, node, { body = body }, RESEND_TIMEOUT_MS)
     local text = response and response.body
     -- A preconfirmed receipt may have the same grade as the real one.
-    if not (text and is_better(txn, node.id, text, is_unconfirmed)) then return end
+    if not (text and is_better(txn, node.id, text, is_unconfirmed) and has_complete_logs(txn, socket, node)) then return end
     if #text > max_bytes then return not is_unconfirmed and error_reply(txn, body, ONLY_OUTSIDE) end
     if not ticket or is_new_enough(node, ticket, text, true) then return node_reply(txn, response) end
   end

@@ -100,6 +100,8 @@ class BlockLogs:
         if not has_receipts and not block.bloom:
             return IndexState.UNKNOWN
         indexed = await self._logs({"fromBlock": hex(block.number), "toBlock": hex(block.number)}, node)
+        if indexed and indexed[0].get("blockHash", block.hash) != block.hash:  # the block is an orphan
+            indexed = await self._logs({"blockHash": block.hash}, node)
         if indexed is None:
             return IndexState.UNKNOWN
         if in_receipts is not None:

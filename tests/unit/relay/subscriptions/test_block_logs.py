@@ -14,7 +14,7 @@ from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions import block_logs as module
-from nodegate.relay.subscriptions.block_logs import BlockLogs
+from nodegate.relay.subscriptions.block_logs import BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import parse_block
 from nodegate.relay.subscriptions.evidence import contradicts_bloom
 
@@ -38,8 +38,12 @@ class Pool:
     logs: object = None
     receipts: dict[str, Any] = field(default_factory=lambda: UNSUPPORTED)
     gaps: int = 0
+    logs_by_hash: object = None
+    """Instead of `logs` for a call by hash."""
 
     async def request(self, method: str, params: list[Any], node: int | str) -> bytes:
+        if method == "eth_getLogs" and "blockHash" in params[0] and self.logs_by_hash is not None:
+            return to_bytes({"result": self.logs_by_hash})
         responses = {
             "eth_getLogs": {"result": self.logs},
             "eth_getBlockReceipts": self.receipts,
@@ -93,6 +97,17 @@ async def test_without_receipts_the_bloom_decides(pool: Pool, logs: BlockLogs, i
         await logs.complete(BLOCK)
     pool.logs = [*LOGS, "not a log"]
     assert await logs.complete(BLOCK) == LOGS
+
+
+async def test_the_logs_of_the_block_that_replaced_an_orphan_do_not_count_for_it(
+    pool: Pool, logs: BlockLogs
+) -> None:
+    pool.receipts = RECEIPTS
+    pool.logs = [{**log, "blockHash": "0x7b"} for log in LOGS]
+    pool.logs_by_hash = []
+    assert await logs.index_state(BLOCK, "node") is IndexState.LATE
+    pool.logs_by_hash = LOGS
+    assert await logs.index_state(BLOCK, "node") is IndexState.INDEXED
 
 
 def test_a_bloom_that_is_zero_saturated_or_not_exact_contradicts_nothing() -> None:
