@@ -129,11 +129,15 @@ async def test_a_lookup_reaches_the_next_node_that_is_ahead_if_the_highest_has_d
             assert (await pool.call(receipt(number), by=client))["result"] == {"status": "0x1"}
 
 
-async def test_a_lookup_reaches_any_other_node_if_the_only_one_that_is_known_to_be_ahead_has_died() -> None:
+@pytest.mark.parametrize("is_noticed", [False, True])
+async def test_a_lookup_reaches_any_other_node_if_the_only_one_ahead_has_died(is_noticed: bool) -> None:
     async with rpc_pool() as pool:
         await set_heights(pool, HEAD, HEAD + 1, HEAD)
         pool.reset(NULL, NULL, FOUND)
         await pool.nodes[1].stop()
+        if is_noticed:
+            servers = [each for each in pool.rig.wanted.values() if each.name == pool.nodes[1].name]
+            await pool.rig.do(ChangeKind.SET_STATE, *map(resting, servers))
         assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
 
 

@@ -54,7 +54,8 @@ class Chain:
             return {"hash": params[0], "number": hex(heights[0])} if heights else None
         if method == "eth_getTransactionReceipt":
             height = self.height + self.preconfirms
-            return {"blockHash": self.hash(height), "blockNumber": hex(height), "transactionHash": params[0]}
+            block_hash = "0x" + "f" * 64 if self.preconfirms else self.hash(height)
+            return {"blockHash": block_hash, "blockNumber": hex(height), "transactionHash": params[0]}
         return f"{self.height}{self.branch}"
 
     def respond(self, request: Request) -> bytes:
@@ -271,12 +272,14 @@ async def test_a_node_of_the_same_height_needs_the_hash_of_the_block_that_a_clie
 
 async def test_a_preconfirmed_receipt_does_not_let_its_node_serve_a_client_that_has_seen_the_block() -> None:
     async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
         pool.own.height = 6
         await pool.read(*LATEST)
         pool.other.preconfirms = True
         await pool.move_client()
         await pool.read("eth_sendRawTransaction", "0x02f8")
-        await pool.read(*RECEIPT)
+        response = await pool.send(*RECEIPT)
+        assert response.headers["x-nodegate-node"] == pool.other_node.name
         assert await pool.read(*NONCE) == "6a"
 
 

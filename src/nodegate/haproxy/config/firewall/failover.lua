@@ -218,6 +218,13 @@ do
     txn:set_var("txn.side_lookup", reason .. " " .. txn.f:srv_name() .. " " .. table.concat(nodes, " "))
   end
 
+  local function is_serving(txn, id)
+    for _, server in ipairs(servers_of("pool_" .. txn:get_var("txn.pool"), MAX_UNCACHED_PICK)) do
+      if server.id == id then return true end
+    end
+    return false
+  end
+
   core.register_action("nodegate_retry_lookup", { "tcp-res" }, function(txn)
     local ids, is_usable = alternatives(txn)
     if txn:get_var("txn.pinned") then return end -- the relay wants this node's own response
@@ -227,11 +234,9 @@ do
     for id in string.gmatch(ids, "%d+") do
       local function accepts(server) return server.id == tonumber(id) and is_able(server) end
       -- If an earlier retry was meant for this node and has ended elsewhere, it has just died.
-      if txn:get_var("txn.tried") and txn:get_var("txn.home") == hash_key_for(tonumber(id)) then
-        dead_id = tonumber(id)
-      elseif retry_elsewhere(txn, "behind", accepts) then
-        return
-      end
+      local has_refused = txn:get_var("txn.tried") and txn:get_var("txn.home") == hash_key_for(tonumber(id))
+      if not has_refused and retry_elsewhere(txn, "behind", accepts) then return end
+      if has_refused or not is_serving(txn, tonumber(id)) then dead_id = tonumber(id) end
     end
     -- Any other node may have got the dead one's block since it was last seen.
     local function is_alive(server) return server.id ~= dead_id and is_able(server) end
