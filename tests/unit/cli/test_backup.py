@@ -14,6 +14,7 @@ import pytest
 
 from nodegate.core.api_keys import KeyRecord, KeySettings
 from nodegate.gateway.api_keys.store import PREFIX
+from nodegate.gateway.backup import archive as backups
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
@@ -70,6 +71,14 @@ def test_state_and_configuration_are_restored_privately_without_caches_and_logs(
         "haproxy/alias-secret", "policies/evm.toml", "restored-config/nodegate.toml", "restored-config/tls/site.pem", "token",
     ]  # fmt: skip
     assert not any(path.stat().st_mode & 0o077 for path in (file, new, *new.rglob("*")))
+
+
+def test_a_file_that_the_gateway_deletes_during_a_backup_is_left_out(state, tmp_path, monkeypatch):
+    list_files = backups._state_files
+    monkeypatch.setattr(backups, "_state_files", lambda path: [*list_files(path), "audit-1.v1.json"])
+    manifest = backups.create(StateDir(state), tmp_path / "b.tar.gz", {}, created="now")
+    assert "state/token" in manifest.files
+    assert "state/audit-1.v1.json" not in manifest.files
 
 
 def test_databases_are_saved_as_of_one_instant(state, tmp_path, command):

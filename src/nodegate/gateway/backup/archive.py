@@ -110,11 +110,21 @@ def _snapshot(directory: Path, target: Path) -> None:
                 name: transactions.enter_context(_transaction(directory / name, "BEGIN"))
                 for name in databases
             }
-            for name in set(names) - set(databases):  # all are replaced atomically
-                shutil.copyfile(directory / name, _created(target / name))
+            for name in sorted(set(names) - set(databases)):  # all are replaced atomically
+                _copy_if_present(directory / name, target / name)
         for name, reader in readers.items():
             with closing(sqlite3.connect(_created(target / name))) as copy:
                 reader.backup(copy)
+
+
+def _copy_if_present(source: Path, target: Path) -> None:
+    """The gateway may have deleted the file since it was listed, such as an audit entry that it has moved to the log."""
+    try:
+        original = source.open("rb")
+    except FileNotFoundError:
+        return
+    with original, _created(target).open("wb") as copy:
+        shutil.copyfileobj(original, copy)
 
 
 @contextmanager
