@@ -12,7 +12,7 @@
 
 local has_block -- (txn, server): false if the request requires a block that the server is not known to have
 
--- The following are shared with monotonic.lua.
+-- The following are shared with monotonic.lua and log_index.lua.
 local LOOK_DELAYS_MS = { 0, 0, 20, 50, 100, 200, 300, 400, 400, 500 } -- between looks for a block: 2 s in all
 local LOOK_DEADLINE_MS = 2500
 
@@ -20,6 +20,10 @@ local function now_ms()
   local time = core.now()
   return time.sec * 1000 + time.usec // 1000
 end
+
+local function has_batch(txn) return guard.cut(txn:get_var("txn.line"), "id") == "[" end
+
+local function count_in(text, pattern) return select(2, string.gsub(text, pattern, "")) end
 
 local function is_up(txn, server)
   local exists, up = pcall(txn.f.srv_is_up, txn.f, txn.f:be_name() .. "/" .. server)

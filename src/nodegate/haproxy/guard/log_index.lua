@@ -15,17 +15,16 @@ do
   local RETRY_DELAYS_MS = { 100, 100, 200, 200, 400, 500, 500, 500 }
   local DEADLINE_MS, CHECK_TIMEOUT_MS = 2500, 2000
   local REUSE_MS = 100 -- of a check's result, per thread, unless a late node was seen
+  local STATE_LINE = "(%a+) (%d+) (%S+) ([^\n]+)" -- from the relay: STATE HEIGHT HASH SERVER
   local NOT_INDEXED = '{"code":-32603,"message":"the logs of the newest blocks are not available yet, try again soon"}'
 
   local last_check = {} -- by pool
-
-  local function is_batch(txn) return guard.cut(txn:get_var("txn.line"), "id") == "[" end
 
   -- The block whose logs the request needs last, as a parameter for nodes, and whether it is final; nil if it is old.
   local function last_block(txn, pool)
     local block = guard.required_block(txn:get_var("txn.line"))
     if not block then return "latest", false end
-    local batch = is_batch(txn) and txn.f:req_body() or ""
+    local batch = has_batch(txn) and txn.f:req_body() or ""
     if string.find(batch, '"blockHash"', 1, true) or string.find(batch, '"toBlock"%s*:%s*"latest"') then return "latest", false end
     local head, final = match(guard.get_heights(pool), "^(%-?%d+)|.*|(%-?%d+)|%-?%d+$")
     local is_final = block <= tonumber(final)
@@ -36,8 +35,8 @@ do
   -- The hash of the only block whose logs the request reads, if it names one.
   local function block_hash(txn)
     local body = txn.f:req_body() or ""
-    if is_batch(txn) and select(2, string.gsub(body, '"eth_getLogs"', "")) > 1 then return end
-    return match(body, '"eth_getLogs"[^}]-"blockHash"%s*:%s*"(0x%x+)"') or (not is_batch(txn) and match(body, '"blockHash"%s*:%s*"(0x%x+)"'))
+    if has_batch(txn) and count_in(body, '"eth_getLogs"') > 1 then return end
+    return match(body, '"eth_getLogs"[^}]-"blockHash"%s*:%s*"(0x%x+)"') or (not has_batch(txn) and match(body, '"blockHash"%s*:%s*"(0x%x+)"'))
   end
 
   local function has_late_nodes(pool) return (guard.log_checks(pool)) end
@@ -45,7 +44,7 @@ do
   -- True if a node is known to have a newer block than any in the relay's lines.
   local function has_new_head(pool, lines)
     local newest = 0
-    for height in string.gmatch(lines, "%a+ (%d+) %S+ [^\n]+") do newest = math.max(newest, tonumber(height)) end
+    for _, height in string.gmatch(lines, STATE_LINE) do newest = math.max(newest, tonumber(height)) end
     return string.find("\n" .. guard.nodes_by_block(pool, newest + 1), "\n%d+ %d 1 ") ~= nil
   end
 
@@ -70,7 +69,7 @@ do
   -- `others` are the servers that must not get the request. `late_height` is that of the newest block that a late one has.
   local function parse_states(txn, lines)
     local states = { indexed = {}, others = {} }
-    for state, height, server in string.gmatch(lines, "(%a+) (%d+) %S+ ([^\n]+)") do
+    for state, height, _, server in string.gmatch(lines, STATE_LINE) do
       if state ~= "indexed" and state ~= "unknown" then table.insert(states.others, server) end
       if state == "indexed" and has_block(txn, server) then table.insert(states.indexed, server) end
       if state == "late" then states.late_height = math.max(states.late_height or 0, tonumber(height)) end
@@ -137,7 +136,7 @@ do
 
   -- The height and hash of the block up to which the server had indexed the logs.
   local function indexed_block(lines, server)
-    for state, height, hash, name in string.gmatch(lines, "(%a+) (%d+) (%S+) ([^\n]+)") do
+    for state, height, hash, name in string.gmatch(lines, STATE_LINE) do
       if name == server and state == "indexed" and hash ~= "-" then return tonumber(height), hash end
     end
   end

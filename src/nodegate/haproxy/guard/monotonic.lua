@@ -262,8 +262,6 @@ do
     return grades or ""
   end
 
-  local function count_in(text, pattern) return select(2, string.gsub(text, pattern, "")) end
-
   -- True if `text` lacks nothing that the current response has, and has something more or `may_be_equal`.
   local function is_better(txn, id, text, may_be_equal)
     local own_text = txn.f:res_body() or ""
@@ -291,7 +289,7 @@ do
   -- The ticket for a call to `node` that starts now; nil if the request needs none.
   local function ticket_for(txn, socket, node)
     if not txn:get_var("txn.floor") then return end
-    if guard.cut(txn:get_var("txn.line"), "id") == "[" then -- a batch also has calls that need the floor
+    if has_batch(txn) then -- a batch also has calls that need the floor
       close_reads(socket, txn:get_var("txn.pool"), read_state(txn), node)
       ask_for_block(socket, txn:get_var("txn.pool"), node)
     end
